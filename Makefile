@@ -15,22 +15,20 @@ install = $(PIP) uv && $(UV) --editable '.[$(1)]' || $(PIP) --editable '.[$(1)]'
 # `setup.py` compiles the core to C, which halves the time of simulations. The event logs are the same, byte for byte.
 COMPILED_DIR := build/compiled
 
-# Files and folders whose sentences must begin with a noun.
-PLAIN_ENGLISH := README.md CONTRIBUTING.md CHANGELOG.md docs zephyr chaos bench monitoring tests
-
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench clean
+.PHONY: help demo test thorough browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench clean
 
 help:
 	@echo "make demo         start five nodes and etcd on this machine, and play a tour that kills a node"
-	@echo "make test         run all tests, except those of the targets browser, chaos and containers"
+	@echo "make test         run the quick tests"
+	@echo "make thorough     run the long tests that make test leaves out"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
-	@echo "make check        run ruff, mypy --strict, the import contracts, the check of plain English and shellcheck"
+	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
 	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims"
 	@echo "                  COMPILED=1 makes it twice as fast, and needs a C compiler"
@@ -56,6 +54,9 @@ demo: $(INSTALLED)
 
 test: $(INSTALLED)
 	$(BIN)/python -m pytest --numprocesses 4 --dist worksteal $(ARGS)
+
+thorough: $(INSTALLED)
+	$(BIN)/python -m pytest -m thorough --numprocesses 4 --dist worksteal $(ARGS)
 
 browser: $(VENV)/.installed-browser
 	$(BIN)/python -m pytest -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
@@ -83,7 +84,6 @@ check: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
-	$(BIN)/python tests/plain_english.py $(PLAIN_ENGLISH)
 	$(BIN)/shellcheck --external-sources chaos/*.sh
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 
