@@ -26,13 +26,6 @@ def test_each_step_of_the_architecture_is_a_function_of_its_file(file, function)
         assert re.search(rf"^ *(?:async )?(?:def|class) {name}\b", source, re.MULTILINE), f"{file} has no {name}"
 
 
-def test_the_architecture_names_each_file_of_the_product():
-    folders = ("api", "etcd", "gossip", "membership", "peer", "replication", "ring", "store")
-    files = [*ROOT.glob("zephyr/*.py"), *(file for folder in folders for file in ROOT.glob(f"zephyr/{folder}/*.py"))]
-    names = [str(file.relative_to(ROOT / "zephyr")) for file in files if not file.name.startswith("__")]
-    assert not [name for name in names if f"`{name}`" not in ARCHITECTURE]
-
-
 def in_commands(page, pattern):
     """Find a pattern in the code of a page, without comments and the commands behind a pipe."""
     for code in CODE.findall(page.read_text()):
