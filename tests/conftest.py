@@ -11,13 +11,16 @@ from typing import Any
 import hypothesis
 import pytest
 from forks import launch_fork
+from real_etcd import guard_embedded_etcd
 
 from zephyr.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
 pytest.register_assert_rewrite("sides", "simulated_cluster", "transports")
 NodeProcess.launch = staticmethod(launch_fork)
-hypothesis.settings.register_profile("untimed", deadline=None)  # Tests run side by side: a slow example is no fault.
+guard_embedded_etcd()
+# On a busy machine, a slow example is no fault.
+hypothesis.settings.register_profile("untimed", deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow])
 hypothesis.settings.load_profile("untimed")
 
 FIGURE = "figure"
