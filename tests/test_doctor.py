@@ -11,7 +11,7 @@ import pytest
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
 from zephyr.config import Settings, parse_setting, validated
-from zephyr.doctor import Finding, examine
+from zephyr.doctor import Finding, _address, examine
 from zephyr.etcd.embedded import EmbeddedEtcd, free_port
 
 
@@ -42,7 +42,8 @@ async def test_a_taken_port_is_a_fault_unless_the_node_itself_has_it(is_running,
 
 
 async def test_an_address_that_others_cannot_reach_is_a_fault():
-    [item] = await found("address", host="127.0.0.1", join=("192.0.2.7:7946",))
+    # Only this check runs: the check of the seeds would dial the address.
+    [item] = [item async for item in _address(settings(host="127.0.0.1", join=("192.0.2.7:7946",)))]
     assert item.result == "failed"
     assert "192.0.2.7" in item.found
 
@@ -57,6 +58,11 @@ async def test_etcd_is_asked_for_a_lease():
         await etcd.close()
     assert (one.result, other.result) == ("ok", "failed")
     assert absent in other.found
+
+
+async def test_the_advice_for_an_unreachable_etcd_says_how_to_run_without_one():
+    [item] = await found("etcd", etcd=(f"127.0.0.1:{free_port()}",))
+    assert "--etcd none" in item.advice
 
 
 async def test_seeds_are_looked_up_and_tried():

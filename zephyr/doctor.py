@@ -105,7 +105,7 @@ async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
             await events.get()
             yield Finding("etcd", "ok", f"{endpoint} grants a lease, in {took_ms:.0f} ms")
         elif isinstance(event, EtcdCallFailed):
-            advice = "start etcd, open its port for this machine, or correct --etcd"
+            advice = "start etcd, open its port for this machine, or correct --etcd; --etcd none runs on gossip alone"
             yield Finding("etcd", "failed", event.reason, advice)
         await client.close()
 
