@@ -4,8 +4,10 @@ import asyncio
 import contextlib
 import os
 import signal
+import socket
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -35,10 +37,23 @@ def thread_states(pid: int) -> set[str]:
     return states
 
 
-def test_a_missing_etcd_is_reported_with_the_package_that_has_it(monkeypatch):
-    monkeypatch.setenv("PATH", "")
+def test_etcd_is_taken_from_path_or_else_from_the_python_environment(monkeypatch, tmp_path):
+    on_path, scripts = tmp_path / "path", tmp_path / "my venv"
+    monkeypatch.setenv("PATH", str(on_path))
+    monkeypatch.setattr(sysconfig, "get_path", {"scripts": str(scripts)}.get)
     with pytest.raises(ZephyrError, match="apt-get install etcd-server"):
         find_etcd()
+    for folder in (scripts, on_path):
+        folder.mkdir()
+        (folder / "etcd").touch(0o755)
+        assert find_etcd() == str(folder / "etcd")
+
+
+async def test_variables_meant_for_another_etcd_are_ignored(etcd, monkeypatch):
+    monkeypatch.setenv("ETCD_NAME", "production")  # etcd exits if a variable and a flag set the same option.
+    await etcd.kill()
+    await etcd.start()
+    await serves(etcd)
 
 
 async def test_after_a_pause_every_thread_has_stopped(etcd):
@@ -111,6 +126,28 @@ def test_a_claim_ends_when_it_is_closed():
     again = claim_ports(first)
     assert again is not None
     again.close()
+
+
+@pytest.fixture
+def not_linux(monkeypatch):
+    """Take away prctl and abstract sockets."""
+    monkeypatch.setattr(sys, "platform", "darwin")
+    monkeypatch.setattr(embedded.ctypes, "CDLL", lambda *_, **__: object())
+    monkeypatch.delattr(socket, "AF_UNIX")
+
+
+def test_a_child_starts_without_prctl(not_linux):
+    assert subprocess.call(["/bin/sh", "-c", "exit 7"], preexec_fn=embedded.die_with_parent) == 7
+
+
+def test_ports_are_claimed_without_abstract_sockets(request):
+    first = free_port() - PORTS_PER_BLOCK + 1
+    request.getfixturevalue("not_linux")
+    with claim_ports(first) as claim:
+        assert claim_ports(first) is None
+        assert claim.getsockname()[1] not in {free_port() for _ in range(PORTS_PER_BLOCK)}
+    with claim_ports(first):
+        assert claim_ports(first) is None
 
 
 def test_without_a_block_left_the_reason_is_said(monkeypatch):
