@@ -7,6 +7,8 @@ Durations are float seconds inside the program and `10s`, `500ms`, `2m`, `1h`, `
 `256MiB` outside.
 """
 
+# ruff: noqa: PLC0414  # `import x as x` keeps a name importable from here.
+
 from __future__ import annotations
 
 import ipaddress
@@ -16,6 +18,10 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Literal
 
 from zephyr.errors import ConfigError
+from zephyr.readers import format_address as format_address
+from zephyr.readers import parse_address as parse_address
+from zephyr.readers import parse_duration_s as parse_duration_s
+from zephyr.readers import parse_number, parse_size_bytes
 
 NODE_ID_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 CLUSTER_NAMES_RESERVED = frozenset({"members", "ring"})
@@ -39,12 +45,6 @@ Kind = Literal[
 
 _HOST_NAME = re.compile(r"[A-Za-z0-9._-]{1,253}")
 _URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
-_DURATION = re.compile(r"(\d+(?:\.\d+)?|\.\d+)(ms|s|m|h|d)?")
-_DURATION_UNIT_S = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0, None: 1.0}
-_BYTES = re.compile(r"(\d+(?:\.\d+)?)\s*(B|KiB|MiB|GiB|KB|MB|GB)?", re.IGNORECASE)
-_BYTES_UNIT = {
-    None: 1, "b": 1, "kib": 1 << 10, "mib": 1 << 20, "gib": 1 << 30, "kb": 1000, "mb": 1000**2, "gb": 1000**3,
-}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,31 +284,6 @@ def environment_variable(name: str) -> str:
     return "ZEPHYR_" + name.upper()
 
 
-def parse_duration_s(text: str) -> float:
-    """Read `30`, `1.5s`, `500ms`, `5m`, `2h`, `7d` as seconds. Raise ValueError for anything else."""
-    match = _DURATION.fullmatch(text)
-    if match is None:
-        raise ValueError(text)
-    return float(match[1]) * _DURATION_UNIT_S[match[2]]
-
-
-def parse_address(text: str) -> tuple[str, int]:
-    """Split `host:port` (IPv6 in brackets); the port is 0 to 65535. Raise ValueError for anything else."""
-    host, separator, port = text.rpartition(":")
-    if host.startswith("[") and host.endswith("]"):
-        host = host[1:-1]
-    elif ":" in host:
-        raise ValueError(text)
-    if not separator or not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise ValueError(text)
-    return host, int(port)
-
-
-def format_address(host: str, port: int) -> str:
-    """Join a host and a port, with brackets around an IPv6 address."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-
-
 def parse_setting(name: str, text: str) -> Any:
     """Read one setting from its text.
 
@@ -366,20 +341,6 @@ def _parse_advertised(text: str) -> str:
         if listener not in LISTENERS or not _parse_host(host) or not port:
             raise ValueError(text)
     return text
-
-
-def _parse_bytes(text: str) -> int:
-    match = _BYTES.fullmatch(text)
-    if match is None:
-        raise ValueError(text)
-    return int(float(match[1]) * _BYTES_UNIT[match[2] and match[2].lower()])
-
-
-def _parse_number(text: str) -> float:
-    number = float(text)
-    if number != number or number in (float("inf"), float("-inf")):  # noqa: PLR0124  # NaN differs from itself
-        raise ValueError(text)
-    return number
 
 
 def _parse_addresses(text: str) -> tuple[str, ...]:
@@ -446,9 +407,9 @@ _READ: dict[Kind, Callable[[str], Any]] = {
     "addresses": _parse_addresses,
     "seeds": _parse_seeds,
     "duration": parse_duration_s,
-    "bytes": _parse_bytes,
+    "bytes": parse_size_bytes,
     "count": int,
-    "number": _parse_number,
+    "number": parse_number,
     "quorum": _parse_quorum,
     "url": _parse_url,
 }

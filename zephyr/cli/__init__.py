@@ -19,6 +19,7 @@ import click
 from zephyr import __version__
 from zephyr.cli import client, faults, health, operators, values
 from zephyr.cli.chaos import chaos
+from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -134,47 +135,10 @@ def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
         print_table(("setting", "value", "source", "from"), rows)
 
 
-@zephyr.command()
-@click.option("-n", "--nodes", type=click.IntRange(1, 50), default=5, show_default=True, help="Number of nodes.")
-@click.option(
-    "--base-port",
-    type=click.IntRange(1024, 65000),
-    default=8080,
-    show_default=True,
-    help="HTTP port of node n1. The other nodes use the next ports.",
-)
-@click.option("--cluster", default=CLUSTER_DEFAULT, show_default=True, help="Name of the cluster.")
-@click.option("--no-etcd", is_flag=True, help="Run the cluster with gossip alone.")
-@click.option(
-    "--run-for",
-    "run_for_s",
-    callback=client.duration_s,
-    metavar="DURATION",
-    help="Time until the demonstration ends. Default: until Ctrl-C on a terminal, else until the end of the tour.",
-)
-@click.option("--seed", type=int, help="Seed of the random keys, values and choices. Default: a new one each time.")
-@output_option
-def demo(
-    *, nodes: int, base_port: int, cluster: str, no_etcd: bool, run_for_s: float | None, seed: int | None, output: str
-) -> int:
-    """Run a cluster on this machine. In a pipe, play a tour that kills a node; on a terminal, run until Ctrl-C."""
-    from zephyr import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
-
-    plan = demonstration.Plan(
-        nodes=nodes, base_port=base_port, cluster=cluster, with_etcd=not no_etcd, run_for_s=run_for_s, seed=seed,
-        tour=not sys.stdout.isatty(),
-    )  # fmt: skip
-    show = (lambda *_table: None) if output == "json" else print_table
-    report = demonstration.run(plan, show, partial(click.echo, err=True))
-    if output == "json":
-        print_json(report.document())
-    return EXIT_ERROR if report.failures else 0
-
-
 for command in (
     values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush,
     values.explain, client.members, client.ring, health.health, operators.views, operators.evict, operators.drain,
-    operators.events, operators.certificate, top, doctor,
+    operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip
     zephyr.add_command(command)
 zephyr.add_command(chaos)

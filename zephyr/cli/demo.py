@@ -1,0 +1,49 @@
+"""`zephyr demo`: the options and the output of `zephyr.demo`."""
+
+from __future__ import annotations
+
+import sys
+from functools import partial
+
+import click
+
+from zephyr.cli import client
+from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
+from zephyr.config import CLUSTER_DEFAULT
+
+
+@click.command()
+@click.option("-n", "--nodes", type=click.IntRange(1, 50), default=5, show_default=True, help="Number of nodes.")
+@click.option(
+    "--base-port",
+    type=click.IntRange(1024, 65000),
+    default=8080,
+    show_default=True,
+    help="HTTP port of node n1. The other nodes use the next ports.",
+)
+@click.option("--cluster", default=CLUSTER_DEFAULT, show_default=True, help="Name of the cluster.")
+@click.option("--no-etcd", is_flag=True, help="Run the cluster with gossip alone.")
+@click.option(
+    "--run-for",
+    "run_for_s",
+    callback=client.duration_s,
+    metavar="DURATION",
+    help="Time until the demonstration ends. Default: until Ctrl-C on a terminal, else until the end of the tour.",
+)
+@click.option("--seed", type=int, help="Seed of the random keys, values and choices. Default: a new one each time.")
+@output_option
+def demo(
+    *, nodes: int, base_port: int, cluster: str, no_etcd: bool, run_for_s: float | None, seed: int | None, output: str
+) -> int:
+    """Run a cluster on this machine. In a pipe, play a tour that kills a node; on a terminal, run until Ctrl-C."""
+    from zephyr import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
+
+    plan = demonstration.Plan(
+        nodes=nodes, base_port=base_port, cluster=cluster, with_etcd=not no_etcd, run_for_s=run_for_s, seed=seed,
+        tour=not sys.stdout.isatty(),
+    )  # fmt: skip
+    show = (lambda *_table: None) if output == "json" else print_table
+    report = demonstration.run(plan, show, partial(click.echo, err=True))
+    if output == "json":
+        print_json(report.document())
+    return EXIT_ERROR if report.failures else 0
