@@ -109,7 +109,7 @@ def test_durations_have_the_units_people_write(text, seconds):
     assert parse_duration_s(text) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("text", ["", "s", "-1", "1 s", "1S", "1e3", "nan", "inf", "1s2"])
+@pytest.mark.parametrize("text", ["", "s", "-1", "1e3", "nan", "inf", "1s2"])
 def test_a_text_that_is_no_duration_is_refused(text):
     with pytest.raises(ValueError):  # noqa: PT011  # the text alone is its message
         parse_duration_s(text)

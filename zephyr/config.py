@@ -230,6 +230,11 @@ class Settings:
         return dict(part.split("=") for part in self.advertise.split(",")) if "=" in self.advertise else {}
 
     @property
+    def etcd_tls(self) -> bool:
+        """Whether connections to etcd use TLS. Without `etcd_ca`, the system's root certificates verify etcd."""
+        return bool(self.etcd_ca or self.etcd_cert)
+
+    @property
     def lease_ttl_s(self) -> int:
         """Time to live of the lease in whole seconds, as etcd grants it."""
         return round(self.lease_ttl)

@@ -32,7 +32,7 @@ from zephyr.cli.output import (
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.top import top
-from zephyr.config import CLUSTER_DEFAULT, SPECS, Settings, format_value
+from zephyr.config import SPECS, Settings, format_value
 from zephyr.errors import ConfigError, ZephyrError
 
 

@@ -1,0 +1,28 @@
+"""Hides the credentials in URLs before they reach a terminal, a log or a page."""
+
+from __future__ import annotations
+
+import re
+
+MASK = "********"
+
+_SCHEME = re.compile(r"[^:@]*://")
+_SECRET_PARAMETER = re.compile(r"([?&][\w-]{0,32}(?:password|secret|token|api[_-]?key)=)[^&\s'\"]+", re.IGNORECASE)
+
+
+def redact_url(url: str) -> str:
+    """Mask the credentials of one URL, which may be malformed or lack its scheme.
+
+    Everything up to the last `@` goes, because people do not escape passwords, and a user name can be a token.
+    """
+    url = _SECRET_PARAMETER.sub(rf"\1{MASK}", url)
+    credentials, _, rest = url.rpartition("@")
+    if ":" not in credentials:
+        return url
+    scheme = _SCHEME.match(credentials)
+    return f"{scheme[0] if scheme else ''}{MASK}@{rest}"
+
+
+def redact(text: str) -> str:
+    """Mask the credentials of each `SCHEME://` URL in a message."""
+    return re.sub(r"://\S+", lambda url: redact_url(url[0]), text)
