@@ -63,7 +63,7 @@ class NodeProcess:
             self.process.wait()
             self.process = None
 
-    def terminate(self, timeout_s: float = 15) -> int:
+    def terminate(self, timeout_s: float = 60) -> int:
         """Send SIGTERM, wait for the process to leave the cluster, and return its exit code."""
         assert self.process is not None
         self.process.send_signal(signal.SIGTERM)

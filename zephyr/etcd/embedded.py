@@ -23,7 +23,7 @@ from pathlib import Path
 
 from zephyr.errors import EtcdError, ZephyrError
 
-START_MAX_S = 20.0
+START_MAX_S = 60.0
 """Time that etcd has to start serving. An election takes a second, and a busy machine needs several times as long."""
 STOP_MAX_S = 5.0
 PAUSE_MAX_S = 5.0
