@@ -1,6 +1,5 @@
-# Each target installs the Python packages that it needs. A fresh machine needs make, Python >= 3.11 with its venv
-# module, and etcd >= 3.4 with etcdctl.
-PYTHON ?= python3
+# Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.11 with its venv module.
+PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11)
 VENV ?= .venv
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
@@ -10,7 +9,7 @@ SCENARIO ?= cluster
 # configured for pip alone.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
-install = $(PIP) uv && $(UV) --editable '.[$(1)]' || $(PIP) --editable '.[$(1)]'
+install = $(PIP) uv && $(UV) --editable '.$(if $(1),[$(1)])' || $(PIP) --editable '.$(if $(1),[$(1)])'
 
 # `setup.py` compiles the core to C, which halves the time of simulations. The event logs are the same, byte for byte.
 COMPILED_DIR := build/compiled
@@ -18,12 +17,14 @@ COMPILED_DIR := build/compiled
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help demo test thorough browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench clean
+.PHONY: help etcd demo test thorough fuzz browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench clean
 
 help:
-	@echo "make demo         start five nodes and etcd on this machine, and play a tour that kills a node"
+	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
 	@echo "make test         run the quick tests"
 	@echo "make thorough     run the long tests that make test leaves out"
+	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
+	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
@@ -33,8 +34,8 @@ help:
 	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims"
 	@echo "                  COMPILED=1 makes it twice as fast, and needs a C compiler"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
-	@echo "make etcd-faults  measure the effect of each fault of etcd, with the figures of docs/etcd-faults.md"
-	@echo "make convergence  measure how soon all views agree after each fault, with the figures of docs/convergence.md:"
+	@echo "make etcd-faults  measure the effect of each fault of etcd, with the figures of docs/failure-testing.md"
+	@echo "make convergence  measure how soon all views agree after each fault, with the figures of docs/failure-testing.md:"
 	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
 	@echo "make containers   test a Compose cluster whose containers are killed, stopped and scaled (needs Docker and Compose)"
 	@echo "make images       build the container images of deploy/, or local stand-ins if no registry can be reached"
@@ -44,26 +45,44 @@ help:
 	@echo "                  for silent failures"
 	@echo "make clean        remove all files that the targets made"
 
-$(INSTALLED): setup.cfg pyproject.toml
-	$(PYTHON) -m venv $(VENV)
-	$(call install,dev)
+$(INSTALLED)-runtime: setup.cfg pyproject.toml
+	@deploy/create-venv.sh $(VENV) $(PYTHONS)
+	@echo "Installing ZephyrCache into $(VENV) ..." >&2
+	@$(call install)
 	@touch $@
 
-demo: $(INSTALLED)
+$(INSTALLED): $(INSTALLED)-runtime
+	@echo "Installing the development tools into $(VENV) ..." >&2
+	@$(call install,dev)
+	@touch $@
+
+$(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz: $(INSTALLED)-%: $(INSTALLED)
+	$(call install,$*)
+	@touch $@
+
+# It has no stamp file, so a download that failed is tried again.
+etcd: $(INSTALLED)-runtime
+	@deploy/fetch-etcd.sh $(BIN)
+
+test thorough browser chaos etcd-faults convergence bench: etcd
+
+# Only these targets enforce the documented time bounds, so they need a quiet machine.
+chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
+
+demo: $(INSTALLED)-runtime $(if $(filter --no-etcd,$(ARGS)),,etcd)
 	$(BIN)/zephyr demo $(ARGS)
 
 test: $(INSTALLED)
 	$(BIN)/python -m pytest --numprocesses 4 --dist worksteal $(ARGS)
 
 thorough: $(INSTALLED)
-	$(BIN)/python -m pytest -m thorough --numprocesses 4 --dist worksteal $(ARGS)
+	$(BIN)/python -m pytest -m "thorough and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
 
-browser: $(VENV)/.installed-browser
+browser: $(INSTALLED)-browser
 	$(BIN)/python -m pytest -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
 
-$(VENV)/.installed-browser: $(INSTALLED)
-	$(call install,browser)
-	@touch $@
+fuzz: $(INSTALLED)-fuzz
+	$(BIN)/python tests/fuzz/run.py --seconds $(or $(SECONDS_EACH),60) $(ONLY)
 
 monitoring: $(INSTALLED)
 	$(BIN)/python -m monitoring
@@ -71,13 +90,9 @@ monitoring: $(INSTALLED)
 reference: $(INSTALLED)
 	$(BIN)/python -m reference
 
-site: $(VENV)/.installed-docs
+site: $(INSTALLED)-docs
 	$(BIN)/sphinx-build --fail-on-warning --keep-going --quiet -c docs . build/site
 	cp build/site/README.html build/site/index.html
-
-$(VENV)/.installed-docs: $(INSTALLED)
-	$(call install,docs)
-	@touch $@
 
 check: $(INSTALLED)
 	$(BIN)/ruff check .
@@ -88,14 +103,14 @@ check: $(INSTALLED)
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 
 simulate: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
-	$(if $(COMPILED),cd $(COMPILED_DIR) &&) $(abspath $(BIN))/python -m zephyr.chaos.simulate --scenario $(SCENARIO) \
+	$(if $(COMPILED),cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m zephyr.chaos.simulate --scenario $(SCENARIO) \
 		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(NODES),--nodes $(NODES)) $(ARGS)
 
 $(COMPILED_DIR)/.made: $(INSTALLED) $(shell find zephyr chaos -name '*.py') setup.py setup.cfg Makefile
 	rm -rf $(COMPILED_DIR)
 	mkdir -p $(COMPILED_DIR)
 	cp -R zephyr chaos setup.py setup.cfg README.md $(COMPILED_DIR)
-	cd $(COMPILED_DIR) && ZEPHYRCACHE_COMPILED=1 $(abspath $(BIN))/python setup.py --quiet build_ext --inplace \
+	cd $(COMPILED_DIR) && ZEPHYRCACHE_COMPILED=1 "$(abspath $(BIN))/python" setup.py --quiet build_ext --inplace \
 		> build.log 2>&1 || { tail build.log; exit 1; }
 	@touch $@
 
@@ -116,7 +131,7 @@ images:
 	deploy/images.sh
 
 bench: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
-	$(if $(COMPILED),cp -R bench $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) $(abspath $(BIN))/python -m bench \
+	$(if $(COMPILED),cp -R bench $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
 		$(if $(COMPILED),--no-document) $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
 clean:
