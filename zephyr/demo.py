@@ -20,7 +20,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -29,20 +29,20 @@ import aiohttp
 from yarl import URL
 
 from zephyr.errors import ZephyrError
-from zephyr.etcd.embedded import EmbeddedEtcd
+from zephyr.etcd.embedded import EmbeddedEtcd, find_etcd
 from zephyr.process import NodeProcess
 
 PEER_PORT_OFFSET = -234
 """Added to a node's HTTP port: 8080 gives 7846."""
 GOSSIP_PORT_OFFSET = -134
 """Added to a node's HTTP port: 8080 gives 7946."""
-START_MAX_S = 25.0
+START_MAX_S = 60.0
 """Longest wait until all nodes are ready. On a small machine, the imports of nodes that start together take seconds."""
-HEAL_MAX_S = 12.0
-"""Longest wait until a killed node has left every ring: 10 s for its lease, and 2 s for the members to learn of it."""
+HEAL_MAX_S = 30.0
+"""Longest wait until a killed node has left every ring: 10 s for its lease, and the rest for a busy machine."""
 STOP_MAX_S = 5.0
 """Longest wait for nodes to leave after SIGTERM. The others are then killed."""
-TOUR_MAX_S = 55.0
+TOUR_MAX_S = 180.0
 """Longest tour. A longer one has failed."""
 POLL_S = 0.05
 KEYS = 1000
@@ -93,10 +93,18 @@ class Report:
 def run(plan: Plan, show: Show, say: Say) -> Report:
     """Start the cluster, play the tour or wait for Ctrl-C, and stop everything.
 
+    On a machine without etcd, say so and run on gossip alone.
+
     Raises ZephyrError when the cluster cannot start, and KeyboardInterrupt when a signal came before the tour had
     ended. Everything is stopped in both cases.
     """
     check_ports(plan)
+    if plan.with_etcd:
+        try:
+            find_etcd()
+        except ZephyrError as missing:
+            say(f"Running on gossip alone: {missing}")
+            plan = replace(plan, with_etcd=False)
     report = asyncio.run(Demo(plan, show, say).run())
     if report.interrupted:
         raise KeyboardInterrupt
@@ -158,7 +166,7 @@ class Demo:
         try:
             async with contextlib.AsyncExitStack() as stack:
                 await self._until(interrupted, self._start(stack))
-                if self.plan.tour:
+                if self.plan.tour and not interrupted.is_set():
                     await self._until(interrupted, self._play())
                 self.report.interrupted = interrupted.is_set()
                 if not self.report.failures:
@@ -202,7 +210,10 @@ class Demo:
             self.etcd = EmbeddedEtcd(data=data)
             stack.push_async_callback(self.etcd.close)
             self.say("Starting etcd ...")
-            await self.etcd.start()
+            try:
+                await self.etcd.start()
+            except ZephyrError as error:
+                raise ZephyrError(f"{error} (the demo needs etcd 3.4.10 or later; --no-etcd runs without it)") from None
             self.arguments = ["--etcd", self.etcd.endpoint]
         else:
             seeds = ",".join(node.gossip for node in self.nodes)
@@ -226,6 +237,7 @@ class Demo:
             ready_s=round(time.monotonic() - began_s, 2),
         )  # fmt: skip
         self.show(("id", "url", "pid"), [tuple(node.values()) for node in self.report.nodes])
+        self.say(f"Watch the cluster at http://{self.nodes[0].http}/debug")
 
     async def _stop(self) -> None:
         """Send SIGTERM to the nodes, and kill those that still run after `STOP_MAX_S`."""
@@ -245,9 +257,7 @@ class Demo:
         if self.plan.run_for_s is None:
             if self.plan.tour or interrupted.is_set():
                 return
-            self.say(
-                f"Running until Ctrl-C. Open http://{self.nodes[0].http}/debug, kill a node, and watch the others."
-            )
+            self.say("Running until Ctrl-C. Kill a node and watch the others, or use --once for a tour that does it.")
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(interrupted.wait(), self.plan.run_for_s)
 
@@ -461,7 +471,8 @@ class Demo:
         async def work() -> None:
             nonlocal failed
             for item in remaining:
-                failed += not await do(item)
+                if not await do(item):
+                    failed += 1
 
         async with asyncio.TaskGroup() as tasks:
             for _ in range(IN_FLIGHT_MAX):

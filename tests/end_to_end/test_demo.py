@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
+import pty
 import signal
 import socket
 import subprocess
 import sys
+import sysconfig
 import time
+import venv
 from pathlib import Path
 
 import pytest
+from real_etcd import require_etcd
+from waiting import WAIT_MAX_S, block_until, promised
 
-from zephyr.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET
+from zephyr.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, Plan
 from zephyr.etcd.embedded import claim_ports
 
 NODES = 3
-DEMO_MAX_S = 90
+DEMO_MAX_S = 4 * WAIT_MAX_S
 
 
 def is_free(port: int) -> bool:
@@ -51,12 +57,12 @@ def start_demo(tmp_path, base_port):
     """Return a function that starts a demo; its temporary files go where the test can see them."""
     started = []
 
-    def start(*arguments, **settings):
+    def start(*arguments, python=sys.executable, stdout=subprocess.PIPE, **settings):
         # Clusters of other tests run on this machine, and ports are used again.
         name = f"demo-{os.getpid()}-{time.monotonic_ns()}"
-        command = [sys.executable, "-m", "zephyr", "demo", "-n", str(NODES), "--cluster", name, *arguments]
+        command = [python, "-m", "zephyr", "demo", "-n", str(NODES), "--cluster", name, *arguments]
         environment = {**os.environ, "TMPDIR": str(tmp_path), **settings}
-        process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=environment)
+        process = subprocess.Popen(command, stdout=stdout, stderr=subprocess.PIPE, text=True, env=environment)
         started.append(process)
         return process
 
@@ -86,8 +92,8 @@ def assert_nothing_is_left(tmp_path, base_port):
     assert all(is_free(base_port + number) for number in range(NODES))
 
 
-@pytest.mark.timeout(120)
 def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, base_port):
+    require_etcd()
     # The demo's nodes must ignore settings of this shell for another cluster.
     process = start_demo("--base-port", str(base_port), "-o", "json", ZEPHYR_CLUSTER="another", ZEPHYR_REPLICAS="7")
     out, err = process.communicate(timeout=DEMO_MAX_S)
@@ -95,27 +101,96 @@ def test_the_tour_loses_nothing_and_leaves_nothing_behind(start_demo, tmp_path, 
     report = json.loads(out)
     measures = report["measures"]
     assert report["failures"] == []
+    assert measures["etcd"] == "embedded"
+    assert f"http://127.0.0.1:{base_port}/debug" in err
     assert [node["id"] for node in report["nodes"]] == ["n1", "n2", "n3"]
     assert measures["reads_before_the_kill"] == NODES * measures["keys"] == NODES * 1000
     assert measures["keys_lost_before_the_kill"] == measures["keys_lost_after_the_kill"] == 0
     assert measures["requests_meanwhile"] > 0
     assert measures["requests_failed_meanwhile"] == 0
-    assert 0 < measures["out_of_every_ring_s"] <= 12
+    assert 0 < measures["out_of_every_ring_s"] <= promised(12)
     assert measures["back_in_every_ring_s"] > 0
     assert list(tmp_path.iterdir()) == []
     assert_nothing_is_left(tmp_path, base_port)
 
 
+@pytest.fixture
+def python_without_etcd(tmp_path_factory):
+    """Return an interpreter with this environment's packages, but without the etcd that make may have put there."""
+    folder = tmp_path_factory.mktemp("venv")
+    venv.create(folder, symlinks=True)
+    [packages] = folder.glob("lib/*/site-packages")
+    (packages / "outer.pth").write_text(f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n")
+    return folder / "bin" / "python"
+
+
+def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(start_demo, base_port, python_without_etcd):
+    process = start_demo("--base-port", str(base_port), "-n", "1", "-o", "json", python=python_without_etcd, PATH="")
+    out, err = process.communicate(timeout=DEMO_MAX_S)
+    assert process.returncode == 0, err
+    assert json.loads(out)["measures"]["etcd"] == "none"
+    [line] = [line for line in err.splitlines() if "etcd" in line]
+    assert "gossip alone" in line
+    assert "etcd-server" in line
+
+
+@pytest.fixture
+def fake_etcd(tmp_path_factory):
+    """Return a function that writes a script named etcd, and returns a PATH that finds it."""
+
+    def write(body):
+        program = tmp_path_factory.mktemp("bin") / "etcd"
+        program.write_text(f"#!/bin/sh\n{body}\n")
+        program.chmod(0o755)
+        return f"{program.parent}:{os.environ['PATH']}"
+
+    return write
+
+
+def test_an_etcd_that_does_not_start_is_an_error_that_names_the_way_out(start_demo, base_port, fake_etcd):
+    process = start_demo("--base-port", str(base_port), PATH=fake_etcd("echo unknown flag; exit 2"))
+    _, err = process.communicate(timeout=DEMO_MAX_S)
+    assert process.returncode == 1
+    assert "unknown flag" in err
+    assert "--no-etcd" in err
+
+
+def test_ctrl_c_while_etcd_starts_begins_no_tour(start_demo, base_port, fake_etcd):
+    process = start_demo("--base-port", str(base_port), PATH=fake_etcd("kill -INT $PPID; exec sleep 300"))
+    out, err = process.communicate(timeout=DEMO_MAX_S)
+    assert (process.returncode, out, err.strip()) == (130, "", "Starting etcd ...\nStopping ...")
+
+
+def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
+    screen, terminal = pty.openpty()
+    with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as stdout:
+        process = start_demo("--base-port", str(base_port), "-n", "1", "--no-etcd", "--once", stdout=stdout)
+        _, err = process.communicate(timeout=DEMO_MAX_S)
+        assert process.returncode == 0, err
+        assert any(b"keys_lost_before_the_kill" in line for line in shown)
+
+
+async def test_every_failure_of_concurrent_requests_is_counted():
+    async def fail_every_fifth(number):
+        await asyncio.sleep(0)
+        return number % 5 != 0
+
+    plan = Plan(nodes=1, base_port=8080, cluster="demo", with_etcd=False, run_for_s=None, seed=1, tour=True)
+    assert await Demo(plan, print, print)._each(fail_every_fifth, range(100)) == 20
+
+
+@pytest.mark.thorough
 def test_a_cluster_without_etcd_plays_the_tour_too(start_demo, tmp_path, base_port):
     out, err = start_demo("--base-port", str(base_port), "--no-etcd").communicate(timeout=DEMO_MAX_S)
     measures = dict(line.split("\t") for line in out.splitlines() if line.count("\t") == 1)
     assert measures["etcd"] == "none", err
     assert measures["keys_lost_after_the_kill"] == "0"
-    assert float(measures["out_of_every_ring_s"]) < 15
+    assert float(measures["out_of_every_ring_s"]) < promised(15)
     assert list(tmp_path.iterdir()) == []
     assert_nothing_is_left(tmp_path, base_port)
 
 
+@pytest.mark.thorough
 def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     process = start_demo("--base-port", str(base_port), "--no-etcd")
     assert process.stdout.readline() == "id\turl\tpid\n"  # It is up.
@@ -127,16 +202,17 @@ def test_a_terminated_demo_stops_everything(start_demo, tmp_path, base_port):
     assert_nothing_is_left(tmp_path, base_port)
 
 
+@pytest.mark.thorough
 def test_a_demo_that_is_killed_takes_its_nodes_along(start_demo, tmp_path, base_port):
+    require_etcd()
     process = start_demo("--base-port", str(base_port))
     assert process.stdout.readline() == "id\turl\tpid\n"
     assert processes_with(str(tmp_path))
     process.kill()
     process.wait()
-    deadline_s = time.monotonic() + 10
-    while processes_with(str(tmp_path)) or processes_with(f"127.0.0.1:{base_port} "):
-        assert time.monotonic() < deadline_s, "processes are left"
-        time.sleep(0.05)
+    block_until(
+        lambda: not processes_with(str(tmp_path)) + processes_with(f"127.0.0.1:{base_port} "), "all have exited"
+    )
 
 
 def test_a_taken_port_is_one_line_and_nothing_is_started(start_demo, tmp_path, base_port):

@@ -11,6 +11,7 @@ import sysconfig
 from pathlib import Path
 
 import pytest
+from waiting import WAIT_MAX_S
 
 from zephyr.errors import EtcdError, ZephyrError
 from zephyr.etcd import embedded
@@ -68,7 +69,7 @@ async def test_a_paused_etcd_can_be_paused_again_and_goes_on_after_one_resume(et
     await etcd.pause()
     assert thread_states(etcd.pid) == {"T"}
     etcd.resume()
-    await asyncio.wait_for(serves(etcd), 10)
+    await asyncio.wait_for(serves(etcd), WAIT_MAX_S)
 
 
 async def serves(etcd) -> None:

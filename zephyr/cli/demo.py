@@ -9,7 +9,7 @@ import click
 
 from zephyr.cli import client
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
-from zephyr.config import CLUSTER_DEFAULT
+from zephyr.config import CLUSTER_DEFAULT, parse_setting
 
 
 @click.command()
@@ -22,25 +22,34 @@ from zephyr.config import CLUSTER_DEFAULT
     help="HTTP port of node n1. The other nodes use the next ports.",
 )
 @click.option("--cluster", default=CLUSTER_DEFAULT, show_default=True, help="Name of the cluster.")
-@click.option("--no-etcd", is_flag=True, help="Run the cluster with gossip alone.")
+@click.option("--no-etcd", is_flag=True, help="Run the cluster on gossip alone, as on a machine that has no etcd.")
+@click.option("--once", is_flag=True, help="Play a tour that kills a node, then exit. This is the default in a pipe.")
 @click.option(
     "--run-for",
     "run_for_s",
     callback=client.duration_s,
     metavar="DURATION",
-    help="Time until the demonstration ends. Default: until Ctrl-C on a terminal, else until the end of the tour.",
+    help="Keep the cluster running for this long, after the tour if there is one, then exit.",
 )
 @click.option("--seed", type=int, help="Seed of the random keys, values and choices. Default: a new one each time.")
 @output_option
 def demo(
-    *, nodes: int, base_port: int, cluster: str, no_etcd: bool, run_for_s: float | None, seed: int | None, output: str
+    *,
+    nodes: int,
+    base_port: int,
+    cluster: str,
+    no_etcd: bool,
+    once: bool,
+    run_for_s: float | None,
+    seed: int | None,
+    output: str,
 ) -> int:
-    """Run a cluster on this machine. In a pipe, play a tour that kills a node; on a terminal, run until Ctrl-C."""
+    """Run a cluster on this machine until Ctrl-C. With --once or in a pipe, play a tour that kills a node."""
     from zephyr import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
 
     plan = demonstration.Plan(
-        nodes=nodes, base_port=base_port, cluster=cluster, with_etcd=not no_etcd, run_for_s=run_for_s, seed=seed,
-        tour=not sys.stdout.isatty(),
+        nodes=nodes, base_port=base_port, cluster=parse_setting("cluster", cluster), with_etcd=not no_etcd,
+        run_for_s=run_for_s, seed=seed, tour=once or not sys.stdout.isatty(),
     )  # fmt: skip
     show = (lambda *_table: None) if output == "json" else print_table
     report = demonstration.run(plan, show, partial(click.echo, err=True))
