@@ -71,7 +71,8 @@ class Batch:
         """
         self._options = answers.options("/batch", target.query)
         self._answers = answers
-        self._operation_s = timeout_s
+        self.timeout_s = self._options.timeout or timeout_s
+        """The client's deadline for the whole batch, or else the cluster's for each operation."""
         self._rows: list[bytes] = []
         self._waiting: defaultdict[bytes, list[_Operation]] = defaultdict(list)
         """Operations that have not started by key, in their order."""
@@ -135,7 +136,7 @@ class Batch:
         assert not self._running
         # Without `timeout`, each operation still has the cluster's deadline.
         remaining_s = (self._options.timeout or contract.TIMEOUT_S_MAX) - elapsed_s
-        is_usual = self._options.timeout is None and remaining_s >= self._operation_s
+        is_usual = self._options.timeout is None and remaining_s >= self.timeout_s
         for key, operations in self._waiting.items():
             while operations and key not in self._running and len(self._running) < AT_ONCE_MAX:
                 place, request = operations.pop(0)

@@ -62,6 +62,10 @@ FLUSH_UNCONFIRMED = Problem(
     "flush-unconfirmed", 504, "It is not known that every member has removed the keys", retryable=True
 )
 NOT_READY = Problem("not-ready", 503, "The node is not ready", retryable=True)
+DEADLINE_PASSED = Problem(
+    "deadline-passed", 503, "The request waited in a paused node beyond its deadline; nothing was applied",
+    retryable=True,
+)  # fmt: skip
 TOO_MANY_STREAMS = Problem("too-many-streams", 503, "Too many clients watch this node", retryable=True)
 TOO_MANY_CONNECTIONS = Problem("too-many-connections", 503, "Too many connections are busy", retryable=True)
 

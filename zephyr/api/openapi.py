@@ -29,7 +29,7 @@ Json = dict[str, Any]
 
 _EVERYWHERE = (
     errors.MALFORMED, errors.TOO_SLOW, errors.KEY_TOO_LONG, errors.HEADERS_TOO_LARGE,
-    errors.TOO_MANY_CONNECTIONS,
+    errors.TOO_MANY_CONNECTIONS, errors.DEADLINE_PASSED,
 )  # fmt: skip
 """Refusals that any request may get before the node knows its purpose."""
 _WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)

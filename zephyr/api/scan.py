@@ -60,7 +60,7 @@ class Scan:
         """Read the query. `timeout_s` is the default deadline. Raises `RefusedError` (400)."""
         self._options = answers.options("/scan", target.query)
         self._answers = answers
-        self._timeout_s = self._options.timeout or timeout_s
+        self.timeout_s = self._options.timeout or timeout_s
         self._cursor: ScanCursor | None = parse_cursor(self._options.cursor) if self._options.cursor else BEGINNING
         self._keys: list[bytes] = []
         self._rounds = 0
@@ -68,7 +68,7 @@ class Scan:
     def due(self, elapsed_s: float) -> ScanRequest | None:
         """Return the next question to the cluster, `elapsed_s` after the start. None if the page is complete."""
         missing = self._options.limit - len(self._keys)
-        remaining_s = self._timeout_s - elapsed_s
+        remaining_s = self.timeout_s - elapsed_s
         is_enough = missing <= 0 or self._rounds == ROUNDS_MAX or (self._rounds and remaining_s <= 0)
         if is_enough or self._cursor is None:
             return None
