@@ -383,12 +383,12 @@ def test_a_moment_is_a_number_of_milliseconds():
 # --- headers of a request -------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("raw", [b"", b"text/plain; charset=utf-8", b"x" * 255, b"caf\xe9", "é".encode()])
+@pytest.mark.parametrize("raw", [b"", b"text/plain; charset=utf-8", b"a/b;\tc=d", b"x" * 255, b"caf\xe9", "é".encode()])
 def test_a_content_type_is_kept_as_it_came(raw):
     assert contract.parse_content_type(raw) == raw
 
 
-@pytest.mark.parametrize("raw", [b"x" * 256, b"a\x00b", b"a\r\nX: y", b"a\tb", b"\x7f"])
+@pytest.mark.parametrize("raw", [b"x" * 256, b"a\x00b", b"a\r\nX: y", b"\x7f"])
 def test_a_content_type_that_could_not_be_sent_again_is_refused(raw):
     with pytest.raises(RefusedError) as refused:
         contract.parse_content_type(raw)

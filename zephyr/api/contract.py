@@ -84,11 +84,11 @@ FLUSH_TIMEOUT_S = 10.0
 """Default deadline of a flush. It may have to wait for members that were cut off a moment ago."""
 
 _PERCENT_MALFORMED = re.compile(rb"%(?![0-9A-Fa-f]{2})")
-_CONTROL_CHARACTER = re.compile(rb"[\x00-\x1f\x7f]")
+_CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 _AUTHORITY = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*")
 _NUMBER = re.compile(r"[0-9]{1,15}")
 _STEP = re.compile(r"[+-]?[0-9]{1,19}")
-_CODINGS = re.compile(r"[A-Za-z0-9_-]+( *, *[A-Za-z0-9_-]+)*")
+_CODINGS = re.compile(r"[A-Za-z0-9_-]+([ \t]*,[ \t]*[A-Za-z0-9_-]+)*")
 _MAX_AGE = re.compile(r"(?<![a-z-])max-age=([0-9]{1,9})(?![0-9])")
 _KEPT_FOR = b"Cache-Control: max-age="
 """Start of the stored line with the writer's `max-age`. It follows the content type of the value."""
@@ -303,7 +303,7 @@ def parse_conditions(method: str, headers: Mapping[str, str]) -> tuple[Condition
 def parse_content_type(raw: bytes) -> bytes:
     """Return a Content-Type that may be stored, and sent again unchanged. An empty one means the default.
 
-    Raises `RefusedError` (400) for more than 255 bytes or for control characters.
+    Raises `RefusedError` (400) for more than 255 bytes or for control characters other than a tab.
     """
     if len(raw) > CONTENT_TYPE_BYTES_MAX:
         raise RefusedError(

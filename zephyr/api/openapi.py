@@ -372,7 +372,7 @@ def _headers() -> dict[str, Json]:
             "^(max-age=[0-9]+|no-cache|no-store)$",
         ),
         "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
-        "Content-Encoding": header("As the writer named it.", "^[A-Za-z0-9_, -]+$"),
+        "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
         "Retry-After": header("Seconds after which the client may try again.", "^[0-9]+$"),
         "X-Zephyr-Coordinator": header("The node that answered.", "^[A-Za-z0-9._-]{1,64}$"),
         "X-Zephyr-Replicas": header("Replicas that had answered, of those that were asked.", "^[0-9]+/[0-9]+$"),

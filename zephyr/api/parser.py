@@ -16,6 +16,8 @@ from zephyr.model import Trace
 
 BODY_BUFFER_BYTES = 64 << 10
 """Limit of data that waits for a node to accept the body. Beyond it, the connection stops reading from the socket."""
+PIECE_BYTES_MIN = 512
+"""A shorter piece of a body is merged with the next one, because each piece costs over 100 bytes of memory."""
 SINGLE_HEADERS = frozenset(("Content-Type", "Host"))
 """Headers that a request may have only once. llhttp itself checks the headers that determine the length of the body."""
 
@@ -57,7 +59,10 @@ class Request:
         """Add a piece of the body."""
         self.body_bytes += len(data)
         if not self._is_dropped:
-            self._pieces.append(data)
+            if self._pieces and len(self._pieces[-1]) < PIECE_BYTES_MIN:
+                self._pieces[-1] += data
+            else:
+                self._pieces.append(data)
         self._wake()
 
     def finish(self) -> None:
@@ -127,17 +132,25 @@ class Parser:
     def _parse(self, data: bytes) -> None:
         self._silent_bytes += len(data)
         try:
-            self._llhttp.feed_data(data)
+            self._feed_llhttp(data)
             if self._silent_bytes > self._header_bytes_max:
                 raise self._too_large()  # handled like an error of llhttp
-        except HttpParserUpgrade as offer:
-            self._decline(data[offer.args[0] :])
         except HttpParserCallbackError as error:
             self._refuse(error.__context__)
         except (HttpParserError, RefusedError) as error:
             self._refuse(error)
 
-    def _decline(self, rest: bytes) -> None:
+    def _feed_llhttp(self, data: bytes | memoryview) -> None:
+        while data and not self.is_over:
+            try:
+                self._llhttp.feed_data(data)
+            except HttpParserUpgrade as offer:
+                data = memoryview(data)[offer.args[0] :]
+            else:
+                return
+            self._decline()
+
+    def _decline(self) -> None:
         """Continue with HTTP/1 after the client offered another protocol. Java's client does this in each request.
 
         llhttp treats all further data as the other protocol's, even the body. The method therefore creates a new llhttp
@@ -149,11 +162,13 @@ class Parser:
             return
         if not request.is_whole:
             name = "Content-Length" if "Content-Length" in request.headers else "Transfer-Encoding"
-            self._llhttp.feed_data(f"PUT / HTTP/1.1\r\nHost: h\r\n{name}: {request.headers[name]}\r\n\r\n".encode())
-            self._found.pop()
-            self.request = request
-        if rest:
-            self._parse(rest)
+            head = f"PUT / HTTP/1.1\r\nHost: h\r\n{name}: {request.headers[name]}\r\n\r\n"
+            found, self._found = self._found, []
+            try:
+                self._llhttp.feed_data(head.encode("latin-1"))
+                request.is_whole = self.request.is_whole
+            finally:
+                self._found, self.request = found, request
 
     def _refuse(self, error: BaseException | None) -> None:
         """Stop parsing after an error."""
@@ -195,7 +210,10 @@ class Parser:
         self._header_bytes += len(raw_name) + len(raw_value) + len(": \r\n")
         if self._header_bytes > self._header_bytes_max or self._header_count > self._headers_max:
             raise self._too_large()
-        headers, name, value = self.request.headers, raw_name.decode("latin-1").title(), raw_value.decode("latin-1")
+        headers, name = self.request.headers, raw_name.decode("latin-1").title()
+        value = raw_value.rstrip(b" \t").decode("latin-1")  # llhttp strips only the blanks before a value.
+        if name == "Content-Length":
+            value = value.lstrip("0") or "0"  # llhttp accepts more leading zeros than `int` does.
         if name in headers:
             if name in SINGLE_HEADERS:
                 raise RefusedError(errors.MALFORMED, f"{name} is given twice")
@@ -210,7 +228,9 @@ class Parser:
         if version not in {"1.0", "1.1"} or (request.is_http_1_1 and "Host" not in request.headers):
             raise RefusedError(errors.MALFORMED, "it is no HTTP/1.1: the Host is missing, or the version is another")
         request.method = llhttp.get_method().decode()
-        request.is_kept_alive = llhttp.should_keep_alive()
+        # A proxy that speaks HTTP/1.0 may disagree about where a chunked body ends (RFC 9112, section 6.1).
+        is_framing_clear = request.is_http_1_1 or "Transfer-Encoding" not in request.headers
+        request.is_kept_alive = is_framing_clear and llhttp.should_keep_alive()
         request.is_whole = self.is_in_headers = False
         self._found.append(request)
 
