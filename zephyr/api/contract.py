@@ -32,7 +32,8 @@ from typing import Any, Final, NamedTuple
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 from wsgiref.handlers import format_date_time
 
-from zephyr.api import errors
+from zephyr.api import cache_control, errors
+from zephyr.api.cache_control import MUST_ASK
 from zephyr.api.conditions import is_met, parse_condition
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.response import Response
@@ -89,9 +90,6 @@ _AUTHORITY = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*")
 _NUMBER = re.compile(r"[0-9]{1,15}")
 _STEP = re.compile(r"[+-]?[0-9]{1,19}")
 _CODINGS = re.compile(r"[A-Za-z0-9_-]+([ \t]*,[ \t]*[A-Za-z0-9_-]+)*")
-_MAX_AGE = re.compile(r"(?<![a-z-])max-age=([0-9]{1,9})(?![0-9])")
-_KEPT_FOR = b"Cache-Control: max-age="
-"""Start of the stored line with the writer's `max-age`. It follows the content type of the value."""
 
 
 class Target(NamedTuple):
@@ -317,22 +315,20 @@ def parse_content_type(raw: bytes) -> bytes:
 def parse_content(headers: Mapping[str, str]) -> bytes:
     """Return the headers to store with a value: its Content-Type, followed by lines for later answers.
 
-    These lines are the `Content-Encoding`, and `Cache-Control: max-age=` if the writer allows caches to answer for this
-    node. Raises `RefusedError` (400).
+    These lines are the `Content-Encoding`, and those of `zephyr.api.cache_control`. Raises `RefusedError` (400).
     """
     content_type = parse_content_type(headers.get("Content-Type", "").encode("latin-1"))
-    lines = []
+    lines = b""
     encoding = headers.get("Content-Encoding", "")
     if encoding:
         if not _CODINGS.fullmatch(encoding):
             raise RefusedError(errors.BAD_HEADER, f"Content-Encoding: {shown(encoding)} is no list of codings")
-        lines.append(b"Content-Encoding: %b" % encoding.encode())
-    max_age = _MAX_AGE.search(headers.get("Cache-Control", ""))
-    if max_age and int(max_age[1]):
-        lines.append(_KEPT_FOR + max_age[1].encode())
+        lines = b"\r\nContent-Encoding: %b" % encoding.encode()
+    if "Cache-Control" in headers:
+        lines += cache_control.stored_lines(headers["Cache-Control"])
     if not lines:
         return content_type
-    content = b"\r\n".join([content_type or DEFAULT_CONTENT_TYPE, *lines])
+    content = (content_type or DEFAULT_CONTENT_TYPE) + lines
     if len(content) > CONTENT_TYPE_BYTES_MAX:
         raise RefusedError(
             errors.BAD_HEADER,
@@ -493,7 +489,7 @@ class Contract:
         if record[FLAGS_AT]:
             content_type, freshness, lifetime, value = _described(record, now_unix_ms)
         else:  # Most values have neither a deadline nor a content type.
-            content_type, freshness, value = DEFAULT_CONTENT_TYPE, _MUST_ASK, record[HEADER_BYTES:]
+            content_type, freshness, value = DEFAULT_CONTENT_TYPE, MUST_ASK, record[HEADER_BYTES:]
         # A version may be slightly ahead of the wall clock, but no value may be modified later than it is served.
         written_ms = version_unix_ms(record)
         modified_ms = written_ms if written_ms < now_unix_ms else now_unix_ms  # noqa: FURB136  # `min` is slow
@@ -581,8 +577,6 @@ _FOUND: Final = (
     b'Content-Security-Policy: sandbox\r\nETag: "%b"\r\nLast-Modified: %b\r\nCache-Control: %b\r\n%b'
 )
 """Headers of a value. From the ETag on, they are also those of an answer that the value has not changed."""
-_MUST_ASK: Final = b"no-cache"
-"""Caches must ask each time, because the value may change at any moment."""
 _CR, _HASH, _PERCENT = b"\r#%"  # `in` is far faster for a byte than for `bytes`.
 
 
@@ -590,11 +584,9 @@ def _described(record: bytes, now_unix_ms: int) -> tuple[bytes, bytes, bytes, by
     """Return (content type, `Cache-Control`, header line with the remaining time to live, value) of a record."""
     expires_unix_ms, content_type, value = unpack_record(record)
     left_s = max(0, (expires_unix_ms - now_unix_ms) // 1000)
-    freshness = _MUST_ASK
+    freshness = MUST_ASK
     if _CR in content_type:
-        content_type, _, kept_s = content_type.partition(b"\r\n" + _KEPT_FOR)
-        if kept_s:
-            freshness = b"max-age=%d" % (min(int(kept_s), left_s) if expires_unix_ms else int(kept_s))
+        content_type, freshness = cache_control.split(content_type, left_s if expires_unix_ms else None)
     return content_type, freshness, b"X-Zephyr-Ttl: %d\r\n" % left_s if expires_unix_ms else b"", value
 
 

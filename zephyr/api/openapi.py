@@ -14,7 +14,7 @@ import msgspec
 from msgspec import Meta
 
 from zephyr import __version__
-from zephyr.api import batch, contract, errors, scan
+from zephyr.api import batch, cache_control, contract, errors, scan
 from zephyr.api.contract import PARAMETERS
 from zephyr.api.errors import FAILURES, Problem
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
@@ -368,8 +368,8 @@ def _headers() -> dict[str, Json]:
         "ETag": {**header("The version: the same on every replica.", ETAG_PATTERN), "required": True},
         "Last-Modified": header("When this version was written.", " GMT$"),
         "Cache-Control": header(
-            "Of a value: `no-cache`, or the `max-age` that its writer allowed; of all else: `no-store`.",
-            "^(max-age=[0-9]+|no-cache|no-store)$",
+            "Of a value: `no-cache`, or its writer's `max-age`, `private` or `no-store`; of all else: `no-store`.",
+            cache_control.SERVED_PATTERN,
         ),
         "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
         "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
