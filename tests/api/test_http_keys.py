@@ -177,7 +177,7 @@ async def test_a_flush_that_cannot_be_done_says_so_and_removes_nothing():
 async def test_a_refused_request_leaves_the_connection_usable():
     cases = [
         ("GET", "/kv", 404, "unknown-page"),
-        ("GET", "/", 404, "unknown-page"),
+        ("GET", "/nowhere", 404, "unknown-page"),
         ("GET", "/scan/", 404, "unknown-page"),
         ("POST", "/batch/", 404, "unknown-page"),
         ("GET", "/cluster/explain", 404, "unknown-page"),

@@ -72,6 +72,34 @@ async def test_the_pages_show_the_node():
         assert (await client.ask("GET", "/debug/timeline?since=yesterday")).problem == "bad-parameter"
 
 
+async def test_the_root_points_to_the_debug_page():
+    async with serving() as served:
+        client = await served.connect()
+        answer = await client.ask("GET", "/")
+        assert (answer.status, answer.headers.get("location")) == (302, "/debug")
+        assert b"/debug" in answer.body, "curl does not follow redirects"
+
+
+async def test_every_key_can_be_explained():
+    spellings = [f"a%{byte:02X}b" for byte in range(256)]
+    spellings += ["%0A", "a%0D%0A", ".", "..", "%2e%2e", "a/../b", "a//b/", "{a}", "[", "a+b;c", "%2525", "%E2%80%A8"]
+    spellings += ["/" * 1024, "%FF" * 1024]
+    async with serving() as served:
+        client = await served.connect()
+        for spelling in spellings:
+            assert (await client.ask("PUT", f"/kv/{spelling}", b"v")).status in {201, 204}
+            answer = await client.ask("GET", f"/cluster/explain/{spelling}")
+            assert answer.status == 200, spelling
+            assert json.loads(answer.body)["replicas"][0]["state"] == "value", spelling
+            served.node.records.clear()
+
+
+async def test_a_path_longer_than_any_page_is_refused_before_it_is_routed():
+    async with serving() as served:
+        client = await served.connect()
+        assert (await client.ask("GET", "/a" + "/" * 32_000)).status == 414
+
+
 @on_both_loops
 async def test_the_api_describes_itself():
     async with serving(replicas=2) as served:

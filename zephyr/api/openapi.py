@@ -171,7 +171,9 @@ def _pages() -> dict[str, Json]:
         "304": _answer("The client already has the current version.", "ETag"),
     }
     itself = {"200": _json("This document.", {"type": "object", "required": ["openapi", "paths"]})}
+    redirect = {"302": _answer("Go to `/debug`.", "Location", "Cache-Control", content={"text/plain": str})}
     return {
+        "/": _read("pages", "root", "The way to the page for people", redirect),
         "/healthz": _read("probes", "healthz", "Whether the event loop works", alive),
         "/livez": _read("probes", "livez", "Whether the event loop works", alive),
         "/readyz": _read(
@@ -373,6 +375,7 @@ def _headers() -> dict[str, Json]:
         ),
         "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
         "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
+        "Location": header("The page for people.", "^/debug$"),
         "Retry-After": header("Seconds after which the client may try again.", "^[0-9]+$"),
         "X-Zephyr-Coordinator": header("The node that answered.", "^[A-Za-z0-9._-]{1,64}$"),
         "X-Zephyr-Replicas": header("Replicas that had answered, of those that were asked.", "^[0-9]+/[0-9]+$"),

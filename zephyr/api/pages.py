@@ -17,7 +17,7 @@ import structlog
 from aiohttp import web
 
 from zephyr.api import contract, debug, errors, openapi
-from zephyr.api.assets import assets
+from zephyr.api.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
 from zephyr.api.connection import CLOSE, HttpLimits, Page
 from zephyr.api.contract import Contract, Target
@@ -27,7 +27,7 @@ from zephyr.api.gather import Gathered, Gatherer
 from zephyr.api.health import health_page
 from zephyr.api.response import Response
 from zephyr.clock import monotonic_s
-from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.events import DrainRequested, EvictionRequested, OperatorEvent
 from zephyr.gossip.certificate import Stub
 from zephyr.metrics import Metrics
@@ -40,6 +40,8 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 EXPLAIN_PREFIX = "/cluster/explain/"
 """Path of explanations. A key follows, as under `/kv/`."""
+PATH_BYTES_MAX = len(EXPLAIN_PREFIX) + 3 * KEY_BYTES_MAX
+"""The longest path of any page. aiohttp's router takes quadratic time in the number of slashes."""
 _EVENT_STREAM = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
@@ -79,6 +81,7 @@ class Pages:
         )  # fmt: skip
         self.application.add_routes(
             [
+                web.get("/", self._root),
                 web.get("/healthz", self._alive),
                 web.get("/livez", self._alive),
                 web.get("/readyz", self._ready),
@@ -96,7 +99,7 @@ class Pages:
                 web.get("/debug/hotkeys", self._hot_keys),
                 web.get("/debug/certificate/{id:[^/]*}", self._certificate),
                 web.get("/debug/events", self._events),
-                web.get(EXPLAIN_PREFIX + "{key:.*}", self._explain),
+                web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
                 web.post("/cluster/evict/{id:[^/]*}", self._evict),
                 web.post("/cluster/drain/{id:[^/]*}", self._drain),
                 web.delete("/cluster/drain/{id:[^/]*}", self._drain),
@@ -161,6 +164,13 @@ class Pages:
         if self.node is None:
             raise RefusedError(errors.NOT_READY, "the node is starting")
         return self.node
+
+    async def _root(self, _request: web.Request) -> web.Response:
+        """Redirect a browser to the debug page, and tell a user of curl where to go."""
+        text = b"ZephyrCache: %b shows the cluster, /kv/{key} holds the values, /openapi.json describes the API.\n"
+        response = self._page(text % PAGE_PATH, b"text/plain; charset=utf-8", 302)
+        response.headers["Location"] = PAGE_PATH.decode()
+        return response
 
     async def _alive(self, _request: web.Request) -> web.Response:
         """Answer without conditions. The answer shows that the event loop works."""
