@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import tracemalloc
 from base64 import b64encode
 from collections.abc import Sequence
 from typing import Any
@@ -193,6 +195,38 @@ def test_a_body_that_is_no_list_of_operations_is_refused_as_a_whole(body):
         read(body)
     assert (refused.value.problem.status, refused.value.problem.name) == (400, "malformed-request")
     assert len(refused.value.detail) < 200
+
+
+def test_a_batch_that_is_cut_off_inside_a_string_is_refused():
+    """The body is so long that a quadratic parser would take hours, and run into the timeout of all tests."""
+    value = json.dumps([{"id": number, "name": "x"} for number in range(100_000)])
+    with pytest.raises(RefusedError, match="Unterminated string"):
+        read(json.dumps([{"op": "put", "key": "a", "value": value}])[:-100].encode())
+
+
+@pytest.mark.parametrize(
+    ("start", "repeated", "end"),
+    [
+        (b'[{"op":"get","key":"', b"%41", b'"}]'),
+        (b'[{"op":"put","key":"a","value":"', b"AA\\n", b'"}]'),
+        (b'[{"op":"put","key":"a","value":"","ttl":"', b"1s", b'"}]'),
+        (b'[{"op":"put","key":"a","value":"","ttl":', b"9", b"}]"),
+        (b'["\\\\",', b"[],", b'""]'),
+        (b'["\\"",', b"{},", b'""]'),
+        (b"[", b'"ab",', b'""]'),
+        (b"[", b'{"a":', b""),
+    ],
+)
+def test_reading_a_batch_takes_memory_in_proportion_to_its_size(start, repeated, end):
+    body = start + repeated * ((2 << 20) // len(repeated)) + end
+    tracemalloc.start()
+    try:
+        with contextlib.suppress(RefusedError):
+            assert read(body).due(0) == []
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < 8 * len(body)
 
 
 def test_a_long_batch_of_strings_is_read():

@@ -12,11 +12,9 @@ outcomes to `take`. The module is pure: it does no I/O and never waits.
 from __future__ import annotations
 
 import json
-import re
 from base64 import b64decode, b64encode
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from itertools import islice
 from typing import Any, TypeAlias
 
 import msgspec
@@ -50,7 +48,6 @@ ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch ar
 BAD_OPERATION = Problem("bad-operation", 400, "The operation cannot be read")
 
 _TOO_LARGE = errors.problem_members(ANSWER_TOO_LARGE, "read it by itself")
-_TOKEN = re.compile(rb'"[^"\\]*+(?:\\.[^"\\]*+)*+"|[\[\]{},:]', re.DOTALL)
 _Operation: TypeAlias = tuple[int, ReadRequest | WriteRequest]
 """The place of an operation in the batch, and its request."""
 
@@ -202,7 +199,7 @@ class Batch:
 
 def _items(body: bytes) -> list[Any]:
     """Read a JSON list. Raises `RefusedError` (400)."""
-    if len(body) > SHORT_BODY_BYTES_MAX and next(islice(_TOKEN.finditer(body), TOKENS_MAX, None), None) is not None:
+    if len(body) > SHORT_BODY_BYTES_MAX and _has_too_many_tokens(body):
         raise RefusedError(errors.MALFORMED, f"a batch of this length has at most {TOKENS_MAX} JSON tokens")
     try:
         # As a constant, `int` refuses NaN and Infinity, which Python accepts, but which are not JSON.
@@ -213,6 +210,16 @@ def _items(body: bytes) -> list[Any]:
     if not isinstance(items, list):
         raise RefusedError(errors.MALFORMED, "a batch is a JSON list of operations")
     return items
+
+
+def _has_too_many_tokens(body: bytes) -> bool:
+    """Count the strings and punctuation of any text, valid JSON or not, in a fixed number of passes."""
+    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
+    strings = unescaped.count(b'"') // 2
+    if strings > TOKENS_MAX:
+        return True
+    between_strings = b"".join(unescaped.split(b'"')[::2])
+    return strings + sum(map(between_strings.count, b"[]{},:")) > TOKENS_MAX
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any] | RefusedError:

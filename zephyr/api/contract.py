@@ -121,6 +121,8 @@ def parse_key(path: bytes, prefix: bytes = KV_PREFIX) -> bytes:
     Raises `RefusedError`: 404 for an empty key, 400 for a malformed `%`, 414 for more than `KEY_BYTES_MAX` bytes.
     """
     key = path[len(prefix) :]
+    if len(key) > 3 * KEY_BYTES_MAX:  # Decoding takes eighty times the size of the text.
+        raise RefusedError(errors.KEY_TOO_LONG, f"the key has more than {KEY_BYTES_MAX} bytes")
     return checked_key(percent_decoded(key, errors.BAD_KEY, "the key"))
 
 
