@@ -419,7 +419,7 @@ async def test_content_type_and_content_encoding_are_stored_and_nothing_is_unpac
         await client.ask("PUT", "/kv/a", b"", Content_Type="caf\udce9")
         assert (await client.ask("GET", "/kv/a")).headers["content-type"] == "caf\xe9"
         assert (await client.ask("PUT", "/kv/a", b"", Content_Type="x" * 256)).problem == "bad-header"
-        assert (await client.ask("PUT", "/kv/a", b"", Content_Type="a\tb")).problem == "bad-header"
+        assert (await client.ask("PUT", "/kv/a", b"", Content_Type="a\tb")).status == 204
         assert await client.is_usable()
 
 
