@@ -16,6 +16,19 @@ from bench.rows import Measured, Row
 BEGIN = "<!-- table: begin -->"
 END = "<!-- table: end -->"
 _COLUMNS = ("row", "what", "ours", "baseline", "value", "goal", "verdict", "CPU us", "command")
+DOCUMENTED_ROWS = (
+    "http-get",
+    "http-put",
+    "http-get-remote",
+    "http-growth-put",
+    "batch-put",
+    "batch-get",
+    "redis-get",
+    "redis-put",
+    "memory-long-keys",
+    "eviction-sieve",
+)
+"""Rows that the manual shows. The terminal and the JSON file have all rows, with their goals."""
 
 
 @dataclass(slots=True)
@@ -98,14 +111,14 @@ def update_document(findings: list[Finding], path: Path) -> None:
     if not begin or not end:
         raise ValueError(f"{path} does not have the markers {BEGIN} and {END}")
     where = machine()
-    seconds = sum(finding.seconds for finding in findings)
     lines = [
-        f"{where['time']}, {where['cpu']}, Python {where['python']}, one run of {seconds / 60:.0f} minutes.",
+        f"Measured on {where['cpu']} with Python {where['python']}, {where['time']}.",
         "",
-        "| " + " | ".join(_COLUMNS) + " |",
-        "|" + "---|" * len(_COLUMNS),
+        "| Row | Measurement | ZephyrCache | Baseline | Ratio | CPU µs, ours / baseline |",
+        "|---|---|---|---|---|---|",
     ]
     for finding in findings:
-        *cells, command = finding.cells()
-        lines.append("| " + " | ".join([*cells, f"`{command}`"]) + " |")
+        name, what, ours, baseline, ratio, _goal, _verdict, cpu, _command = finding.cells()
+        if name in DOCUMENTED_ROWS:
+            lines.append(f"| `{name}` | {what} | {ours} | {baseline} | {ratio} | {cpu} |")
     path.write_text("\n".join([before + begin, *lines, end + after]), encoding="utf-8")

@@ -1,4 +1,4 @@
-# A ZephyrCache cluster of three nodes, and one etcd. docs/kubernetes.md explains it.
+# A ZephyrCache cluster of three nodes, and one etcd. docs/containers.md explains it.
 #
 #     kubectl apply -f deploy/kubernetes.yml
 #

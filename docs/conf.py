@@ -12,7 +12,7 @@ from sphinx.application import Sphinx
 
 project = "ZephyrCache"
 copyright = "the authors of ZephyrCache"  # noqa: A001  # Sphinx wants this name
-extensions = ["myst_parser"]
+extensions = ["myst_parser", "sphinxcontrib.mermaid"]
 root_doc = "README"
 include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/**"]
 exclude_patterns = [".venv", "build"]
@@ -25,13 +25,17 @@ html_show_sphinx = False
 myst_heading_anchors = 3
 """Anchors like GitHub's, so that links to sections work in both places. A missing one is a warning, and fails."""
 
+myst_fence_as_directive = ["mermaid"]
+mermaid_height = "auto"
+mermaid_fullscreen = False
+
 LINK = re.compile(r"\[([^]]+)]\(([\w./-]+)\.md\)")
 
 
 def add_navigation(_app: Sphinx, document: str, source: list[str]) -> None:
     """Add the list of pages to the two documents that have one, where readers do not see it."""
     if document == "README":
-        rows = re.findall(r"^\| ([^|]+) \| (\[.+) \|$", source[0].partition("\n## Documents\n")[2], re.MULTILINE)
+        rows = re.findall(r"^\| ([^|]+) \| (\[.+) \|$", source[0].partition("\n## Documentation\n")[2], re.MULTILINE)
         for title, links in rows:
             pages = [f"{name} <{path}>" for name, path in LINK.findall(links)]
             source[0] += _tree(f":caption: {title.capitalize()}", *pages)

@@ -8,6 +8,8 @@ from pathlib import Path
 import click
 import pytest
 
+from bench import __main__ as bench
+from bench.report import DOCUMENTED_ROWS, Finding, update_document
 from zephyr.cli import zephyr
 
 ROOT = Path(__file__).parents[1]
@@ -67,7 +69,7 @@ def test_python_programs_are_those_that_make_installed(page):
 
 
 def test_each_row_of_the_page_about_convergence_names_a_test():
-    rows = re.findall(r"\| `(\w+)` \|$", (ROOT / "docs/convergence.md").read_text(), re.MULTILINE)
+    rows = re.findall(r"\| `(\w+)` \|$", (ROOT / "docs/failure-testing.md").read_text(), re.MULTILINE)
     files = ("end_to_end/test_convergence.py", "containers/test_container_convergence.py")
     names = re.findall(r"def (test_\w+)", "".join((ROOT / "tests" / file).read_text() for file in files))
     assert len(rows) > 5
@@ -77,3 +79,46 @@ def test_each_row_of_the_page_about_convergence_names_a_test():
 def test_all_pages_are_in_the_table_of_the_readme():
     text = (ROOT / "README.md").read_text()
     assert not [page.name for page in ROOT.glob("docs/*.md") if f"(docs/{page.name})" not in text]
+
+
+def anchors(page):
+    """Return the anchors that a Git host gives the headings of a page."""
+    prose = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+    titles = re.findall(r"^#+ (.+)", prose, re.MULTILINE)
+    return {re.sub(r"[^\w -]", "", title).lower().replace(" ", "-") for title in titles}
+
+
+def references():
+    """Yield each mention of a page in code or configuration, and each relative link of a page, with its base."""
+    folders = (".ci", "bench", "chaos", "deploy", "docs", "examples", "monitoring", "reference", "tests", "zephyr")
+    files = [*ROOT.glob("*.md"), *ROOT.glob("setup.*"), ROOT / "Makefile"]
+    for file in [*files, *(file for folder in folders for file in (ROOT / folder).rglob("*"))]:
+        if file.is_file() and file.suffix not in {".pyc", ".png", ".so"}:
+            text = file.read_text(errors="replace")
+            yield from ((file, ROOT, target) for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", text))
+            if file.suffix == ".md":
+                yield from ((file, file.parent, target) for target in re.findall(r"]\(([^:)]+)\)", text))
+
+
+def test_each_page_and_anchor_that_the_repository_names_exists():
+    found, broken = list(references()), []
+    for file, base, target in found:
+        path, _, anchor = target.partition("#")
+        page = base / path if path else file
+        if not page.exists() or (anchor and anchor not in anchors(page)):
+            broken.append(f"{file.relative_to(ROOT)}: {target}")
+    assert len(found) > 100
+    assert not broken, "\n".join(broken)
+
+
+def test_the_benchmarks_write_the_rows_and_columns_that_the_page_shows(tmp_path):
+    def without_figures(text):
+        return re.sub(r"^Measured on .*|^(\| `[\w-]+` \|[^|]+\|).*", r"\1", text, flags=re.MULTILINE)
+
+    committed = (ROOT / bench.DOCUMENT).read_text()
+    page = tmp_path / "page.md"
+    page.write_text(committed)
+    rows = sorted(bench.selected([]), key=lambda row: bench.GROUPS.index(row.group))
+    update_document([Finding(row, None) for row in rows], page)
+    assert without_figures(page.read_text()) == without_figures(committed)
+    assert set(DOCUMENTED_ROWS) <= {row.name for row in rows}

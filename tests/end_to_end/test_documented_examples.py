@@ -18,21 +18,22 @@ from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
+from waiting import WAIT_MAX_S
 
 from zephyr.chaos.drivers.processes import START_MAX_S, on_loopback
 
 ROOT = Path(__file__).parents[2]
 SHELL_EXAMPLES = [
-    ("README.md", "First requests"),
     ("docs/tutorial.md", "2. Store and read a value"),
-    ("docs/http.md", "The HTTP API"),
-    ("docs/http.md", "Conditions"),
-    ("docs/http.md", "Many keys"),
-    ("docs/http.md", "Answers"),
-    ("docs/http.md", "Removing many keys"),
-    ("docs/http.md", "The health of the cluster"),
-    ("docs/resize.md", "Look first"),
-    ("docs/web-application.md", "One process makes the value"),
+    ("docs/http.md", "HTTP API"),
+    ("docs/http.md", "Conditional requests"),
+    ("docs/http.md", "Batches"),
+    ("docs/http.md", "Listing keys"),
+    ("docs/http.md", "Response headers"),
+    ("docs/http.md", "Flushing by prefix"),
+    ("docs/http.md", "Cluster health"),
+    ("docs/operations.md", "Previewing a change"),
+    ("docs/web-application.md", "Preventing a cache stampede"),
 ]
 SHELL = f"""
 set -euo pipefail
@@ -72,7 +73,7 @@ def nodes(tmp_path_factory):
 
 def is_ready(node):
     try:
-        with urllib.request.urlopen(f"http://{node.http}/readyz", timeout=5) as answer:
+        with urllib.request.urlopen(f"http://{node.http}/readyz", timeout=WAIT_MAX_S) as answer:
             return answer.status == 200
     except OSError:
         return False
@@ -83,11 +84,14 @@ def on_these(nodes, text):
     return re.sub(r"127\.0\.0\.1:808(\d)", lambda port: nodes[int(port[1]) % len(nodes)].http, text)
 
 
-@pytest.mark.parametrize(("document", "title"), SHELL_EXAMPLES)
-def test_commands_run_as_they_are_written(nodes, document, title):
+def shell_lines(document, title):
+    return "".join(re.findall(r"```(?:sh|console)\n(.*?)```", section(document, title), re.DOTALL)).splitlines()
+
+
+def typed(nodes, lines):
+    """Run the commands among these lines, and return their output."""
     if shutil.which("curl") is None:
         pytest.skip("CURL IS MISSING: the commands of the documents were not tried")
-    lines = [line[4:] for line in section(document, title).splitlines() if line.startswith("    ")]
     # Where a block shows output too, its commands begin with a dollar sign.
     commands = [line[2:] for line in lines if line.startswith("$ ")]
     commands = commands or [line for line in lines if not line.startswith(". .venv")]
@@ -95,13 +99,23 @@ def test_commands_run_as_they_are_written(nodes, document, title):
     environment = {**os.environ, "ZEPHYR_URL": f"http://{nodes[0].http}"}
     done = subprocess.run(
         ["bash", "-c", SHELL + on_these(nodes, "\n".join(commands))],
-        env=environment, capture_output=True, text=True, timeout=60, check=False,
+        env=environment, capture_output=True, text=True, timeout=WAIT_MAX_S, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
+    return done.stdout
 
 
-def test_the_python_of_the_readme_prints_the_value(nodes, capsys):
-    [code] = re.findall(r"```python\n(.*?)```", section("README.md", "First requests"), re.DOTALL)
+@pytest.mark.parametrize(("document", "title"), SHELL_EXAMPLES)
+def test_commands_run_as_they_are_written(nodes, document, title):
+    typed(nodes, shell_lines(document, title))
+
+
+def test_the_readme_shows_the_real_output_of_its_examples(nodes, capsys):
+    text = section("README.md", "First requests")
+    [session] = re.findall(r"```console\n(.*?)```", text, re.DOTALL)
+    lines = session.splitlines()
+    assert typed(nodes, lines) == "".join(line for line in lines if not line.startswith("$ "))
+    [code] = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     exec(on_these(nodes, code), {})  # noqa: S102  # the README's own
     assert capsys.readouterr().out == "b'hello'\n"
 
