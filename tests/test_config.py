@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import math
+import os
 
 import pytest
 from hypothesis import given
@@ -34,8 +35,8 @@ CLUSTER_EXPECTED = "1 to 64 of the characters A-Z a-z 0-9 . _ - and not members 
 
 @pytest.fixture(autouse=True)
 def no_settings_of_this_shell(monkeypatch):
-    for name in [*SPECS, "config", "url"]:
-        monkeypatch.delenv(environment_variable(name), raising=False)
+    for variable in [variable for variable in os.environ if variable.upper().startswith("ZEPHYR")]:
+        monkeypatch.delenv(variable)
 
 
 def run(capsys, *arguments):
@@ -123,7 +124,7 @@ def test_a_text_that_is_no_duration_is_refused(text):
         ("zone", "a/b", "--zone: 'a/b' is not up to 64 of the characters A-Z a-z 0-9 . _ -"),
         ("cluster", "members", "--cluster: 'members' is not " + CLUSTER_EXPECTED),
         ("host", "a:1", "--host: 'a:1' is not an IP address or a host name, without a port"),
-        ("http", ":8080", "--http: ':8080' is not PORT or HOST:PORT"),
+        ("http", "h:", "--http: 'h:' is not PORT or HOST:PORT"),
         ("http", "65536", "--http: '65536' is not PORT or HOST:PORT"),
         ("http", "host:65536", "--http: 'host:65536' is not PORT or HOST:PORT"),
         ("advertise", "a b", "--advertise: 'a b' is not " + ADVERTISED_EXPECTED),
@@ -133,9 +134,9 @@ def test_a_text_that_is_no_duration_is_refused(text):
         ("advertise", "http=host:0", "--advertise: 'http=host:0' is not " + ADVERTISED_EXPECTED),
         ("advertise", "http=h:1,h", "--advertise: 'http=h:1,h' is not " + ADVERTISED_EXPECTED),
         ("gossip_profile", "wan", "--gossip-profile: 'wan' is not one of lan, local"),
-        ("etcd", "a:1,b", "--etcd: 'a:1,b' is not HOST:PORT,... or none"),
+        ("etcd", "a:1,b:", "--etcd: 'a:1,b:' is not HOST:PORT,... or none"),
         ("etcd", "", "--etcd: '' is not HOST:PORT,... or none"),
-        ("join", "a:1,b", "--join: 'a:1,b' is not HOST:PORT, dns:NAME:PORT or srv:NAME, separated by commas, or none"),
+        ("join", "a,b:", "--join: 'a,b:' is not HOST:PORT, dns:NAME:PORT or srv:NAME, separated by commas, or none"),
         ("join", "srv:", "--join: 'srv:' is not HOST:PORT, dns:NAME:PORT or srv:NAME, separated by commas, or none"),
         ("lease_ttl", "soon", "--lease-ttl: 'soon' is not a duration such as 500ms, 10s, 2m, 1h or 7d"),
         ("lease_ttl", "1s", "--lease-ttl: 1s is not between 2s and 5m"),
@@ -146,7 +147,7 @@ def test_a_text_that_is_no_duration_is_refused(text):
         ("weight", "11", "--weight: 11 is not between 0.1 and 10"),
         ("read_quorum", "0", "--read-quorum: '0' is not 1, quorum, all or a whole number above 0"),
         ("eviction", "fifo", "--eviction: 'fifo' is not one of sieve, lru"),
-        ("otlp_endpoint", "h:4318", "--otlp-endpoint: 'h:4318' is not a URL such as http://HOST:PORT/PATH"),
+        ("otlp_endpoint", "ftp://h", "--otlp-endpoint: 'ftp://h' is not a URL such as http://HOST:PORT/PATH"),
     ],
 )  # fmt: skip
 def test_each_kind_says_in_one_line_what_it_expects(name, text, expected):
@@ -287,8 +288,8 @@ def test_a_file_has_values_in_tomls_own_types(capsys, settings_file):
         ("lease-ttl = ", "Invalid value"),
         ("leese-ttl = 1", "there is no setting 'leese-ttl'"),
         ("lease-ttl = true", "'lease-ttl' has a value of the wrong type (bool)"),
-        ("zone = 1", "'zone' has a value of the wrong type (int)"),
-        ("replicas = 2.0", "'replicas' has a value of the wrong type (float)"),
+        ("host = 1", "'host' has a value of the wrong type (int)"),
+        ("replicas = 2.5", "'2.5' is not a whole number"),
         ("join = [1]", "'join' has a value of the wrong type (list)"),
         ("[http]\nport = 1", "'http' has a value of the wrong type (dict)"),
         ("lease-ttl = 3\nlease_ttl = 4", "'lease_ttl' is there twice"),

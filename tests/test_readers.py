@@ -42,7 +42,7 @@ REFUSED = {
     readers.parse_boolean: ["", "2", "maybe"],
     readers.parse_quorum: ["0", "-1", "any"],
     readers.parse_typed_address: ["", ":", "a:", "a:65536", "fd00::1:2379", "a:1/v3", "u:p@a:1", "10.0.0.1.80", "-"],
-    readers.parse_base64: ["a", "=", "two words", "YQ==YQ==", "caf\u00e9"],
+    readers.parse_base64: ["a", "=", "two words", "user-id", "YQ==YQ==", "caf\u00e9"],
 }
 
 

@@ -17,11 +17,34 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Literal
 
+from zephyr.address_settings import ALL_ADDRESSES as ALL_ADDRESSES
+from zephyr.address_settings import (
+    DEFAULT_PORTS,
+    ETCD_PORT,
+    parse_advertised,
+    parse_etcd_endpoints,
+    parse_host,
+    parse_listener,
+    parse_seeds,
+    parse_url,
+)
+from zephyr.address_settings import LISTENERS as LISTENERS
+from zephyr.address_settings import LOOPBACK as LOOPBACK
+from zephyr.address_settings import SEEDS_MAX as SEEDS_MAX
 from zephyr.errors import ConfigError
+from zephyr.readers import (
+    advice_of,
+    parse_number,
+    parse_quorum,
+    parse_size_bytes,
+    parse_whole_number,
+    parse_word,
+    unquoted,
+)
 from zephyr.readers import format_address as format_address
 from zephyr.readers import parse_address as parse_address
 from zephyr.readers import parse_duration_s as parse_duration_s
-from zephyr.readers import parse_number, parse_size_bytes
+from zephyr.redact import MASK, redact_url
 
 NODE_ID_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 CLUSTER_NAMES_RESERVED = frozenset({"members", "ring"})
@@ -33,8 +56,6 @@ SLOTS: Final = 16384
 """Number of hash slots, the same as in Redis Cluster."""
 HASH_VERSION = 1
 """Version of the placement: CRC16 slots, mmh3 64-bit tokens, midpoint walk. Any change to it needs a new number."""
-SEEDS_MAX = 64
-"""Limit of the seeds in `--join`. One seed that answers is enough."""
 MEMBERS_MAX = 200
 """Largest ring. A larger one is refused, because a ring's table is built from members x virtual nodes."""
 
@@ -43,8 +64,16 @@ Kind = Literal[
     "duration", "bytes", "count", "number", "quorum", "url",
 ]  # fmt: skip
 
-_HOST_NAME = re.compile(r"[A-Za-z0-9._-]{1,253}")
-_URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
+FILE_SETTINGS = frozenset({"gossip_keyring", "etcd_ca", "etcd_cert", "etcd_key"})
+"""Settings that hold a path."""
+_SYNONYMS = {
+    "trace": "debug", "verbose": "debug", "information": "info", "notice": "info", "warn": "warning", "err": "error",
+    "critical": "error", "fatal": "error", "text": "console", "plain": "console", "pretty": "console",
+    "allkeys-lru": "lru",
+}  # fmt: skip
+"""Our choices by the words that other tools use for them."""
+_COMMENT = re.compile(r"[ \t]#.*")
+_SHOWN_CHARACTERS_MAX = 200
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,7 +98,8 @@ def _setting(
     choices: tuple[str, ...] = (),
     secret: bool = False,
 ) -> Any:  # a dataclass field, typed by its annotation
-    return field(default=default, metadata={"spec": Spec(kind, help_text, low, high, choices, secret)})
+    spec = Spec(kind, help_text, low, high, choices, secret)
+    return field(default=default, repr=not secret and kind != "url", metadata={"spec": spec})
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,9 +114,13 @@ class Settings:
         "Address at which this node listens; 0.0.0.0 or :: for all addresses. "
         "Default: 127.0.0.1, or :: with --advertise.",
     )
-    http: str = _setting("8080", "listener", "Listener for clients: a port of --host, or HOST:PORT.")
-    gossip: str = _setting("7946", "listener", "Listener for gossip, by UDP and TCP: a port of --host, or HOST:PORT.")
-    peer: str = _setting("7846", "listener", "Listener for peers: a port of --host, or HOST:PORT.")
+    http: str = _setting(
+        str(DEFAULT_PORTS["http"]), "listener", "Listener for clients: a port of --host, or HOST:PORT."
+    )
+    gossip: str = _setting(
+        str(DEFAULT_PORTS["gossip"]), "listener", "Listener for gossip, by UDP and TCP: a port of --host, or HOST:PORT."
+    )
+    peer: str = _setting(str(DEFAULT_PORTS["peer"]), "listener", "Listener for peers: a port of --host, or HOST:PORT.")
     processes: int = _setting(
         1,
         "count",
@@ -120,10 +154,16 @@ class Settings:
         86400.0, "duration", "Time for which gossip remembers a member that died or left.", low=1, high=30 * 86400
     )
     etcd: tuple[str, ...] = _setting(
-        ("127.0.0.1:2379",), "addresses", "etcd endpoints HOST:PORT,..., or none to run with gossip alone."
+        (format_address(LOOPBACK, ETCD_PORT),),
+        "addresses",
+        "etcd endpoints HOST:PORT,..., or none to run with gossip alone. https:// before them turns TLS on.",
     )
-    etcd_ca: str = _setting("", "text", "File of PEM certificates that sign etcd's certificate. It turns TLS on.")
-    etcd_cert: str = _setting("", "text", "File of this node's PEM client certificate for etcd.")
+    etcd_ca: str = _setting(
+        "",
+        "text",
+        "File of the PEM CA certificates that verify etcd. It turns TLS on. Default with TLS: the system's CAs.",
+    )
+    etcd_cert: str = _setting("", "text", "File of this node's PEM client certificate for etcd. It turns TLS on.")
     etcd_key: str = _setting("", "text", "File of the PEM key of --etcd-cert.")
     etcd_user: str = _setting("", "text", "User name for etcd, used with --etcd-password.")
     etcd_password: str = _setting(
@@ -132,7 +172,7 @@ class Settings:
     etcd_timeout: float = _setting(
         2.0, "duration", "Deadline of each etcd call. Two calls fit between two keep-alives.", low=0.1, high=60
     )
-    replicas: int = _setting(3, "count", "Copies of each key (N). All nodes need the same value.", low=1, high=7)
+    replicas: int = _setting(3, "count", "Replication factor (N). All nodes need the same value.", low=1, high=7)
     read_quorum: str = _setting("quorum", "quorum", "Replicas that must answer a read: 1, quorum, all or a number.")
     write_quorum: str = _setting(
         "quorum", "quorum", "Replicas that must acknowledge a write: 1, quorum, all or a number."
@@ -143,7 +183,7 @@ class Settings:
     memory: int = _setting(
         256 << 20,
         "bytes",
-        "Memory for the data that this node keeps. The process needs about 80 MiB more.",
+        "Memory for the data that this node keeps. Allow the process 100 MiB plus four thirds of this.",
         low=1 << 20,
         high=1 << 40,
     )
@@ -223,6 +263,8 @@ class Settings:
         "url",
         "URL of an OpenTelemetry collector for requests with a traceparent, such as http://collector:4318/v1/traces.",
     )
+    etcd_https: bool = False
+    """Whether an endpoint of `etcd` came with https://. It has no flag: `validated` sets it."""
 
     @property
     def mapped(self) -> dict[str, str]:
@@ -232,7 +274,7 @@ class Settings:
     @property
     def etcd_tls(self) -> bool:
         """Whether connections to etcd use TLS. Without `etcd_ca`, the system's root certificates verify etcd."""
-        return bool(self.etcd_ca or self.etcd_cert)
+        return bool(self.etcd_https or self.etcd_ca or self.etcd_cert)
 
     @property
     def lease_ttl_s(self) -> int:
@@ -269,14 +311,8 @@ GOSSIP_PACES = {
 """Paces by the name in `--gossip-profile`. Their figures come from memberlist, whose users tuned them for a decade."""
 
 
-LISTENERS = ("http", "peer", "gossip")
-"""Settings of the listeners. Each listener has a port of its own."""
-LOOPBACK = "127.0.0.1"
-ALL_ADDRESSES = "::"
-"""Host at which a listener receives both IPv6 and IPv4."""
-
-SPECS: dict[str, Spec] = {item.name: item.metadata["spec"] for item in fields(Settings)}
-DEFAULTS: dict[str, Any] = {item.name: item.default for item in fields(Settings)}
+SPECS: dict[str, Spec] = {item.name: item.metadata["spec"] for item in fields(Settings) if item.metadata}
+DEFAULTS: dict[str, Any] = {item.name: item.default for item in fields(Settings) if item.metadata}
 
 
 def flag(name: str) -> str:
@@ -296,15 +332,33 @@ def parse_setting(name: str, text: str) -> Any:
     """
     spec = SPECS[name]
     try:
-        value = _READ[spec.kind](text.strip())
-    except (ValueError, OverflowError):
-        raise ConfigError(f"{flag(name)}: {text!r} is not {_EXPECTED[spec.kind]}") from None
-    if spec.choices and value not in spec.choices:
-        raise ConfigError(f"{flag(name)}: {text!r} is not one of {', '.join(spec.choices)}")
+        value = _read(name, text)
+    except ValueError as error:
+        expected = f"one of {', '.join(spec.choices)}" if spec.choices else _EXPECTED[spec.kind]
+        raise ConfigError(f"{flag(name)}: {_shown(text)!r} is not {expected}{advice_of(error)}") from None
     if (spec.low is not None and value < spec.low) or (spec.high is not None and value > spec.high):
         low, high = (format_value(spec, bound) for bound in (spec.low, spec.high))
-        raise ConfigError(f"{flag(name)}: {text} is not between {low} and {high}")
+        raise ConfigError(f"{flag(name)}: {' '.join(_shown(text).split())} is not between {low} and {high}")
     return value
+
+
+def _read(name: str, text: str) -> Any:
+    spec = SPECS[name]
+    if spec.secret:
+        return text.strip()
+    if spec.kind != "text" or spec.choices:  # An env file leaves comments in, but a path can contain ` #`.
+        text = _COMMENT.sub("", text)
+    text = unquoted(text)
+    if spec.choices:
+        return parse_word(text, spec.choices, _SYNONYMS)
+    if spec.kind == "listener":
+        return parse_listener(text, DEFAULT_PORTS[name])
+    return _READ[spec.kind](text)
+
+
+def _shown(text: str) -> str:
+    text = redact_url(text)
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}..."
 
 
 _EXPECTED: dict[str, str] = {
@@ -326,59 +380,6 @@ _EXPECTED: dict[str, str] = {
 }
 
 
-def _parse_listener(text: str) -> str:
-    parse_address(text if ":" in text else f"{LOOPBACK}:{text}")
-    return text
-
-
-def _parse_host(text: str) -> str:
-    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
-    if host and not _HOST_NAME.fullmatch(host):
-        ipaddress.ip_address(host)
-    return host
-
-
-def _parse_advertised(text: str) -> str:
-    if "=" not in text:
-        return _parse_host(text)
-    for listener, address in (part.split("=") for part in text.split(",")):
-        host, port = parse_address(address)
-        if listener not in LISTENERS or not _parse_host(host) or not port:
-            raise ValueError(text)
-    return text
-
-
-def _parse_addresses(text: str) -> tuple[str, ...]:
-    if text == "none":  # An empty text is a variable without a value, and must not make a cluster without etcd.
-        return ()
-    addresses = tuple(part.strip() for part in text.split(","))
-    for address in addresses:
-        parse_address(address)
-    return addresses
-
-
-def _parse_seeds(text: str) -> tuple[str, ...]:
-    if text in ("", "none"):
-        return ()
-    seeds = tuple(part.strip() for part in text.split(","))
-    if len(seeds) > SEEDS_MAX:
-        raise ValueError(text)
-    for seed in seeds:
-        scheme, separator, name = seed.partition(":")
-        if separator and scheme == "srv":
-            if not name or ":" in name:
-                raise ValueError(text)
-        else:
-            parse_address(name if separator and scheme == "dns" else seed)
-    return seeds
-
-
-def _parse_quorum(text: str) -> str:
-    if text not in ("quorum", "all") and int(text) < 1:
-        raise ValueError(text)
-    return text
-
-
 def _parse_name(text: str) -> str:
     if not NODE_ID_PATTERN.fullmatch(text):
         raise ValueError(text)
@@ -395,30 +396,23 @@ def _parse_cluster(text: str) -> str:
     return _parse_name(text)
 
 
-def _parse_url(text: str) -> str:
-    if text and not _URL.fullmatch(text):
-        raise ValueError(text)
-    return text
-
-
 _READ: dict[Kind, Callable[[str], Any]] = {
     "text": str,
     "id": _parse_name,
     "zone": _parse_zone,
     "cluster": _parse_cluster,
-    "host": _parse_host,
-    "listener": _parse_listener,
-    "advertised": _parse_advertised,
-    "addresses": _parse_addresses,
-    "seeds": _parse_seeds,
+    "host": parse_host,
+    "advertised": parse_advertised,
+    "addresses": parse_etcd_endpoints,
+    "seeds": parse_seeds,
     "duration": parse_duration_s,
     "bytes": parse_size_bytes,
-    "count": int,
+    "count": parse_whole_number,
     "number": parse_number,
-    "quorum": _parse_quorum,
-    "url": _parse_url,
+    "quorum": parse_quorum,
+    "url": parse_url,
 }
-"""Parsers by kind. Each raises ValueError or OverflowError for a text that does not fit."""
+"""Readers of the kinds that need only the text. Each raises ValueError for a text that does not fit."""
 
 
 def is_unspecified(host: str) -> bool:
@@ -456,9 +450,20 @@ def _with_listeners(settings: Settings) -> Settings:
     return replace(settings, host=host, **listeners)
 
 
+def _with_etcd_scheme(settings: Settings) -> Settings:
+    """Move the schemes of etcd's endpoints into `etcd_https`. Raises ConfigError if TLS is both on and off."""
+    schemes = {endpoint.rpartition("://")[0] for endpoint in settings.etcd}
+    endpoints = tuple(endpoint.rpartition("://")[2] for endpoint in settings.etcd)
+    settings = replace(settings, etcd=endpoints, etcd_https=settings.etcd_https or "https" in schemes)
+    if "http" in schemes and settings.etcd_tls:
+        cause = "https://" if settings.etcd_https else flag("etcd_ca" if settings.etcd_ca else "etcd_cert")
+        raise ConfigError(f"--etcd: http:// is plain text, but {cause} turns TLS on; use TLS for all endpoints or none")
+    return settings
+
+
 def validated(settings: Settings) -> Settings:
-    """Check the settings against each other, and complete the listeners. Raises ConfigError with one line."""
-    settings = _with_listeners(settings)
+    """Check the settings against each other, and complete the addresses. Raises ConfigError with one line."""
+    settings = _with_etcd_scheme(_with_listeners(settings))
     for name in ("read_quorum", "write_quorum"):
         wanted = getattr(settings, name)
         if settings.quorum(wanted, settings.replicas) > settings.replicas:
@@ -481,10 +486,18 @@ def validated(settings: Settings) -> Settings:
     return settings
 
 
+def format_setting(settings: Settings, name: str) -> str:
+    """Write one of the validated settings for a user."""
+    value = getattr(settings, name)
+    if name == "etcd" and settings.etcd_tls:
+        value = [f"https://{endpoint}" for endpoint in value]
+    return format_value(SPECS[name], value)
+
+
 def format_value(spec: Spec, value: Any) -> str:
-    """Write a setting's value as text that `parse_setting` can read back."""
+    """Write a setting's value as text that `parse_setting` can read back, with its secrets masked."""
     if spec.secret and value:
-        return "********"
+        return MASK
     match spec.kind:
         case "duration":
             return _format_scaled(value, (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)), ("ms", 0.001))
@@ -495,7 +508,7 @@ def format_value(spec: Spec, value: Any) -> str:
         case "number":
             return f"{value:g}"
         case _:
-            return str(value)
+            return redact_url(str(value))
 
 
 def _format_scaled(value: float, units: tuple[tuple[str, int], ...], smallest: tuple[str, float]) -> str:

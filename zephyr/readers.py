@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import binascii
 import codecs
+import contextlib
 import ipaddress
 import math
 import re
@@ -293,9 +294,15 @@ def decode_text(data: bytes, *, bytes_max: int = FILE_BYTES_MAX, errors: str = "
 def parse_base64(text: str) -> bytes:
     """Decode base64 or base64url, padded or not, on one line or wrapped. The time is linear in the length.
 
-    Spaces within a line are refused: such a text is prose, or has lost its `+` in a URL.
+    Plain text must not pass for base64 more often than necessary. So spaces within a line are refused, and outside the
+    standard form, the unused bits of the last character must be zero, as every encoder leaves them.
     """
-    data = text.encode("ascii").strip().translate(_URL_SAFE_TO_STANDARD, b"\r\n").rstrip(b"=")
-    if not data and "=" in text:
-        raise ValueError("only padding")
-    return binascii.a2b_base64(data + b"=" * (-len(data) % 4), strict_mode=True)
+    typed = text.encode("ascii")
+    with contextlib.suppress(binascii.Error):
+        return binascii.a2b_base64(typed, strict_mode=True)
+    standard = typed.strip().translate(_URL_SAFE_TO_STANDARD, b"\r\n")
+    standard += b"=" * (-len(standard) % 4)
+    data = binascii.a2b_base64(standard, strict_mode=True)
+    if binascii.b2a_base64(data, newline=False) != standard:
+        raise ValueError("no encoder writes this")
+    return data

@@ -8,8 +8,10 @@ from __future__ import annotations
 import errno
 import gc
 import io
+import json
 import os
 import sys
+import time
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -21,18 +23,22 @@ from zephyr.cli import client, faults, health, operators, values
 from zephyr.cli.chaos import chaos
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
+from zephyr.cli.environment import unknown_variable_warnings
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_INTERRUPTED,
     EXIT_USAGE,
     CommandError,
+    moment,
     output_option,
     print_json,
+    print_message,
     print_table,
+    print_warnings,
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.top import top
-from zephyr.config import SPECS, Settings, format_value
+from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
 
 
@@ -83,14 +89,18 @@ def _drop_output() -> None:
 
 
 def _complain(line: str, exit_code: int) -> int:
-    click.echo(f"zephyr: {' '.join(line.split())}", err=True)
+    print_message(line)
     return exit_code
 
 
 @click.group(no_args_is_help=False, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
 @click.version_option(__version__, prog_name="zephyr", message="%(prog)s %(version)s")
-def zephyr() -> None:
+@click.pass_context
+def zephyr(context: click.Context) -> None:
     """ZephyrCache: a self-healing distributed cache."""
+    if context.invoked_subcommand != "node":  # A node warns in the format of its log.
+        reads_settings = context.invoked_subcommand in ("config", "doctor")
+        print_warnings(unknown_variable_warnings(resembling="" if reads_settings else "url"))
 
 
 @zephyr.command()
@@ -98,12 +108,28 @@ def zephyr() -> None:
 @click.pass_context
 def node(context: click.Context, /, **_texts: str) -> int:
     """Run one node until it gets SIGTERM or Ctrl-C."""
-    settings = settings_from(context)
+    warnings = unknown_variable_warnings()
+    try:
+        settings = settings_from(context)
+    except ConfigError:
+        print_warnings(warnings)  # A misspelt variable may be the cause.
+        raise
+    _log_warnings(settings, warnings)
     if settings.processes > 1:
         from zephyr.machine import Machine  # noqa: PLC0415  # rarely needed
 
         return Machine(settings, partial(_run, shared_http=settings.http)).run()
     return _run(settings)
+
+
+def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
+    """Write warnings in the log's format. The log itself starts later, once in each process."""
+    if settings.log_format != "json":
+        print_warnings(warnings)
+        return
+    line = {"event": "settings", "level": "warning", "node": settings.id, "timestamp": moment(time.time_ns() // 10**6)}
+    for warning in warnings:
+        click.echo(json.dumps(line | {"detail": warning}), err=True)
 
 
 def _run(settings: Settings, shared_http: str = "") -> int:
@@ -125,10 +151,7 @@ def config() -> None:
 def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
     """Print each setting that a node would have with these flags, and its source."""
     settings = settings_from(context)
-    rows = [
-        (name.replace("_", "-"), format_value(spec, getattr(settings, name)), *source_of(context, name))
-        for name, spec in SPECS.items()
-    ]
+    rows = [(name.replace("_", "-"), format_setting(settings, name), *source_of(context, name)) for name in SPECS]
     if output == "json":
         print_json({name: {"value": text, "source": source, "from": origin} for name, text, source, origin in rows})
     else:

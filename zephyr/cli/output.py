@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from zephyr.errors import ZephyrError
+from zephyr.redact import redact
 
 EXIT_ERROR = 1
 EXIT_UNREACHABLE = 2
@@ -44,6 +45,22 @@ output_option = click.option(
     default="table",
     help="Format of the output. A table is tab-separated in a pipe.",
 )
+
+
+def print_message(text: str) -> None:
+    """Print an error or a warning as one line on stderr, without the credentials of URLs."""
+    click.echo(f"zephyr: {printable(' '.join(redact(text).split()))}", err=True)
+
+
+def print_warnings(texts: Sequence[str]) -> None:
+    """Print a line on stderr for each warning."""
+    for text in texts:
+        print_message(f"warning: {text}")
+
+
+def printable(text: str) -> str:
+    """Escape the characters that could control a terminal."""
+    return "".join(item if item.isprintable() or item in "\t\n" else ascii(item)[1:-1] for item in text)
 
 
 def print_json(document: Any) -> None:
@@ -92,4 +109,4 @@ def moment(unix_ms: int | None) -> str:
 def _cell(value: Any) -> str:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    return "" if value is None else str(value)
+    return "" if value is None else printable(str(value))

@@ -5,14 +5,17 @@ click applies this order and reports the source. `zephyr.config` parses the text
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any, TypeVar
 
 import click
 
+from zephyr.cli.environment import VariableOption
+from zephyr.cli.settings_file import read_settings_file
 from zephyr.config import (
     DEFAULTS,
+    FILE_SETTINGS,
     SPECS,
     Settings,
     environment_variable,
@@ -23,60 +26,21 @@ from zephyr.config import (
 )
 from zephyr.container import default_memory_bytes
 from zephyr.errors import ConfigError
+from zephyr.readers import unquoted
 
-NUMBER_KINDS = frozenset({"duration", "bytes", "number", "count", "quorum", "listener"})
-"""Kinds of settings whose value in a file may be a whole number. A duration is then in seconds."""
-FRACTION_KINDS = frozenset({"duration", "bytes", "number"})
-"""Kinds of settings whose value in a file may be any number."""
 SOURCES = {"COMMANDLINE": "flag", "ENVIRONMENT": "environment", "DEFAULT_MAP": "file", "DEFAULT": "default"}
 """Names of the sources: click's, and those that `zephyr config show` prints."""
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def read_settings_file(path: str) -> dict[str, str]:
-    """Read a TOML file. Return the texts by setting. Raises ConfigError with one line that names the file."""
-    import tomllib  # noqa: PLC0415  # only with --config
-
-    try:
-        document = tomllib.loads(Path(path).read_text(encoding="utf-8"))
-    except OSError as error:
-        raise ConfigError(f"--config: {path}: {error.strerror}") from None
-    except ValueError as error:  # The file is not TOML or not UTF-8.
-        raise ConfigError(f"--config: {path}: {error}") from None
-    texts: dict[str, str] = {}
-    for key, value in document.items():
-        name = key.replace("-", "_")
-        if name not in SPECS:
-            raise ConfigError(f"--config: {path}: there is no setting {key!r}")
-        if name in texts:
-            raise ConfigError(f"--config: {path}: {key!r} is there twice, once with - and once with _")
-        text = _text_from_toml(SPECS[name].kind, value)
-        if text is None:
-            raise ConfigError(f"--config: {path}: {key!r} has a value of the wrong type ({type(value).__name__})")
-        texts[name] = text
-    return texts
-
-
-def _text_from_toml(kind: str, value: Any) -> str | None:
-    """Turn a TOML value into a setting's text. Return None when its type does not fit the setting."""
-    match value:
-        case bool():
-            return None
-        case str():
-            return value
-        case int() if kind in NUMBER_KINDS:
-            return str(value)
-        case float() if kind in FRACTION_KINDS:
-            return repr(value)
-        case list() if kind in ("addresses", "seeds") and all(isinstance(item, str) for item in value):
-            return ",".join(value) or "none"
-        case _:
-            return None
+def _expanded(path: str) -> str:
+    """Expand `~`, which no shell does in a file or after `--flag=`."""
+    return os.path.expanduser(path)  # noqa: PTH111  # pathlib turns an empty path into `.`
 
 
 def _use_settings_file(context: click.Context, _parameter: click.Parameter, path: str | None) -> str | None:
-    if path:
+    if path := _expanded(unquoted(path or "")):
         context.default_map = read_settings_file(path)
     return path
 
@@ -105,6 +69,7 @@ def setting_options(command: Command) -> Command:
         command = click.option(
             flag(name),
             name,
+            cls=click.Option if spec.secret else VariableOption,
             envvar=environment_variable(name),
             default=find_default or format_value(spec, DEFAULTS[name]),
             show_default=told or not spec.secret,
@@ -140,4 +105,5 @@ def settings_from(context: click.Context) -> Settings:
         except ConfigError as error:
             # The user sees a flag, but may not know the variable or the file, so the error names those.
             raise ConfigError(f"{error} (from {origin})" if source in ("environment", "file") else str(error)) from None
+    values |= {name: _expanded(values[name]) for name in FILE_SETTINGS}
     return validated(Settings(**values))

@@ -38,11 +38,10 @@ Invariants:
 
 from __future__ import annotations
 
-import base64
 import io
 import zlib
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -70,6 +69,7 @@ from zephyr.gossip.messages import (
     SyncEntry,
 )
 from zephyr.model import RING_VERSION_BYTES, Member, NodeId
+from zephyr.readers import parse_base64
 from zephyr.wire import MEMBER_CHARACTERS_MAX, MEMBER_STATES, checked_member, is_id
 
 MAGIC = 0x5A
@@ -412,15 +412,12 @@ class Keyring:
 
     @classmethod
     def parse(cls, text: str) -> Keyring:
-        """Read one base64 key per line. Blank lines, lines that begin with #, and repeated keys are skipped.
+        """Read one key per line, in any dialect of base64. Blank lines, # comments and repeated keys are skipped.
 
         Raises ConfigError with one sentence that names the line, but never shows the key.
         """
         keys: dict[bytes, None] = {}
-        for number, line in enumerate(text.splitlines(), start=1):
-            content = line.strip()
-            if not content or content.startswith("#"):
-                continue
+        for number, content in _key_texts(text):
             keys[_parse_key(content, number)] = None
             if len(keys) > KEYS_MAX:
                 raise ConfigError(f"gossip keyring, line {number}: more than {KEYS_MAX} keys")
@@ -429,9 +426,21 @@ class Keyring:
         return cls(tuple(keys))
 
 
+def _key_texts(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each key's first line number and its text. Adjacent lines that fit into one key are a wrapped key."""
+    key_characters = (KEY_BYTES + 2) // 3 * 4
+    first, key = 0, ""
+    for number, line in enumerate([*text.splitlines(), ""], start=1):
+        content = line.lstrip("\ufeff").partition("#")[0].strip()  # Joined files have a byte order mark each.
+        if key and (not content or len(key + content) > key_characters):
+            yield first, key
+            key = ""
+        first, key = (first if key else number), key + content
+
+
 def _parse_key(text: str, line: int) -> bytes:
     try:
-        key = base64.b64decode(text, validate=True)
+        key = parse_base64(text)
     except ValueError:
         raise ConfigError(f"gossip keyring, line {line}: not base64") from None
     if len(key) != KEY_BYTES:
