@@ -247,5 +247,5 @@ groups:
           summary: A certificate for etcd expires soon
           description: >-
             The file of --{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-            Nodes that start after that cannot join.
+            After that, the node loses etcd at its next connection. Renew the file; the node reloads it by itself.
           runbook_url: docs/runbook.md#zephyrcertificateexpires

@@ -26,7 +26,6 @@ import random
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any, TypeAlias, TypeVar, get_args
 
 # gRPC's own log lines do not help, because the log has each failure as an event.
@@ -41,7 +40,8 @@ from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
 from zephyr.clock import monotonic_s
 from zephyr.config import Settings
-from zephyr.errors import ConfigError, EtcdError
+from zephyr.errors import EtcdError
+from zephyr.etcd.tls import Certificates
 from zephyr.events import (
     CheckKeys,
     EtcdCallFailed,
@@ -91,6 +91,9 @@ _CLOSED = ("Socket closed", "Connection reset", "Broken pipe", "GOAWAY")
 """Messages of gRPC for a connection that ended during a call. Chance decides which of them appears."""
 _IDEMPOTENT = (ReadSnapshot, CheckKeys, KeepLeaseAlive, RevokeLease)
 _ELSEWHERE = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+_CANNOT_SERVE = ("rpc not supported for learner", "not capable")
+"""Messages of an etcd member that cannot serve a call, although others can. From etcd 3.6 on, their code is
+`FAILED_PRECONDITION`."""
 _UNCERTAIN = (*_ELSEWHERE, grpc.StatusCode.CANCELLED, grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL)
 _TOKEN_REFUSED = ("user name is empty", "revision of auth store is old", "revision in header is old")
 """Messages of etcd for a call that needs another token, in addition to `UNAUTHENTICATED`. Their codes differ by
@@ -132,8 +135,7 @@ class EtcdClient:
         self._range_end = range_end
         self._emit = emit
         self._rng = rng
-        self._credentials = _credentials(settings)
-        self._certificates = _certificate_ends(settings)
+        self._certificates = Certificates(settings) if settings.etcd_tls else None
         self._counts: Counter[tuple[str, str]] = Counter()
         self._sums_s: defaultdict[tuple[str, str], float] = defaultdict(float)
         """Finished calls, and their total time, by (call, result)."""
@@ -146,12 +148,19 @@ class EtcdClient:
         self._watch: asyncio.Task[None] | None = None
         self._watch_id = 0
         self._closed = False
+        if self._certificates is not None:
+            self._spawn(self._certificates.follow())
+
+    def reload_certificates(self) -> None:
+        """Look for renewed certificates now. The next connection uses them."""
+        if self._certificates is not None:
+            self._certificates.reload()
 
     def metrics(self) -> dict[str, Mapping[Any, Any]]:
         """Return this client's counts by metric, then by label."""
         return {
             "zephyr_etcd_call_seconds": {call: (count, self._sums_s[call]) for call, count in self._counts.items()},
-            "zephyr_certificate_expires_timestamp_seconds": self._certificates,
+            "zephyr_certificate_expires_timestamp_seconds": self._certificates.expiries if self._certificates else {},
         }
 
     def execute(self, effect: EtcdEffect) -> None:
@@ -189,9 +198,11 @@ class EtcdClient:
     def _open_channel(self) -> grpc.aio.Channel:
         """Return a new channel. It connects at its first call, and closes when nothing refers to it any more."""
         address = self._address(self._connection)
-        if self._credentials is None:
+        if self._certificates is None:
             return grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS)
-        return grpc.aio.secure_channel(address, self._credentials, options=_CHANNEL_OPTIONS)
+        pem = self._certificates.pem
+        credentials = grpc.ssl_channel_credentials(pem.authorities, pem.key, pem.chain)
+        return grpc.aio.secure_channel(address, credentials, options=_CHANNEL_OPTIONS)
 
     def _failed(self, connection: int, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it.
@@ -199,7 +210,8 @@ class EtcdClient:
         Other calls on the old connection end by their own deadlines. The watch has no deadline, so this method ends it.
         """
         reason = _reason(self._address(connection), error)
-        if error.code() in _ELSEWHERE and connection == self._connection:
+        if _is_endpoint_at_fault(error) and connection == self._connection:
+            self.reload_certificates()
             self._connection += 1
             self._channel = self._open_channel()
             self._end_watch(self._watch_id, reason)
@@ -252,7 +264,7 @@ class EtcdClient:
                 event = await self._with_token(partial(self._invoke, effect, try_until_s), try_until_s)
             except grpc.aio.AioRpcError as error:
                 reason = self._failed(connection, error)
-                if error.code() in _ELSEWHERE and remaining:
+                if _is_endpoint_at_fault(error) and remaining:
                     await asyncio.sleep(self._rng.uniform(0, RETRY_PAUSE_MAX_S))
                     continue
                 definite = error.code() not in _UNCERTAIN or _is_token_refused(error)
@@ -386,6 +398,10 @@ class EtcdClient:
             self._emit(EtcdWatched(watch_id, revision, tuple(by_revision[revision])))
 
 
+def _is_endpoint_at_fault(error: grpc.aio.AioRpcError) -> bool:
+    return error.code() in _ELSEWHERE or any(words in (error.details() or "") for words in _CANNOT_SERVE)
+
+
 def _is_token_refused(error: grpc.aio.AioRpcError) -> bool:
     details = error.details() or ""
     return error.code() is grpc.StatusCode.UNAUTHENTICATED or any(words in details for words in _TOKEN_REFUSED)
@@ -413,43 +429,3 @@ def _reason(endpoint: str, error: grpc.aio.AioRpcError) -> str:
         tail = details.rpartition(":")[2].strip(" ]") or "unavailable"
         return f"{endpoint}: {tail[:120]}"
     return f"{endpoint}: {details.removeprefix('etcdserver: ')[:200]}"
-
-
-def _certificate_ends(settings: Settings) -> dict[str, float]:
-    """Return the times at which the certificates expire, in unix seconds by setting, as read at the start.
-
-    For a file with several authorities, the last one to expire counts, because any of them may be in use.
-    """
-    if not settings.etcd_ca:
-        return {}
-    from cryptography import x509  # noqa: PLC0415  # slow, and many clusters have no certificates
-
-    def ends(path: str) -> list[float]:
-        try:
-            certificates = x509.load_pem_x509_certificates(Path(path).read_bytes()) if path else []
-        except ValueError:  # gRPC reports its problem with such a file when it connects.
-            return []
-        return [certificate.not_valid_after_utc.timestamp() for certificate in certificates]
-
-    authorities, own = ends(settings.etcd_ca), ends(settings.etcd_cert)
-    found = {"etcd-ca": max(authorities, default=0.0), "etcd-cert": own[0] if own else 0.0}
-    return {setting: end_s for setting, end_s in found.items() if end_s}
-
-
-def _credentials(settings: Settings) -> grpc.ChannelCredentials | None:
-    if not settings.etcd_ca:
-        return None
-
-    def read(path: str, flag: str) -> bytes | None:
-        if not path:
-            return None
-        try:
-            return Path(path).read_bytes()
-        except OSError as error:
-            raise ConfigError(f"{flag}: {path} cannot be read: {error.strerror}") from None
-
-    return grpc.ssl_channel_credentials(
-        read(settings.etcd_ca, "--etcd-ca"),
-        read(settings.etcd_key, "--etcd-key"),
-        read(settings.etcd_cert, "--etcd-cert"),
-    )

@@ -1,0 +1,148 @@
+"""The certificates for TLS connections to etcd, and their renewal.
+
+The files are read again periodically and on request. A renewal writes several files, and rarely atomically, so the
+loaded contents are only replaced by a set that is complete and whose key belongs to its certificate.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import structlog
+
+from zephyr.config import Settings
+from zephyr.errors import ConfigError
+from zephyr.readers import decode_text
+from zephyr.tasks import in_thread
+
+if TYPE_CHECKING:
+    from cryptography import x509
+
+RELOAD_PERIOD_S = 10.0
+FILE_BYTES_MAX = 4 << 20
+"""Limit of a PEM file. A bundle of all public authorities has about 220 KiB."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+class Pem(NamedTuple):
+    """The contents of the files. None where there is no file."""
+
+    authorities: bytes | None
+    chain: bytes | None
+    key: bytes | None
+
+
+class Certificates:
+    """The latest usable contents of `--etcd-ca`, `--etcd-cert` and `--etcd-key`."""
+
+    def __init__(self, settings: Settings) -> None:
+        """Read the files. Raises ConfigError when one cannot be read."""
+        self._settings = settings
+        self._reload_wanted = asyncio.Event()
+        self._logged_problem = ""
+        self.pem = _read_all(settings)
+        self.expiries: dict[str, float] = {}
+        """Unix second at which the certificates expire, by setting. Empty while none has passed the checks."""
+        try:
+            self.expiries = _checked_expiries(settings, self.pem)
+        except ConfigError as error:  # There is nothing older to keep, and gRPC's parser is more lenient.
+            self._warn(str(error))
+
+    def reload(self) -> None:
+        """Make `follow` read the files now."""
+        self._reload_wanted.set()
+
+    async def follow(self) -> None:
+        """Load renewed files, until cancelled."""
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(RELOAD_PERIOD_S):
+                    await self._reload_wanted.wait()
+            self._reload_wanted.clear()
+            try:
+                await self._load()
+            except ConfigError as error:
+                self._warn(f"{error}; the previous certificates remain in use")
+            else:
+                self._logged_problem = ""
+
+    async def _load(self) -> None:
+        pem = await in_thread(lambda: _read_all(self._settings))
+        if pem != self.pem:
+            self.expiries = await in_thread(lambda: _checked_expiries(self._settings, pem))
+            self.pem = pem
+            log.info("etcd-certificates", detail="reloaded; the next connection to etcd uses them")
+
+    def _warn(self, problem: str) -> None:
+        if problem != self._logged_problem:
+            self._logged_problem = problem
+            log.warning("etcd-certificates", detail=problem)
+
+
+def _read_all(settings: Settings) -> Pem:
+    # Left alone, gRPC trusts the bundle in its wheel, which lacks the authorities that an administrator has installed.
+    return Pem(
+        _read("--etcd-ca", settings.etcd_ca or ssl.get_default_verify_paths().cafile),
+        _read("--etcd-cert", settings.etcd_cert),
+        _read("--etcd-key", settings.etcd_key),
+    )
+
+
+def _read(flag: str, path: str | None) -> bytes | None:
+    if not path:
+        return None
+    try:
+        with Path(path).open("rb") as file:
+            text = decode_text(file.read(FILE_BYTES_MAX + 1), bytes_max=FILE_BYTES_MAX, errors="replace")
+    except OSError as error:
+        raise ConfigError(f"{flag}: {path} cannot be read: {error.strerror}") from None
+    except ValueError as error:
+        raise ConfigError(f"{flag}: {path} cannot be read: {error}") from None
+    if not text:
+        raise ConfigError(f"{flag}: {path} is empty")
+    return text.encode()
+
+
+def _checked_expiries(settings: Settings, pem: Pem) -> dict[str, float]:
+    """Return the expiries by setting. Raises ConfigError for files that are incomplete or do not belong together.
+
+    Of several authorities, the last one to expire counts, because any of them may be in use.
+    """
+    expiries = {}
+    if settings.etcd_ca and pem.authorities:
+        authorities = _parse(f"--etcd-ca: {settings.etcd_ca}", pem.authorities)
+        expiries["etcd-ca"] = max(authority.not_valid_after_utc.timestamp() for authority in authorities)
+    if pem.chain and pem.key:
+        own, *_ = _parse(f"--etcd-cert: {settings.etcd_cert}", pem.chain)
+        _check_key(f"--etcd-key: {settings.etcd_key}", pem.key, own)
+        expiries["etcd-cert"] = own.not_valid_after_utc.timestamp()
+    return expiries
+
+
+def _parse(file: str, content: bytes) -> list[x509.Certificate]:
+    from cryptography import x509  # noqa: PLC0415  # slow, and many clusters have no certificates
+
+    # The parser skips a last block that is cut off. A whole block has four runs of dashes.
+    if content.rpartition(b"-----BEGIN")[2].count(b"-----") >= 3:
+        with contextlib.suppress(ValueError, x509.InvalidVersion):
+            return x509.load_pem_x509_certificates(content)
+    raise ConfigError(f"{file} is not a complete file of PEM certificates")
+
+
+def _check_key(file: str, content: bytes, certificate: x509.Certificate) -> None:
+    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415  # as in `_parse`
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
+
+    try:
+        # Only the public half is used. Validating an RSA key would hold the GIL, and so the event loop, for long.
+        key = load_pem_private_key(content, None, unsafe_skip_rsa_key_validation=True)
+        is_pair = key.public_key() == certificate.public_key()
+    except (ValueError, TypeError, UnsupportedAlgorithm):
+        raise ConfigError(f"{file} is not a complete PEM key without a password") from None
+    if not is_pair:
+        raise ConfigError(f"{file} is not the key of --etcd-cert")
