@@ -152,6 +152,8 @@ NODE = Board(
               {"{{instance}}": f"rate(process_cpu_seconds_total[{RATE}])"}),
         Panel("Memory of the process", "Memory by the system's count: the cache, and 100 MiB or more.", "bytes",
               {"{{instance}}": "process_resident_memory_bytes"}),
+        Panel("Dropped log lines", "Lines lost per second because stderr was blocked or failed.", "ops",
+              {"{{instance}}": f"rate(zephyr_log_dropped_lines_total[{RATE}])"}),
         Panel("How full each bound is",
               "At 100 %, a node refuses more client connections, requests, bodies, requests to peers, or hints.",
               "percentunit",

@@ -5,13 +5,13 @@ import os
 import signal
 import subprocess
 import sys
-import time
 import urllib.request
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from lone_process import get, node
+from waiting import WAIT_MAX_S, block_until
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
@@ -51,19 +51,12 @@ def test_settings_with_which_members_cannot_share_a_machine_are_refused(change, 
 
 def answered(url: str, method: str = "GET", body: bytes | None = None) -> tuple[int, bytes]:
     try:
-        with urllib.request.urlopen(urllib.request.Request(url, body, method=method), timeout=5) as response:  # noqa: S310
+        with urllib.request.urlopen(urllib.request.Request(url, body, method=method), timeout=WAIT_MAX_S) as response:  # noqa: S310
             return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
     except OSError:
         return 0, b""
-
-
-def until(condition: Callable[[], bool], timeout_s: float = 30) -> None:
-    give_up_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < give_up_s, "not in time"
-        time.sleep(0.05)
 
 
 def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp_path):
@@ -75,20 +68,68 @@ def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp
         machine = subprocess.Popen(command, stderr=log, stdout=log)
     try:
         own = [f"http://127.0.0.1:{ports[0] + number}" for number in (1, 2, 3)]
-        until(lambda: all(answered(f"{url}/readyz")[0] == 200 for url in own))
+        block_until(lambda: all(answered(f"{url}/readyz")[0] == 200 for url in own))
         assert answered(f"http://{http}/kv/a", "PUT", b"1")[0] == 201
         assert {answered(f"http://{http}/kv/a")[1] for _ in range(20)} == {b"1"}
         served = {json.loads(answered(f"http://{http}/info")[1])["id"] for _ in range(60)}
         assert served == {"m-1", "m-2", "m-3"}, "each has its part of the connections"
         first, *_ = Path(f"/proc/{machine.pid}/task/{machine.pid}/children").read_text().split()
         os.kill(int(first), signal.SIGKILL)
-        until(lambda: answered(f"{own[0]}/readyz")[0] != 200)
-        until(lambda: answered(f"{own[0]}/readyz")[0] == 200)
+        block_until(lambda: answered(f"{own[0]}/readyz")[0] != 200)
+        block_until(lambda: answered(f"{own[0]}/readyz")[0] == 200)
         assert answered(f"{own[0]}/kv/a")[1] == b"1"
         machine.send_signal(signal.SIGTERM)
-        assert machine.wait(20) == 0
+        assert machine.wait(WAIT_MAX_S) == 0
         assert "node=m-2" in (tmp_path / "log").read_text()
     finally:
         machine.kill()
         machine.wait()
         print((tmp_path / "log").read_text()[-5000:])  # noqa: T201  # shown when the test fails
+
+
+def after(code):
+    """Return Python's arguments to run some code, and then `zephyr` in the same process."""
+    return "-c", f"import os, runpy, sys\n{code}\nrunpy.run_module('zephyr', run_name='__main__')"
+
+
+def children(process):
+    return [int(pid) for pid in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()]
+
+
+def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
+    with node("--processes", "2", "--shutdown-delay", "1s") as machine:
+        block_until(lambda: machine.log.text().count("version=") == 2)
+        members = children(machine)
+        for pid in members:
+            os.kill(pid, signal.SIGTERM)
+        block_until(lambda: machine.log.text().count("drain_timeout_s") == 2)
+        machine.terminate()
+        assert machine.wait(WAIT_MAX_S) == 0
+
+
+def test_the_exit_of_an_inherited_child_is_ignored():
+    with node("--processes", "2", program=after("os.fork() or os._exit(2)")) as machine:
+        block_until(lambda: machine.poll() is not None or get(machine.http, "/healthz")[0] == 200)
+        machine.terminate()
+        assert machine.wait(WAIT_MAX_S) == 0
+
+
+def test_a_member_that_fails_to_start_logs_why():
+    with node("--processes", "2", program=after("sys.modules['uvloop'] = None")) as machine:
+        block_until(lambda: all(words in machine.log.text() for words in ("import of uvloop", "member-exited")))
+
+
+def test_the_supervisor_restarts_members_and_exits_while_the_log_pipe_is_full():
+    with node("--processes", "2", is_log_full=True) as machine:
+        block_until(lambda: len(children(machine)) == 2)
+        victim = children(machine)[0]
+        os.kill(victim, signal.SIGKILL)
+        block_until(lambda: len(set(children(machine)) - {victim}) == 2)
+        machine.terminate()
+        assert machine.wait(WAIT_MAX_S) == 0
+
+
+def test_a_host_name_starts_no_resolver_thread_that_the_members_would_lack():
+    count_threads = "os.register_at_fork(before=lambda: print(len(os.listdir('/proc/self/task')), flush=True))"
+    with node("--processes", "2", host="localhost", program=after(count_threads), stdout=subprocess.PIPE) as machine:
+        assert int(machine.stdout.readline()) == 1

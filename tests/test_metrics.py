@@ -23,6 +23,7 @@ from zephyr.model import Authority, Instant, Member, WriteRequest
 from zephyr.node import Node
 from zephyr.peer.connection import PeerCounters
 from zephyr.request_counts import DELETE, DURATION_BOUNDS_S, GET, OPERATIONS, PUT
+from zephyr.ring.ring import build_ring
 
 NOW = Instant(1000.0, 1_700_000_000_000)
 START_S = 5
@@ -347,3 +348,10 @@ def test_two_registries_do_not_know_each_other():
     one, other = Metrics(), Metrics()
     one.requests.batch_hits = 5
     assert samples(other)["zephyr_hits_total"] == 0
+
+
+def test_the_replication_factor_is_that_of_the_ring_and_not_the_setting():
+    metrics = Metrics()
+    node = metrics.node = a_node(replicas=3)
+    node.ring = build_ring(node.ring.members, 2, node.ring.virtual_nodes)
+    assert samples(metrics)["zephyr_ring_replicas"] == 2

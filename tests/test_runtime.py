@@ -12,13 +12,12 @@ from types import SimpleNamespace
 
 import pytest
 import uvloop
+from waiting import WAIT_MAX_S
 
 from zephyr.clock import monotonic_s
 from zephyr.config import Settings
 from zephyr.events import LoopLagged, TimerFired
 from zephyr.runtime import Runtime
-
-WAIT_MAX_S = 5.0
 
 
 class Node:
@@ -125,6 +124,7 @@ from zephyr.runtime import log
 configure_logging(Settings(log_format="json"), "n1")
 log.info("own", detail="d")
 logging.getLogger("some.package").warning("foreign %s", "line")
+log_file.drain()
 print(log_file.errors)
 """
 

@@ -69,6 +69,22 @@ async def open_listener(settings: Settings, name: str, *, is_shared: bool = Fals
         raise refusal(settings, name, error) from None
 
 
+def check_listener(settings: Settings, name: str) -> None:
+    """Raise ConfigError if a listener cannot bind its address. This blocks, and is for a process that will fork.
+
+    It avoids `Resolver`: pycares frees its channels in a thread that it starts only once, and a fork has no threads.
+    """
+    host, port = parse_address(getattr(settings, name))
+    try:
+        hosts = [str(found[4][0]) for found in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)]
+    except (OSError, UnicodeError):
+        raise refusal(settings, name, OSError(None, f"no address of {host}")) from None
+    try:
+        open_socket(socket.SOCK_STREAM, preferred(hosts), port).close()
+    except OSError as error:
+        raise refusal(settings, name, error) from None
+
+
 def preferred(hosts: Sequence[str]) -> str:
     """Choose among the IP addresses of a name. IPv4 wins, because nodes on one machine announce 127.0.0.1."""
     return next((host for host in hosts if ":" not in host), hosts[0])
@@ -170,6 +186,8 @@ def _leading_host(cluster: Iterable[str], listening: str) -> str:
 
 def _only_host() -> str:
     """Return the IPv4 address of a machine with one network and no route to others. Empty for any other machine."""
+    if not hasattr(socket, "SO_BINDTODEVICE"):  # Only Linux has it.
+        return ""
     hosts = {_source_host(OUTSIDE[0], interface) for _, interface in socket.if_nameindex()} - {""}
     return hosts.pop() if len(hosts) == 1 else ""
 

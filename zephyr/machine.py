@@ -12,7 +12,7 @@ key, if there are at least as many machines as copies.
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import os
 import signal
 import time
@@ -20,7 +20,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import NoReturn
 
-from zephyr.addresses import open_listener
+import structlog
+
+from zephyr import signals
+from zephyr.addresses import check_listener
 from zephyr.config import (
     LISTENERS,
     LOOPBACK,
@@ -31,13 +34,14 @@ from zephyr.config import (
     parse_setting,
     validated,
 )
-from zephyr.errors import EXIT_CONFIG, ConfigError
+from zephyr.errors import EXIT_CONFIG, EXIT_FAULT, ConfigError
 from zephyr.etcd.embedded import die_with_parent
+from zephyr.log import configure_logging, log_file
 
 RESTART_PAUSE_S = 1.0
 """Pause before a member that ended by itself is started again. It keeps its name, and so its place in the ring."""
 PORT_MAX = 65535
-SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+SIGNALS = signals.SIGNALS
 """Signals that this process forwards to every member."""
 
 
@@ -91,7 +95,8 @@ class Machine:
         """
         self._members = members_of(settings)
         # This check reports a port in use. Without it, another cluster of the same user would silently share the port.
-        asyncio.run(open_listener(settings, "http")).close()
+        check_listener(settings, "http")
+        self._settings = settings
         self._run = run
         self._running: dict[int, Settings] = {}
         self._is_stopping = False
@@ -102,50 +107,57 @@ class Machine:
         SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that ends by itself is started again. If its
         settings cannot work, all members end instead.
         """
-        for number in SIGNALS:
-            signal.signal(number, self._pass_on)
-        for member in self._members:
-            self._start(member)
+        configure_logging(self._settings, self._settings.id)
+        with signals.handled_by(self._pass_on):
+            for member in self._members:
+                self._start(member)
+            return self._supervise()
+
+    def _supervise(self) -> int:
         exit_code = 0
         while self._running:
             pid, status = os.wait()
-            member, code = self._running.pop(pid), os.waitstatus_to_exitcode(status)
+            member, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
+            if member is None:  # Process 1 of a container inherits all orphans.
+                continue
             if code == EXIT_CONFIG:
                 self._pass_on(signal.SIGTERM)
             elif code and not self._is_stopping:
+                structlog.get_logger().error("member-exited", member=member.id, code=code, detail="restarting it")
                 time.sleep(RESTART_PAUSE_S)
                 self._start(member)
                 continue
-            exit_code = exit_code or max(code, 0)  # Below 0: a signal ended it while it started.
+            exit_code = exit_code or max(code, 0)  # Below 0: a signal killed it.
         return exit_code
 
-    def _pass_on(self, number: int, _frame: object = None) -> None:
+    def _pass_on(self, number: int) -> None:
         self._is_stopping = self._is_stopping or number != signal.SIGHUP
         for pid in self._running:
-            os.kill(pid, number)
+            with contextlib.suppress(ProcessLookupError):  # The signal came just after `os.wait` had reaped it.
+                os.kill(pid, number)
 
     def _start(self, member: Settings) -> None:
         # A signal that arrived during the fork would not reach the new process.
-        signal.pthread_sigmask(signal.SIG_BLOCK, SIGNALS)
-        if not self._is_stopping:
-            pid = os.fork()
-            if pid == 0:
-                self._be(member)
-            self._running[pid] = member
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+        with signals.deferred():
+            if not self._is_stopping:
+                pid = os.fork()
+                if pid == 0:
+                    self._be(member)
+                self._running[pid] = member
 
     def _be(self, member: Settings) -> NoReturn:
         """Run a member in this new process.
 
         The process has its own session. Otherwise Ctrl-C would reach it twice: from the terminal and from its parent.
         """
-        code = 1
+        code = EXIT_FAULT
         try:
             os.setsid()
             die_with_parent()
-            for number in SIGNALS:
-                signal.signal(number, signal.SIG_DFL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, SIGNALS)
+            signals.begin_start()
             code = self._run(member)
+        except Exception as error:  # noqa: BLE001  # `os._exit` would hide it
+            structlog.get_logger().critical("fault", member=member.id, exc_info=error)
         finally:
+            log_file.drain()
             os._exit(code)
