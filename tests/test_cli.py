@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import http.server
+import io
 import json
 import signal
 import socket
@@ -17,6 +18,7 @@ from pathlib import Path
 import pytest
 
 from zephyr import __version__
+from zephyr.address_settings import DEFAULT_PORTS
 from zephyr.cli import main
 
 VIEWS = {
@@ -268,7 +270,7 @@ def test_options_are_what_the_api_calls_them(arguments, target, headers, node, c
     [
         (["incr", "k"], "/kv/k?incr=1"),
         (["incr", "k", "-5"], "/kv/k?incr=-5"),
-        (["incr", "k", "+7", "--ttl", "1h", "--w", "2"], "/kv/k?incr=%2B7&ttl=1h&w=2"),
+        (["incr", "k", "+7", "--ttl", "1h", "--w", "2"], "/kv/k?incr=7&ttl=1h&w=2"),
     ],
 )
 def test_incr_prints_the_new_number(arguments, path, node, capfdbinary):
@@ -311,7 +313,7 @@ def test_scan_goes_on_to_the_end_at_whichever_node_answers(node, nobody, capfdbi
     for page in pages:
         node.will_answer(200, page)
     code, out, err = run(capfdbinary, "scan", "--prefix", "a/é", "--url", f"{nobody},{node.url}")
-    assert (code, out, err) == (0, b"a\nb%2F\nc\n", "")
+    assert (code, out, err) == (0, b"a\nb/\nc\n", "")
     assert [request[1] for request in node.requests] == [
         "/scan?prefix=a%2F%C3%A9&limit=1000",
         "/scan?prefix=a%2F%C3%A9&limit=1000&cursor=AQ_-",
@@ -346,7 +348,7 @@ EXPLAINED = {
 def test_explain_shows_what_each_node_holds(node, capfdbinary):
     node.will_answer(200, EXPLAINED)
     code, out, err = run(capfdbinary, "explain", "a/b")
-    assert (code, err) == (0, "a%2Fb: slot 7, owners n2, n1\n")
+    assert (code, err) == (0, "a/b: slot 7, owners n2, n1\n")
     assert out.decode().splitlines() == [
         "node\towner\tin sync\tstate\tversion\texpires\tkeeps it for",
         "n2\tyes\tyes\tvalue\t00ff\t2023-11-14T22:13:20.123Z\t",
@@ -538,6 +540,121 @@ def test_a_name_and_a_password_in_the_url_are_for_the_proxy(node, capfdbinary, n
     assert "secret" not in refused(run(capfdbinary, "get", "k", "--url", f"http://me:secret@{nobody}"), 2)
 
 
+def test_the_end_of_an_event_stream_shows_no_password(node, capfdbinary):
+    node.will_answer(200, b"", Content_Type="text/event-stream")
+    err = refused(run(capfdbinary, "events", "-f", "--url", f"me:fish@{node.address}"), 2)
+    assert node.address in err
+    assert "fish" not in err
+
+
+@pytest.mark.parametrize(
+    "start", ["me:fish", "ftp://me:fish", "http://me:fish/fish", "http://me:fish,fish", "http://me:fish fish", "fish"]
+)
+def test_no_error_about_a_url_shows_its_password(start, nobody, capfdbinary):
+    code, _, err = run(capfdbinary, "get", "k", "--url", nobody.replace("http://", f"{start}@"))
+    assert code in (2, 64)
+    assert "fish" not in err
+
+
+def test_the_words_of_a_server_show_no_password_and_do_not_control_the_terminal(node, capfdbinary):
+    node.will_answer(302, is_node=False, Location="https://me:fish@h/\x1b[2J")
+    assert "https://********@h/\\x1b[2J" in refused(run(capfdbinary, "get", "k"), 1)
+
+
+@pytest.mark.parametrize(
+    "form", ['"{url}/"\r', ":{port}", "{port}", "{nobody} {url}", '["{nobody}", "{url}"]', "127.0.0.1",
+             "{nobody} http://me:a;b@127.0.0.1:{port}"],
+)  # fmt: skip
+def test_urls_are_read_as_people_type_them(form, node, nobody, capfdbinary, monkeypatch):
+    port = node.server.server_port
+    monkeypatch.setitem(DEFAULT_PORTS, "http", port)
+    monkeypatch.setattr("http.client.HTTPConnection.default_port", int(nobody.rpartition(":")[2]))
+    monkeypatch.setenv("ZEPHYR_URL", form.format(url=node.url, port=port, nobody=nobody))
+    node.will_answer(200, b"value")
+    assert run(capfdbinary, "get", "k") == (0, b"value", "")
+
+
+def test_options_take_the_spellings_of_settings_and_a_space_is_never_sent_as_a_plus(node, capfdbinary):
+    node.will_answer(200, {"keys": [], "cursor": None})
+    assert run(capfdbinary, "scan", "--prefix", "a +", "--limit", "1e2", "-o", "JSON", "--timeout", "1 min")[0] == 0
+    node.will_answer(200, b"1000")
+    assert run(capfdbinary, "incr", "k", "1_000", "--ttl", "10 s")[0] == 0
+    assert [request[1] for request in node.requests] == ["/scan?prefix=a%20%2B&limit=100", "/kv/k?incr=1000&ttl=10%20s"]
+
+
+def test_a_client_warns_only_of_a_variable_that_resembles_its_own(node, capfdbinary, monkeypatch):
+    monkeypatch.setenv("ZEPHYR_URLS", "a")
+    monkeypatch.setenv("ZEPHYR_MEMROY", "1G")
+    node.will_answer(200)
+    [line] = run(capfdbinary, "get", "k")[2].splitlines()
+    assert line.endswith("ZEPHYR_URLS is ignored; did you mean ZEPHYR_URL?")
+
+
+PLAIN_KEYS = ["user%3A1", "a%2Fb%40c%2B%3D%2C", "%7Bzo%C3%AB%7D"]
+AWKWARD_KEYS = ["a%20b", "a%2520b", "-a", "a%2A%3F%5B", "%27%22%5C", "%0A%1B%FF", "%C2%9B%E2%80%AE", "a%2F..%2Fb"]
+
+
+def scanned(node, capfdbinary, keys, *options):
+    node.will_answer(200, {"keys": keys, "cursor": None})
+    out = run(capfdbinary, "scan", *options)[1]
+    node.requests.clear()
+    return out
+
+
+def deleted(node):
+    return [path.removeprefix("/kv/") for method, path, *_ in node.requests if method == "DELETE"]
+
+
+def test_del_takes_the_keys_that_scan_prints(node, capfdbinary):
+    words = scanned(node, capfdbinary, PLAIN_KEYS).decode().split()
+    assert words == ["user:1", "a/b@c+=,", "{zoë}"]
+    for _ in words:
+        node.will_answer(204)
+    assert run(capfdbinary, "del", *words) == (0, b"", "")
+    assert deleted(node) == PLAIN_KEYS
+
+
+@pytest.mark.parametrize("way", ["--stdin", "--encoded", "--literal"])
+def test_any_key_gets_from_scan_to_del(way, node, capfdbinary, monkeypatch):
+    out = scanned(node, capfdbinary, AWKWARD_KEYS)
+    assert out.decode().split() == [key.replace("-", "%2D") for key in AWKWARD_KEYS]
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(out)))
+    raw = scanned(node, capfdbinary, AWKWARD_KEYS, "-0").decode(errors="surrogateescape").split("\0")[:-1]
+    for _ in AWKWARD_KEYS:
+        node.will_answer(204)
+    words = {"--stdin": [], "--encoded": out.decode().split(), "--literal": ["--", *raw]}[way]
+    assert run(capfdbinary, "del", way, *words) == (0, b"", "")
+    assert deleted(node) == AWKWARD_KEYS
+
+
+def test_del_deletes_nothing_if_an_argument_is_how_scan_prints_another_stored_key(node, capfdbinary):
+    node.will_answer(200)
+    assert "--encoded" in refused(run(capfdbinary, "del", "plain", "a%20b"), 64)
+    assert [request[:2] for request in node.requests] == [("HEAD", "/kv/a%20b")]
+    node.will_answer(404)
+    node.will_answer(204)
+    assert run(capfdbinary, "del", "a%20b")[0] == 0
+    assert deleted(node) == ["a%2520b"]
+
+
+def test_del_says_how_far_it_got(node, capfdbinary):
+    node.will_answer(204)
+    node.will_answer(503, {"detail": "no quorum"})
+    assert "b: no quorum; stopped after 1 of 3 keys" in refused(run(capfdbinary, "del", "a", "b", "c"), 4)
+
+
+def test_scan_does_not_write_a_key_with_a_null_byte_as_two(node, capfdbinary):
+    node.will_answer(200, {"keys": ["a%00b"], "cursor": None})
+    assert "a%00b" in refused(run(capfdbinary, "scan", "-0"), 1)
+
+
+def test_encoded_keys_are_printed_and_taken_on_request(node, capfdbinary):
+    assert scanned(node, capfdbinary, PLAIN_KEYS, "--encoded").decode().split() == PLAIN_KEYS
+    node.will_answer(200)
+    assert run(capfdbinary, "get", "a:%00", "--encoded")[0] == 0
+    assert node.requests[0][1] == "/kv/a%3A%00"
+
+
 def test_an_etag_may_end_with_the_line_break_of_its_header(node, capfdbinary):
     tag = "0" * 32
     for text in (f'"{tag}"\r', f"{tag}\r\n"):
@@ -575,7 +692,7 @@ def test_the_ring_shows_its_owners_and_who_owns_a_key(node, capfdbinary):
     node.will_answer(200, {"key": "a%26b", "slot": 7, "owners": ["n2", "n1"]})
     assert run(capfdbinary, "ring", "show")[1].splitlines()[1] == b"n1\t0.2500\t0.7500\t1024"
     assert json.loads(run(capfdbinary, "ring", "show", "-o", "json")[1]) == RING
-    assert run(capfdbinary, "ring", "owner", "a&b")[1].splitlines()[1] == b"a%26b\t7\tn2,n1"
+    assert run(capfdbinary, "ring", "owner", "a&b")[1].splitlines()[1] == b"a&b\t7\tn2,n1"
     assert node.requests[2][1] == "/debug/ring?key=a%26b"
 
 
@@ -620,7 +737,7 @@ def test_views_show_both_witnesses_below_a_line_on_the_ring(node, capfdbinary):
     code, out, err = run(capfdbinary, "views")
     assert (code, err) == (
         0,
-        "n1: authority both for 12.5 s; ring 7 of 2, changed last by n1: n2 joined; etcd connected\n",
+        "n1: authority both for 12.5 s; ring 7 has 2 owners, changed last by n1: n2 joined; etcd connected\n",
     )
     assert out.decode().splitlines() == [
         "id\tgossip\tetcd\tin ring\troutable\tverdict\treason",

@@ -102,3 +102,7 @@ def test_a_hot_key_is_shown_with_the_node_that_it_burdens_most():
 
 def test_a_node_that_is_silent_says_why(table):
     assert "n9             nothing came within 1 s" in [line for line, _ in table.lines(24)]
+
+
+def test_the_number_of_the_ring_does_not_read_as_a_share_of_its_owners(table):
+    assert "ring 7 has 2 owners" in table.summary

@@ -54,7 +54,8 @@ def _completed(address: Address, default_port: int) -> str:
     return format_address(address.host or LOOPBACK, default_port if address.port is None else address.port)
 
 
-def _items(text: str) -> list[str]:
+def split_addresses(text: str) -> list[str]:
+    """Split a list of addresses to connect to."""
     items = split_list(text)
     if len({item.removeprefix(":").isdigit() for item in items}) > 1:  # `10.0.0.1 2379` is not two addresses.
         raise UnclearError("write each port after its host and a colon")
@@ -105,7 +106,7 @@ def parse_etcd_endpoints(text: str) -> tuple[str, ...]:
         return ()
     if "@" in text:
         raise UnclearError("credentials belong in --etcd-user and --etcd-password")
-    addresses = [_address(item, ("http", "https", "tcp")) for item in _items(text)]
+    addresses = [_address(item, ("http", "https", "tcp")) for item in split_addresses(text)]
     if not addresses:  # A variable without a value must not make a cluster without etcd.
         raise ValueError(text)
     return tuple(f"{address.scheme}://{_completed(address, ETCD_PORT)}".removeprefix("://") for address in addresses)
@@ -113,7 +114,7 @@ def parse_etcd_endpoints(text: str) -> tuple[str, ...]:
 
 def parse_seeds(text: str) -> tuple[str, ...]:
     """Return each seed as HOST:PORT, dns:NAME:PORT or srv:NAME."""
-    items = [] if is_word(text, *_OFF_WORDS) else _items(text)
+    items = [] if is_word(text, *_OFF_WORDS) else split_addresses(text)
     if len(items) > SEEDS_MAX:
         raise UnclearError(f"name at most {SEEDS_MAX} seeds")
     return tuple(map(_seed, items))

@@ -9,12 +9,15 @@ from __future__ import annotations
 import contextlib
 import json
 import os
-import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
+from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import click
 
+from zephyr.cli.environment import VariableOption
+from zephyr.cli.keys import key_argument, reprinted
+from zephyr.cli.options import WholeNumber, seconds
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_NOT_FOUND,
@@ -27,7 +30,8 @@ from zephyr.cli.output import (
     print_json,
     print_table,
 )
-from zephyr.config import parse_duration_s
+from zephyr.cli.urls import bad_url, urls_of
+from zephyr.redact import redact_url
 
 NODE_HEADER = "X-Zephyr-Coordinator"
 """Header of each answer of a node. Answers without it come from another server, such as a proxy."""
@@ -63,17 +67,8 @@ class UnreachableError(CommandError):
     def __init__(self, url: str, error: Exception, *, sent: bool) -> None:
         """`error` is the failure that the network reported."""
         cause = "timed out" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
-        super().__init__(f"{_without_password(url)}: {cause}", EXIT_TIME_OUT if sent else EXIT_UNREACHABLE)
+        super().__init__(f"{redact_url(url)}: {cause}", EXIT_TIME_OUT if sent else EXIT_UNREACHABLE)
         self.sent = sent
-
-
-def _without_password(url: str) -> str:
-    return re.sub(r"//[^/]*@", "//", url)
-
-
-def urls_of(text: str) -> list[str]:
-    """Split a list of URLs."""
-    return [part.strip() for part in text.split(",") if part.strip()]
 
 
 def _urls(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
@@ -84,29 +79,17 @@ def duration_s(_context: click.Context, _parameter: click.Parameter, text: str |
     """Parse an option such as 500ms or 10s, above 0 and at most an hour. Return None when it is not given."""
     if text is None:
         return None
-    try:
-        seconds = parse_duration_s(text)
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is not a duration such as 500ms or 10s.") from None
-    if not 0 < seconds <= DURATION_MAX_S:
+    value_s = seconds(text)
+    if not 0 < value_s <= DURATION_MAX_S:
         raise click.BadParameter(f"{text} is not above 0 and at most 1h.")
-    return seconds
-
-
-def _key(_context: click.Context, _parameter: click.Parameter, text: str) -> bytes:
-    return os.fsencode(text)  # Python decodes the command line by the locale. This restores the same bytes.
-
-
-def key_argument(command: Command) -> Command:
-    """Add the KEY argument to a command, as the bytes of its text."""
-    return click.argument("key", callback=_key)(command)
+    return value_s
 
 
 def client_options(command: Command) -> Command:
     """Add the options of every client command: --url, --timeout and --output."""
     command = click.option(
         "--url", "urls", envvar="ZEPHYR_URL", default="http://127.0.0.1:8080", callback=_urls, show_default=True,
-        metavar="URL,...", help="Nodes to ask. The next one is asked when one cannot be reached.",
+        cls=VariableOption, metavar="URL,...", help="Nodes to ask. The next one is asked when one cannot be reached.",
     )(command)  # fmt: skip
     command = click.option(
         "--timeout", "timeout_s", default="10s", callback=duration_s, show_default=True,
@@ -155,7 +138,7 @@ def _stranger(url: str, answer: Answer) -> str:
     """Describe the answer of a server that is no node."""
     place = answer.headers.get("Location")
     why = f"it redirects to {place}" if place else f"its answer has status {answer.status}"
-    return f"{_without_password(url)} is no ZephyrCache node: {why}; check --url"
+    return f"{redact_url(url)} is no ZephyrCache node: {why}; check --url"
 
 
 def _ask_one(
@@ -186,14 +169,15 @@ def _connected(url: str, timeout_s: float) -> tuple[Any, str, dict[str, Any]]:
     """
     import http.client  # noqa: PLC0415
     from base64 import b64encode  # noqa: PLC0415
-    from urllib.parse import unquote, urlsplit  # noqa: PLC0415
 
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
-        kind = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
-        connection = kind(parts.hostname or "", parts.port, timeout=timeout_s)
+        kind: Any = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
+        connection = kind(
+            parts.hostname or "", kind.default_port if parts.port is None else parts.port, timeout=timeout_s
+        )
     except (ValueError, KeyError, http.client.InvalidURL):
-        raise CommandError(f"--url: {url!r} is not like http://HOST:PORT", EXIT_USAGE) from None
+        raise bad_url(url) from None
     try:
         connection.connect()
     except (OSError, UnicodeError) as error:
@@ -252,10 +236,10 @@ def _events(
                 yield kind, json.loads(value)
     except (OSError, http.client.HTTPException) as error:
         cause = f"has been silent for {SILENCE_MAX_S:g} s" if isinstance(error, TimeoutError) else str(error)
-        raise CommandError(f"{url}: {cause or type(error).__name__}", EXIT_UNREACHABLE) from None
+        raise CommandError(f"{redact_url(url)}: {cause or type(error).__name__}", EXIT_UNREACHABLE) from None
     except ValueError:
         raise CommandError("the answer does not come from a ZephyrCache node; check --url", EXIT_ERROR) from None
-    raise CommandError(f"{url}: the node closed the event stream", EXIT_UNREACHABLE)
+    raise CommandError(f"{redact_url(url)}: the node closed the event stream", EXIT_UNREACHABLE)
 
 
 def _problem(answer: Answer) -> str:
@@ -269,11 +253,14 @@ def _problem(answer: Answer) -> str:
 
 def quoted(key: bytes) -> str:
     """Return a key, percent-encoded for a path. Raises CommandError for an empty one."""
-    from urllib.parse import quote  # noqa: PLC0415
-
     if not key:
         raise CommandError("the key is empty; it needs at least one byte", EXIT_USAGE)
     return quote(key, safe="")
+
+
+def query_of(pairs: Iterable[tuple[str, str | int | None]]) -> str:
+    """Encode the parameters that are not None. A space becomes %20, because older nodes take `+` literally."""
+    return urlencode([(name, os.fsencode(str(value))) for name, value in pairs if value is not None], quote_via=quote)
 
 
 @click.command()
@@ -354,19 +341,17 @@ def ring_show(urls: list[str], timeout_s: float, output: str) -> None:
 
 
 @ring.command("plan")
-@click.option("--add", "added", type=click.IntRange(min=1), metavar="NUMBER", help="Number of members that join.")
+@click.option("--add", "added", type=WholeNumber(min=1), metavar="NUMBER", help="Number of members that join.")
 @click.option(
     "--remove", "removed", multiple=True, metavar="ID", help="Member that leaves. This option can be repeated."
 )
 @client_options
 def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], timeout_s: float, output: str) -> None:
     """Show which slots would move if members joined or left. The command changes nothing."""
-    from urllib.parse import urlencode  # noqa: PLC0415  # slow
-
     pairs = [("remove", item) for item in removed] + ([("add", str(added))] if added is not None else [])
     if not pairs:
         raise CommandError("set the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)
-    answer = ask(urls, timeout_s, "GET", f"/cluster/plan?{urlencode(pairs, errors='surrogateescape')}")
+    answer = ask(urls, timeout_s, "GET", f"/cluster/plan?{query_of(pairs)}")
     document = document_of(answer, "node", "gained", "bytes_gained", "members")
     if output == "json":
         print_json(document)
@@ -402,7 +387,9 @@ def ring_owner(key: bytes, urls: list[str], timeout_s: float, output: str) -> No
     if output == "json":
         print_json(document)
     else:
-        print_table(("key", "slot", "owners"), [(document["key"], document["slot"], ",".join(document["owners"]))])
+        print_table(
+            ("key", "slot", "owners"), [(reprinted(document["key"]), document["slot"], ",".join(document["owners"]))]
+        )
 
 
 def document_of(answer: Answer, *names: str) -> dict[str, Any]:

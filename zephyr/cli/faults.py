@@ -17,6 +17,7 @@ import click
 from click.core import ParameterSource
 
 from zephyr.cli.client import duration_s
+from zephyr.cli.options import WholeNumber, Word, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_UNREACHABLE,
@@ -26,6 +27,7 @@ from zephyr.cli.output import (
     print_json,
     print_table,
 )
+from zephyr.readers import parse_word
 
 if TYPE_CHECKING:
     from zephyr.chaos.drivers import Driver
@@ -46,16 +48,14 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
 @click.command("run")
 @click.argument("name", metavar="SCENARIO")
 @click.option(
-    "--driver", "driver_name", type=click.Choice(DRIVERS), default=DRIVERS[0], show_default=True,
+    "--driver", "driver_name", type=Word(DRIVERS), default=DRIVERS[0], show_default=True,
     help="Kind of cluster: processes of this machine, the Compose cluster, or simulated nodes in virtual time.",
 )  # fmt: skip
 @click.option(
-    "-n", "--nodes", type=click.IntRange(NODES_MIN, NODES_MAX), metavar="COUNT",
+    "-n", "--nodes", type=WholeNumber(NODES_MIN, NODES_MAX), metavar="COUNT",
     help=f"Number of nodes. Default: {NODES_DEFAULT}, or with docker the number of running containers.",
 )  # fmt: skip
-@click.option(
-    "--repeat", type=click.IntRange(1, REPEAT_MAX), default=1, show_default=True, help="Number of repetitions."
-)
+@click.option("--repeat", type=WholeNumber(1, REPEAT_MAX), default=1, show_default=True, help="Number of repetitions.")
 @click.option(
     "--hold", "hold_s", callback=duration_s, metavar="DURATION",
     help="Shortest duration of the fault. Default: until the other nodes have reacted to it; 10s for kill-etcd.",
@@ -70,7 +70,12 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
     "new one that is removed at the end.",
 )  # fmt: skip
 @click.option("--fresh", is_flag=True, help="With docker: start a new cluster and remove it, even if one runs already.")
-@click.option("--seed", type=int, help="Seed of the random victims and keys. Default: a new one each time.")
+@click.option(
+    "--seed",
+    type=whole_number,
+    metavar="SEED",
+    help="Seed of the random victims and keys. Default: a new one each time.",
+)
 @output_option
 def run_scenario(
     *,
@@ -94,6 +99,8 @@ def run_scenario(
         from zephyr.chaos.drivers import ClusterUnavailableError, FaultUnavailableError  # noqa: PLC0415  # slow
         from zephyr.chaos.fault_scenarios import SCENARIOS  # noqa: PLC0415
         from zephyr.chaos.repeat import Plan, run  # noqa: PLC0415
+    with contextlib.suppress(ValueError):
+        name = parse_word(name.replace("_", "-"), SCENARIOS)
     if name not in SCENARIOS:
         raise click.BadParameter(f"there is no {name!r}; choose one of {', '.join(SCENARIOS)}.", param_hint="SCENARIO")
     is_named = click.get_current_context().get_parameter_source("project") is ParameterSource.COMMANDLINE

@@ -9,10 +9,12 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import Answer, ask, document_of, urls_of
+from zephyr.cli.client import Answer, ask, document_of
 from zephyr.cli.output import EXIT_ERROR, CommandError
 from zephyr.cli.settings import setting_options, settings_from
+from zephyr.cli.urls import urls_of
 from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, parse_address
+from zephyr.readers import unquoted
 
 TIMEOUT_S = 2.0
 """Shorter than the 3 s of the image's health check, so that the command can print the reason of a failure."""
@@ -41,7 +43,7 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
     """
     is_whole = cluster == _WHOLE
     if url is None and is_whole and not flags:
-        url = os.environ.get("ZEPHYR_URL")
+        url = unquoted(os.environ.get("ZEPHYR_URL", ""))
     named = () if cluster is None or is_whole else ("--cluster", cluster)
     urls = urls_of(url) if url else [url_of(settings_here([*flags, *named]))]
     if ready or not is_whole:

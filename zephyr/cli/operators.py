@@ -14,6 +14,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import ask, check_agreement, client_options, document_of, follow
+from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_NOT_FOUND,
     EXIT_USAGE,
@@ -23,8 +24,8 @@ from zephyr.cli.output import (
     print_json_line,
     print_row,
     print_table,
+    ring_summary,
 )
-from zephyr.config import parse_duration_s
 
 EVENT_COLUMNS = ("time", "kind", "member", "source", "detail")
 EVENT_WIDTHS = (24, 18, 12, 9, 0)
@@ -62,7 +63,7 @@ def _summary(document: dict[str, Any]) -> str:
     change = f", changed last by {ring['by']}: {ring['why']}" if ring.get("why") else ""
     return (
         f"{document.get('node')}: authority {document.get('authority')} for {document.get('authority_since_s')} s; "
-        f"ring {ring.get('epoch')} of {len(ring.get('owners', ()))}{change}; etcd {etcd.get('state')}{reason}"
+        f"{ring_summary(ring)}{change}; etcd {etcd.get('state')}{reason}"
     )
 
 
@@ -96,23 +97,13 @@ def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, o
         click.echo(f"draining {node_id} {how}", err=True)
 
 
-def _since_s(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
-    """Parse the value of --since. Return None when it is not given."""
-    try:
-        return None if text is None else parse_duration_s(text)
-    except ValueError:
-        raise click.BadParameter(f"{text!r} is not a duration such as 90s, 5m or 2h.") from None
-
-
 @click.command()
 @click.option("-f", "--follow", "is_followed", is_flag=True, help="Print new events as they happen, until Ctrl-C.")
-@click.option(
-    "--since", "since_s", callback=_since_s, metavar="DURATION", help="Only events that are not older than this."
-)
+@click.option("--since", "since_s", type=seconds, metavar="DURATION", help="Only events that are not older than this.")
 @client_options
 def events(*, is_followed: bool, since_s: float | None, urls: list[str], timeout_s: float, output: str) -> None:
     """List the events that one node saw, the oldest first."""
-    since_unix_ms = 0 if since_s is None else max(0, round((time.time() - since_s) * 1000))
+    since_unix_ms = 0 if since_s is None else round(max(0, time.time() - since_s) * 1000)
     if not is_followed:
         document = document_of(ask(urls, timeout_s, "GET", f"/debug/timeline?since={since_unix_ms}"), "events")
         if output == "json":

@@ -8,11 +8,12 @@ from __future__ import annotations
 import json
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import click
 
+from zephyr.cli.options import Word
 from zephyr.errors import ZephyrError
 from zephyr.redact import redact
 
@@ -41,7 +42,7 @@ class CommandError(ZephyrError):
 output_option = click.option(
     "-o",
     "--output",
-    type=click.Choice(["table", "json"]),
+    type=Word(["table", "json"]),
     default="table",
     help="Format of the output. A table is tab-separated in a pipe.",
 )
@@ -97,6 +98,12 @@ def print_table(columns: Sequence[str], rows: Sequence[Sequence[Any]]) -> None:
     for row in texts:
         table.add_row(*(Text(cell) for cell in row))
     Console().print(table)
+
+
+def ring_summary(ring: Mapping[str, Any]) -> str:
+    """Name the ring of a node's views by its number, and count its owners."""
+    owners = len(ring.get("owners", ()))
+    return f"ring {ring.get('epoch')} has {owners} {'owner' if owners == 1 else 'owners'}"
 
 
 def moment(unix_ms: int | None) -> str:

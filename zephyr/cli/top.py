@@ -18,7 +18,9 @@ from typing import Any, NamedTuple
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, duration_s
-from zephyr.cli.output import CommandError, print_json, print_table
+from zephyr.cli.keys import reprinted
+from zephyr.cli.output import CommandError, print_json, print_table, printable, ring_summary
+from zephyr.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
 """Operations that count as requests. Pages do not count, because this command asks for them itself."""
@@ -181,12 +183,14 @@ class Table:
     def take(self, now: Mapping[str, Any], before: Mapping[str, Any] | None) -> None:
         """Replace the contents by a new answer."""
         self.rows = rows_of(now, before)
-        self.hot_keys = ", ".join(f"{key} ({_share(share)} at {node})" for share, key, node in hot_keys_of(now))
+        self.hot_keys = ", ".join(
+            f"{reprinted(key)} ({_share(share)} at {node})" for share, key, node in hot_keys_of(now)
+        )
         answered = [row for row in self.rows if not row.silence]
         requests_s = sum(row.requests_s or 0 for row in answered)
         missing = sum(row.copies_missing or 0 for row in answered)
         views = next((said["views"] for said in now["nodes"] if said["id"] == now["node"]), None)
-        ring = f"ring {views['ring']['epoch']} of {len(views['ring']['owners'])}, " if views else ""
+        ring = f"{ring_summary(views['ring'])}; " if views else ""
         not_asked = f", {len(now['not_asked'])} not asked" if now["not_asked"] else ""
         self.summary = (
             f"{len(answered)} of {len(self.rows)} nodes answer{not_asked}; {ring}{_number(requests_s)} req/s, "
@@ -271,7 +275,7 @@ def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interv
             try:
                 now = look()
             except CommandError as error:
-                table.summary = f"no answer: {error}"
+                table.summary = redact(f"no answer: {error}")
                 continue
             if not table.is_paused:
                 table.take(now, before)
@@ -279,7 +283,9 @@ def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interv
 
     def drawn() -> Group:
         size = console.size
-        return Group(*(Text(line, style, no_wrap=True) for line, style in table.lines(size.height, size.width)))
+        return Group(
+            *(Text(printable(line), style, no_wrap=True) for line, style in table.lines(size.height, size.width))
+        )
 
     console = Console()
     threading.Thread(target=follow, daemon=True).start()

@@ -1,6 +1,6 @@
 """Commands for values: read, write, delete, count, set a deadline, list keys, remove keys, and explain where a key is.
 
-On the command line, a key is the bytes of its text. Commands print keys percent-encoded, as in a URL.
+`zephyr.cli.keys` says how keys are typed and printed. In JSON, they are fully percent-encoded.
 """
 
 from __future__ import annotations
@@ -8,13 +8,16 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
 import click
 
-from zephyr.cli.client import Answer, ask, client_options, document_of, key_argument, quoted
+from zephyr.cli.client import Answer, ask, client_options, document_of, query_of, quoted
+from zephyr.cli.keys import key_argument, key_of, keys_from_stdin, other_key_printed_as, printed, reprinted
+from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
+    EXIT_ERROR,
     EXIT_NOT_FOUND,
     EXIT_USAGE,
     CommandError,
@@ -22,7 +25,10 @@ from zephyr.cli.output import (
     print_json,
     print_json_line,
     print_table,
+    print_warnings,
+    printable,
 )
+from zephyr.readers import is_word
 
 PAGE_KEYS_MAX = 1000
 """Limit of keys that a node lists in one answer."""
@@ -36,9 +42,7 @@ Command = TypeVar("Command", bound=Callable[..., Any])
 
 def _path(key: bytes, **parameters: str | None) -> str:
     """Return the path of a key with the parameters that are not None."""
-    from urllib.parse import urlencode  # noqa: PLC0415  # slow
-
-    query = urlencode({name: text for name, text in parameters.items() if text is not None})
+    query = query_of(parameters.items())
     return f"/kv/{quoted(key)}?{query}" if query else f"/kv/{quoted(key)}"
 
 
@@ -152,13 +156,21 @@ def _print_change(key: bytes, result: str, answer: Answer) -> None:
 
 
 @click.command("del")
-@key_argument
+@click.argument("texts", nargs=-1, metavar="[KEY]...")
+@click.option(
+    "--stdin", "is_piped", is_flag=True, help="Read the keys from stdin, one per line, as `scan` prints them."
+)
+@click.option("--encoded", "is_encoded", is_flag=True, help="Each KEY is percent-encoded, as `scan` prints it.")
+@click.option("--literal", "is_literal", is_flag=True, help="Each key is exactly its text, even if it looks encoded.")
 @_write_options
 @_sloppy_option
 @client_options
 def delete(
-    key: bytes,
+    texts: Sequence[str],
     *,
+    is_piped: bool,
+    is_encoded: bool,
+    is_literal: bool,
     w: str | None,
     if_match: str | None,
     if_none_match: str | None,
@@ -167,30 +179,57 @@ def delete(
     timeout_s: float,
     output: str,
 ) -> None:
-    """Delete a key. A missing key is not an error."""
-    path = _path(key, w=w, sloppy="true" if sloppy else None)
-    ask(urls, timeout_s, "DELETE", path, headers=_conditions(if_match, if_none_match))
-    if output == "json":
-        print_json({"key": quoted(key), "result": "deleted"})
+    """Delete keys, one after the other. A missing key is not an error."""
+    if is_piped == bool(texts):
+        raise click.UsageError("Give either at least one KEY or --stdin.")
+    if is_encoded and is_literal:
+        raise click.UsageError("Give either --encoded or --literal.")
+    if not is_encoded and not is_literal:
+        _check_unambiguous(texts, w, urls, timeout_s)
+    keys = [key_of(text, is_encoded=is_encoded) for text in texts] or keys_from_stdin(is_encoded=not is_literal)
+    paths = {key: _path(key, w=w, sloppy="true" if sloppy else None) for key in keys}
+    for done, (key, path) in enumerate(paths.items()):
+        try:
+            ask(urls, timeout_s, "DELETE", path, headers=_conditions(if_match, if_none_match))
+        except CommandError as error:
+            if len(paths) == 1:
+                raise
+            detail = f"{printed(key)}: {error}; stopped after {done} of {len(paths)} keys"
+            raise CommandError(detail, error.exit_code) from None
+        if output == "json":
+            (print_json if len(texts) == 1 else print_json_line)({"key": quoted(key), "result": "deleted"})
 
 
-def _step(_context: click.Context, _parameter: click.Parameter, text: str) -> str:
-    # The node limits the size of the number. A misspelt option arrives here too, and is refused.
-    if not re.fullmatch(r"[+-]?[0-9]+", text):
-        raise click.BadParameter(f"{text!r} is not a whole number.")
-    return text
+def _check_unambiguous(texts: Sequence[str], quorum: str | None, urls: list[str], timeout_s: float) -> None:
+    """Raise CommandError if an argument is how `scan` prints another stored key, as `a%20b` is for `a b`."""
+    if "-" in texts:
+        print_warnings(["- is taken as a key; --stdin reads keys from a pipe"])
+    for other in filter(None, map(other_key_printed_as, texts)):
+        try:
+            ask(urls, timeout_s, "HEAD", _path(other, r=quorum))
+        except CommandError as error:
+            if error.exit_code == EXIT_NOT_FOUND:
+                continue
+            reason = f"may be the escaped form of another key, and looking that up failed ({error})"
+            exit_code = error.exit_code
+        else:
+            reason, exit_code = "is the escaped form of another stored key", EXIT_USAGE
+        raise CommandError(
+            f"nothing was deleted: {printed(other)} {reason}; add --encoded for keys from `zephyr scan`, or --literal",
+            exit_code,
+        )
 
 
 @click.command("incr", context_settings={"ignore_unknown_options": True})  # Otherwise -5 would be an option.
 @key_argument
-@click.argument("step", default="1", callback=_step)
+@click.argument("step", default="1", type=whole_number)  # A misspelt option arrives here too, and is refused.
 @click.option("--ttl", metavar="DURATION", help="Time to live of a new value. An existing value keeps its own.")
 @_write_options
 @client_options
 def increment(
     key: bytes,
     *,
-    step: str,
+    step: int,
     ttl: str | None,
     w: str | None,
     if_match: str | None,
@@ -201,7 +240,7 @@ def increment(
 ) -> None:
     """Add STEP (default 1) to a number, and print the result. A missing key starts at 0."""
     headers = _conditions(if_match, if_none_match)
-    answer = ask(urls, timeout_s, "POST", _path(key, incr=step, ttl=ttl, w=w), headers=headers)
+    answer = ask(urls, timeout_s, "POST", _path(key, incr=str(step), ttl=ttl, w=w), headers=headers)
     number = int(answer.body)
     if output == "json":
         print_json({"key": quoted(key), "value": number, "etag": answer.headers.get("ETag")})
@@ -234,7 +273,7 @@ def ttl(
         return
     answer = ask(urls, timeout_s, "PATCH", _path(key, ttl=duration, w=w), headers=headers)
     if output == "json":
-        _print_change(key, "kept" if duration == "none" else "expires", answer)
+        _print_change(key, "kept" if is_word(duration, "none") else "expires", answer)
 
 
 def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
@@ -253,24 +292,44 @@ def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> Non
 
 @click.command()
 @click.option("--prefix", default="", metavar="TEXT", help="Only keys that begin with these bytes.")
-@click.option("--limit", type=click.IntRange(min=1), metavar="COUNT", help="Limit of listed keys. Default: all keys.")
+@click.option("--limit", type=WholeNumber(min=1), metavar="COUNT", help="Limit of listed keys. Default: all keys.")
+@click.option("--encoded", "is_encoded", is_flag=True, help="Percent-encode all but letters, digits and - . _ ~")
+@click.option("-0", "--null", "is_raw", is_flag=True, help="Escape nothing, and end each key with NUL, for `xargs -0`.")
 @client_options
-def scan(*, prefix: str, limit: int | None, urls: list[str], timeout_s: float, output: str) -> None:
-    """List keys, percent-encoded, one per line. JSON has one page per line. A key can appear more than once."""
-    from urllib.parse import urlencode  # noqa: PLC0415
+def scan(
+    *, prefix: str, limit: int | None, is_encoded: bool, is_raw: bool, urls: list[str], timeout_s: float, output: str
+) -> None:
+    """List keys, one per line. JSON has one page per line. A key can appear more than once.
 
+    Characters that are not safe in a shell or on a terminal are percent-encoded. `zephyr del --stdin` reads this form.
+    """
+    if is_raw and (is_encoded or output == "json" or sys.stdout.isatty()):
+        raise click.UsageError("--null needs a pipe or a file, and excludes --encoded and --output json.")
     wanted = sys.maxsize if limit is None else limit
-    query = {"prefix": os.fsencode(prefix)} if prefix else {}
     cursor: str | None = ""
     while cursor is not None and wanted > 0:
-        parameters = {**query, "limit": min(wanted, PAGE_KEYS_MAX), **({"cursor": cursor} if cursor else {})}
-        page = document_of(ask(urls, timeout_s, "GET", f"/scan?{urlencode(parameters)}"), "keys", "cursor")
+        query = query_of(
+            [("prefix", prefix or None), ("limit", min(wanted, PAGE_KEYS_MAX)), ("cursor", cursor or None)]
+        )
+        page = document_of(ask(urls, timeout_s, "GET", f"/scan?{query}"), "keys", "cursor")
         cursor = page["cursor"]
         wanted -= len(page["keys"])
         if output == "json":
             print_json_line(page)
+        elif is_raw:
+            click.echo(b"".join(map(_null_terminated, page["keys"])), nl=False)
         else:
-            click.echo("".join(f"{key}\n" for key in page["keys"]), nl=False)
+            lines = page["keys"] if is_encoded else map(reprinted, page["keys"])
+            click.echo(os.fsencode("".join(f"{line}\n" for line in lines)), nl=False)
+
+
+def _null_terminated(encoded: str) -> bytes:
+    key = key_of(encoded, is_encoded=True)
+    if b"\0" in key:
+        raise CommandError(
+            f"--null: the key {printed(key)} contains NUL; list the keys without this option", EXIT_ERROR
+        )
+    return key + b"\0"
 
 
 @click.command()
@@ -278,18 +337,15 @@ def scan(*, prefix: str, limit: int | None, urls: list[str], timeout_s: float, o
 @client_options
 def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str) -> None:
     """Remove all keys with a prefix. The command ends when no member returns them any more."""
-    from urllib.parse import quote  # noqa: PLC0415  # slow
-
     if prefix is None:
         raise CommandError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
-    raw = os.fsencode(prefix)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
-    path = f"/kv/?prefix={quote(raw, safe='')}&timeout={server_timeout_s:.3f}"
+    path = f"/kv/?{query_of([('prefix', prefix)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
     if output == "json":
         print_json(document)
     else:
-        click.echo(f"removed {f'all keys that begin with {prefix}' if prefix else 'all keys'}", err=True)
+        click.echo(f"removed {f'all keys that begin with {printable(prefix)}' if prefix else 'all keys'}", err=True)
 
 
 @click.command()
@@ -302,7 +358,7 @@ def explain(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
     if output == "json":
         print_json(document)
         return
-    click.echo(f"{document['key']}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
+    click.echo(f"{printed(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
     rows = [_replica_cells(row) for row in document["replicas"]]
     print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
 
