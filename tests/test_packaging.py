@@ -1,7 +1,35 @@
 """The packages that an installation adds to an environment that it shares with other programs."""
 
-from importlib.metadata import distribution
+import ast
+import configparser
+import re
+import sys
+from importlib.metadata import distribution, packages_distributions
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
 
 
 def test_one_top_level_package_is_installed():
     assert (distribution("zephyrcache").read_text("top_level.txt") or "").split() == ["zephyr"]
+
+
+def test_every_imported_package_is_a_declared_dependency():
+    setup = configparser.ConfigParser()
+    setup.read(ROOT / "setup.cfg", encoding="utf-8")
+    requirements = setup["options"]["install_requires"] + setup["options.extras_require"]["otel"]
+    bounded = set(re.findall(r"^([\w-]+)>=", requirements, re.MULTILINE))
+    imported = set()
+    for path in (*ROOT.glob("zephyr/**/*.py"), *ROOT.glob("chaos/**/*.py")):
+        for node in ast.walk(ast.parse(path.read_bytes())):
+            if isinstance(node, ast.Import):
+                imported.update(alias.name.partition(".")[0] for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and not node.level:
+                imported.add(node.module.partition(".")[0])
+    providers = packages_distributions()
+    undeclared = {
+        module
+        for module in imported - sys.stdlib_module_names - {"zephyr"}
+        if bounded.isdisjoint(name.lower().replace("_", "-") for name in providers.get(module, ()))
+    }
+    assert undeclared == set()
