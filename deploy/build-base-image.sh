@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Builds zephyrcache-debian:local from Debian (or Ubuntu) packages. It is a minimal system with only make, Python, its
-# venv module and etcd. The stand-in images are built on it, and .ci/bare runs the README's commands in it.
+# Builds zephyrcache-debian:local from Debian (or Ubuntu) packages. It is a minimal system with only make, Python and
+# its venv module. The stand-in images are built on it, and .ci/bare runs the README's commands in it.
 #
-#     deploy/build-base-image.sh             # keep an existing image
+#     deploy/build-base-image.sh             # keep an existing image that has these packages
 #     deploy/build-base-image.sh --fresh     # build a new image
 #
 # This needs root, a running Docker engine and debootstrap. The image contains the certificates and the pip settings of
@@ -10,12 +10,13 @@
 set -euo pipefail
 
 IMAGE=zephyrcache-debian:local
+PACKAGES=make,python3,python3-venv,ca-certificates
 
 say() { echo "build-base-image: $*" >&2; }
 fail() { say "$*"; exit 1; }
 
 case "${1:-}" in
-    "") if docker image inspect "$IMAGE" >/dev/null 2>&1; then exit 0; fi ;;
+    "") [ -z "$(docker images --quiet --filter "label=packages=$PACKAGES" "$IMAGE")" ] || exit 0 ;;
     --fresh) ;;
     *) fail "unknown argument: $1" ;;
 esac
@@ -41,12 +42,11 @@ root="$(mktemp -d)"
 trap 'rm -rf "$root"' EXIT
 say "building $IMAGE from the packages of $suite"
 # Ubuntu has etcd in `universe`. Debian has no such component, and debootstrap ignores it there.
-debootstrap --variant=minbase --components=main,universe \
-    --include=make,python3,python3-venv,etcd-server,etcd-client,ca-certificates \
+debootstrap --variant=minbase --components=main,universe --include="$PACKAGES" \
     "$suite" "$root" ${mirror:+"$mirror"} >"$root.log" 2>&1 || { tail -n 20 "$root.log" >&2; fail "debootstrap failed; its log is $root.log"; }
 rm -rf "$root.log" "$root"/var/cache/apt/* "$root"/var/lib/apt/lists/* "$root"/usr/share/{doc,man,locale,info}/*
 certificates="${SSL_CERT_FILE:-/etc/ssl/certs/ca-certificates.crt}"
 [ ! -r "$certificates" ] || cp --dereference "$certificates" "$root/etc/ssl/certs/ca-certificates.crt"
 pip_settings >"$root/etc/pip.conf"
 tar --create --directory "$root" --one-file-system --exclude './proc/*' --exclude './sys/*' --exclude './dev/*' . |
-    docker import --change 'CMD ["python3"]' - "$IMAGE" >/dev/null
+    docker import --change 'CMD ["python3"]' --change "LABEL packages=$PACKAGES" - "$IMAGE" >/dev/null

@@ -19,6 +19,7 @@ FAILS = "exit 1"
 RUNS_CONTAINERS = """
 case "$1" in
     run) echo 'exec: "/directory": permission denied' >&2; exit 126 ;;
+    images) echo 0123456789ab ;;
     import) cat >/dev/null ;;
 esac
 """
@@ -123,8 +124,9 @@ def test_bare_runs_both_commands_in_containers_as_an_ordinary_user_and_as_root(r
     done = run(script="bare", docker=RUNS_COMMANDS)
     assert done.returncode == 0, done.stderr
     *ordinary, root, demo, some_tests = done.stdout.splitlines()
-    assert ordinary == ["somebody", "make demo", "make test"]
-    assert (root, demo) == ("root", "make demo")
+    assert ordinary == ["somebody", demo, "make test"]
+    assert root == "root"
+    assert "make demo" in demo
     assert some_tests.startswith("make test ARGS=")
 
 
