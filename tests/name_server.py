@@ -24,6 +24,9 @@ class NameServer(asyncio.DatagramProtocol):
         self.records: dict[tuple[str, int], list[bytes]] = {}
         self.queries: list[tuple[str, int]] = []
         self.is_silent = False
+        self.unanswered: set[str] = set()
+        """Names that get no answer, as when the server forwards them to one that is down."""
+        self.ndots = 1
         self.transport: asyncio.DatagramTransport
 
     def set(self, name: str, *literals: str) -> None:
@@ -43,6 +46,7 @@ class NameServer(asyncio.DatagramProtocol):
             timeout=0.2,
             tries=2,
             domains=["search.test"],
+            ndots=self.ndots,
         )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -56,7 +60,7 @@ class NameServer(asyncio.DatagramProtocol):
         question = data[12 : position + 5]
         name, kind = ".".join(labels).lower(), int.from_bytes(question[-4:-2], "big")
         self.queries.append((name, kind))
-        if self.is_silent:
+        if self.is_silent or name in self.unanswered:
             return
         answers = self.records.get((name, kind), [])
         known = any(name == known_name for known_name, _kind in self.records)

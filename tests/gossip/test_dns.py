@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 from name_server import name_server
+from waiting import until
 
 from zephyr.gossip import dns
 from zephyr.gossip.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
@@ -187,3 +188,50 @@ async def test_closing_ends_the_lookups_under_way():
             await resolver.close()
             with pytest.raises(OSError, match=r"no address of slow\.test"):
                 await lookup
+
+
+@pytest.mark.parametrize("name", ["nodes", "nodes.space"])
+@pytest.mark.parametrize("hosts", [["192.0.2.7"], ["2001:db8::7"], ["192.0.2.7", "2001:db8::7"]])
+async def test_a_short_name_in_a_pod_is_found_while_the_outside_is_silent(monkeypatch, name, hosts):
+    monkeypatch.setattr(dns, "QUERY_TIMEOUT_S", 0.01)
+    async with name_server() as server:
+        server.ndots, server.unanswered = 5, {name}
+        server.set(f"{name}.search.test", *hosts)
+        assert await Resolver(server.make_resolver).records(name) == hosts
+        assert "." in name or server.queries[0][0] == "nodes.search.test"
+
+
+async def test_a_short_srv_name_is_found_through_the_search_domain():
+    async with name_server() as server:
+        server.set_services("_gossip._udp.nodes.search.test", (1, 1, 7946, "a.test"))
+        assert await Resolver(server.make_resolver).services("_gossip._udp.nodes") == [("a.test", 7946)]
+
+
+async def test_a_full_name_does_not_depend_on_the_search_domain():
+    async with name_server() as server:
+        server.ndots, server.unanswered = 5, {"full.test.search.test"}
+        server.set("full.test", "192.0.2.1")
+        assert await Resolver(server.make_resolver).records("full.test") == ["192.0.2.1"]
+
+
+@pytest.mark.parametrize("seed", ["dns:slow:1", "dns:slow.test:1", "srv:_slow._udp.test"])
+async def test_closing_ends_a_search_between_its_steps(seed):
+    async with name_server() as server:
+        server.is_silent = True
+        resolver = Resolver(server.make_resolver)
+        lookup = asyncio.create_task(resolver_failures(seed, resolver))
+        await until(lambda: resolver._resolver)
+        await resolver.close()
+        [failure] = await lookup
+        assert failure.endswith("the resolver was closed")
+
+
+@pytest.mark.parametrize("name", ["a..b", "ä..b", "a" * 70, "a." * 124 + "b", "a b", "x.onion"])
+@pytest.mark.parametrize("form", ["dns:{}:1", "srv:{}"])
+async def test_a_search_for_an_impossible_name_is_one_failure(form, name):
+    async with name_server() as server:
+        assert len(await resolver_failures(form.format(name), Resolver(server.make_resolver))) == 1
+
+
+async def resolver_failures(seed, resolver):
+    return (await resolve_seeds([seed], resolver)).failures

@@ -15,7 +15,7 @@ import asyncio
 import ipaddress
 import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 
 import aiodns
 import pycares
@@ -33,6 +33,8 @@ SEED_ADDRESSES_MAX = 256
 """Limit of addresses for all seeds together. The largest ring has fewer members."""
 SRV_TARGETS_MAX = 64
 """Limit of targets that are looked up for one SRV name. The targets with the best priority come first."""
+
+_ADDRESS_KINDS = ("A", "AAAA")
 
 
 def make_resolver() -> aiodns.DNSResolver:
@@ -76,9 +78,13 @@ class Resolver:
         """
         if is_literal(name):
             return [name]
+        answers: list[pycares.DNSResult | BaseException] = []
         async with self._lookup(name) as resolver:
-            queries = (resolver.query_dns(name, kind) for kind in ("A", "AAAA"))
-            answers = await asyncio.gather(*queries, return_exceptions=True)
+            with suppress(aiodns.error.DNSError, UnicodeError):
+                first = await _search(resolver, name, _ADDRESS_KINDS)
+                # Both kinds come from the full name that answered, not from two domains of the search list.
+                queries = (resolver.query_dns(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
+                answers = [*await asyncio.gather(*queries, return_exceptions=True), first]
         found = _distinct(
             record.data.addr
             for answer in answers
@@ -89,13 +95,13 @@ class Resolver:
         return found or await self.addresses(name)
 
     async def services(self, name: str) -> list[tuple[str, int]]:
-        """Return (target, port) of each SRV record of a full name: lowest priority first, then highest weight.
+        """Return (target, port) of each SRV record of a name: lowest priority first, then highest weight.
 
         RFC 2782 lets clients choose among equal records at random, to spread the load. A joining node only needs one
         target that answers, so this order is fixed. Raises OSError as `addresses` does.
         """
         async with self._lookup(name) as resolver:
-            result = await resolver.query_dns(name, "SRV")
+            result = await _search(resolver, name, ["SRV"])
         services = [record.data for record in result.answer if isinstance(record.data, pycares.SRVRecordData)]
         services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
         # A single dot as the target means that the service does not exist (RFC 2782).
@@ -124,10 +130,60 @@ class Resolver:
             raise OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s") from None
         except (aiodns.error.DNSError, UnicodeError) as error:
             raise OSError(None, f"no address of {name}, {str(error.args[-1]).lower()}") from None
+        except RuntimeError:  # pycares refuses the next query of a lookup that `close` has interrupted.
+            if resolver is self._resolver:
+                raise
         finally:
+            is_interrupted = resolver is not self._resolver
             self._lookups -= 1
             if not self._lookups:
                 await self.close()
+        if is_interrupted:
+            raise OSError(None, f"no address of {name}, the resolver was closed")
+
+
+async def _search(resolver: aiodns.DNSResolver, name: str, kinds: Sequence[str]) -> pycares.DNSResult:
+    """Return the first answer with records, for the name itself or through the search list. Raises DNSError.
+
+    A name with a dot is probably complete, so it gets a head start, whatever `ndots` says.
+    """
+    queries = [resolver.query_dns(name, kind) for kind in kinds if "." in name]
+    try:
+        with suppress(aiodns.error.DNSError, TimeoutError):
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                return await _first_answer(queries)
+        queries += [_query_search_list(resolver, name, kind) for kind in kinds]
+        return await _first_answer(queries)
+    finally:
+        for query in queries:
+            if not query.cancel():
+                query.exception()  # Otherwise asyncio logs it as never retrieved.
+
+
+async def _first_answer(queries: Iterable[asyncio.Future[pycares.DNSResult]]) -> pycares.DNSResult:
+    """Return the first result with records, or raise the last failure."""
+    failure: BaseException = aiodns.error.DNSError("no records")
+    pending = set(queries)
+    while pending:
+        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        for query in done:
+            if error := query.exception():
+                failure = error
+            elif query.result().answer:
+                return query.result()
+    raise failure
+
+
+def _query_search_list(resolver: aiodns.DNSResolver, name: str, kind: str) -> asyncio.Future[pycares.DNSResult]:
+    """Start c-ares' search, which aiodns does not wrap."""
+    answer: asyncio.Future[pycares.DNSResult]
+    answer, callback = resolver._get_future_callback()  # noqa: SLF001
+    try:
+        resolver._channel.search(name, aiodns.query_type_map[kind], callback=callback)  # noqa: SLF001
+    except pycares.AresError as error:
+        if not answer.done():
+            answer.set_exception(aiodns.error.DNSError(*error.args))
+    return answer
 
 
 async def resolve_seeds(seeds: Sequence[str], resolver: Resolver) -> SeedsResolved:
