@@ -28,6 +28,10 @@ def root(tmp_path):
     ("files", "limit_bytes"),
     [
         ({}, None),
+        *(
+            ({"proc/self/cgroup": "0::/a", "sys/fs/cgroup/memory.high": high, "sys/fs/cgroup/a/memory.max": top}, 4096)
+            for high, top in (("4096", "max"), ("4096", "8192"), ("8192", "4096"), ("max", "4096"))
+        ),
         ({"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "536870912\n"}, 512 * MIB),
         ({"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": "max\n"}, None),
         (

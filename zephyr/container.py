@@ -2,8 +2,10 @@
 
 A container's limit is the lowest limit of its control group and of the groups above it:
 
-    version 2    /proc/self/cgroup has `0::/PATH`;           /sys/fs/cgroup/PATH/memory.max
+    version 2    /proc/self/cgroup has `0::/PATH`;           /sys/fs/cgroup/PATH/memory.max and memory.high
     version 1    /proc/self/cgroup has `N:...memory...:/PATH`;  /sys/fs/cgroup/memory/PATH/memory.limit_in_bytes
+
+Above `memory.high` the kernel throttles a process instead of killing it, which is no better for a node.
 
 Within a container, PATH may be the path on the host, while only the container's own group is mounted, at the top. So a
 missing folder is skipped, and the groups above it are still read.
@@ -37,7 +39,7 @@ def default_memory_bytes(root: Path = Path("/")) -> int:
 
 
 def process_limit_bytes(root: Path = Path("/")) -> int:
-    """Return the memory at which the system ends this process: the limit of its container or of the machine."""
+    """Return the memory at which the system kills or throttles this process: the container's or the machine's limit."""
     return min(container_limit_bytes(root) or _machine_bytes(), _machine_bytes())
 
 
@@ -47,18 +49,19 @@ def _machine_bytes() -> int:
 
 def container_limit_bytes(root: Path) -> int | None:
     """Return the lowest limit of the control groups of this process, or None where no group has a limit."""
-    limits: list[int] = []
+    files: list[Path] = []
     for line in _read(root / "proc/self/cgroup").splitlines():
         _, _, rest = line.partition(":")
         controllers, _, path = rest.partition(":")
         if not controllers:
-            folder, name = root / "sys/fs/cgroup", "memory.max"
+            folder, names = root / "sys/fs/cgroup", ["memory.max", "memory.high"]
         elif "memory" in controllers.split(","):
-            folder, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            folder, names = root / "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
         else:
             continue
         group = Path(path.lstrip("/"))
-        limits += [int(text) for at in (group, *group.parents) if (text := _read(folder / at / name)).isdecimal()]
+        files += [folder / at / name for at in (group, *group.parents) for name in names]
+    limits = [int(text) for text in map(_read, files) if text.isdecimal()]
     return min((limit for limit in limits if limit), default=None)
 
 
