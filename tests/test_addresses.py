@@ -6,6 +6,7 @@ import errno
 import socket
 
 import pytest
+from waiting import WAIT_MAX_S
 
 from zephyr import addresses
 from zephyr.addresses import announce, moved, open_listener, open_socket
@@ -13,7 +14,6 @@ from zephyr.config import LISTENERS, Settings, is_loopback, validated
 from zephyr.errors import ConfigError
 
 DEFAULT_ROUTE, DEFAULT_ROUTE_IPV6 = addresses.OUTSIDE
-WAIT_S = 10
 
 
 class Machine:
@@ -227,7 +227,7 @@ async def test_a_node_at_all_addresses_is_reached_by_ipv4_and_ipv6(host):
     with await open_listener(Settings(http="[::]:0"), "http") as listener:
         listener.listen()
         port = listener.getsockname()[1]
-        with socket.create_connection((host, port), WAIT_S):
+        with socket.create_connection((host, port), WAIT_MAX_S):
             pass
 
 

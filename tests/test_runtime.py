@@ -97,14 +97,14 @@ def test_data_that_has_arrived_is_read_before_a_deadline_counts(loop_factory):
 
         def be_busy():
             busy.recv(1)
+            runtime.node.due_s = monotonic_s() + 0.01
+            runtime._arm()
             there.send(b"x")
             time.sleep(0.03)
 
         with here, there, busy, other:
             loop.add_reader(here, lambda: here.recv(1) and read_s.append(monotonic_s()))
             loop.add_reader(busy, be_busy)
-            runtime.node.due_s = monotonic_s() + 0.01
-            runtime._arm()
             other.send(b"x")
             await asyncio.wait_for(runtime.node.heard.wait(), WAIT_MAX_S)
             loop.remove_reader(here)

@@ -5,6 +5,7 @@ import random
 
 import pytest
 import uvloop
+from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
 from zephyr.events import OpenStream, SendDatagram
@@ -23,7 +24,6 @@ HOSTS = (
     "[::ffff:127.0.0.1]",
 )  # fmt: skip
 ADDRESSES = [f"{host}:1" for host in HOSTS]
-WAIT_MAX_S = 30
 PING = encode_message(Ping(1, "n2"))
 
 
