@@ -8,22 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import os
-import shutil
 import subprocess
-from pathlib import Path
 from typing import NoReturn
 
+import grpc
 import pytest
+from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from waiting import WAIT_MAX_S
 
-from zephyr.errors import ZephyrError
-from zephyr.etcd.embedded import EmbeddedEtcd, find_etcd
+from zephyr.etcd.embedded import EmbeddedEtcd, find_program
 
-try:
-    ETCD = find_etcd()
-except ZephyrError:
-    ETCD = None
-ETCDCTL = ETCD and (shutil.which("etcdctl", path=Path(ETCD).parent) or shutil.which("etcdctl"))
+ETCD, ETCDCTL = find_program("etcd"), find_program("etcdctl")
+WATCH_CHANGES_HELD, WATCH_CHANGE_BYTES = 400, 64 << 10
+"""etcd holds 128 changes for a watch, and sockets buffer some MiB of unread data: this is more than both."""
 
 
 def _skip_without(program: str, package: str) -> NoReturn:
@@ -56,3 +53,18 @@ async def etcdctl(etcd: EmbeddedEtcd, *words: str) -> str:
         subprocess.run, command, check=True, capture_output=True, text=True, env={"ETCDCTL_API": "3"}
     )
     return done.stdout
+
+
+def revoke_behind_a_full_watch(etcd: EmbeddedEtcd, watched_key: bytes, lease: int) -> int:
+    """Overflow the watches that nobody reads, revoke a lease, and compact. Return the revision of the compaction.
+
+    It blocks the event loop, so a watch of this process is not read either.
+    """
+    with grpc.insecure_channel(etcd.endpoint, options=[("grpc.enable_http_proxy", 0)]) as channel:
+        keys = rpc_pb2_grpc.KVStub(channel)
+        for _ in range(WATCH_CHANGES_HELD):
+            keys.Put(rpc_pb2.PutRequest(key=watched_key, value=bytes(WATCH_CHANGE_BYTES)))
+        keys.DeleteRange(rpc_pb2.DeleteRangeRequest(key=watched_key))
+        revision = rpc_pb2_grpc.LeaseStub(channel).LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease)).header.revision
+        keys.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True))
+    return revision

@@ -13,13 +13,13 @@ from math import inf
 import aiohttp
 import pytest
 from aiohttp import test_utils, web
+from waiting import WAIT_MAX_S, until
 
 from zephyr.chaos import load as driver
 from zephyr.chaos.history import HINT_COUNTS, Death, Fault, Holding, read_history
 from zephyr.chaos.load import Figures, Latency, Load, LoadPlan, figures_of, run_of
 
 VERSION = bytes(range(16))
-WAIT_MAX_S = 5.0
 PUTS, GETS = {"put_share": 1.0}, {"put_share": 0.0, "delete_share": 0.0}
 HINTS = dict(zip(HINT_COUNTS, range(6), strict=True))
 KEYS = {f"load-{number}" for number in range(8)}
@@ -77,12 +77,6 @@ async def start():
             return Load(session, addresses, plan, run_of("stand-in", plan)), *nodes.values()
 
         yield make
-
-
-async def until(is_met):
-    async with asyncio.timeout(WAIT_MAX_S):
-        while not is_met():  # noqa: ASYNC110  # loads and stand-ins have no event for their changes
-            await asyncio.sleep(0.002)
 
 
 async def play(work, is_enough):

@@ -7,13 +7,13 @@ import contextlib
 import http.client
 import os
 import random
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
+from waiting import WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
@@ -21,6 +21,8 @@ from zephyr.etcd.embedded import EmbeddedEtcd
 
 CLUSTER = f"test-{os.getpid()}"
 """Clusters of other test processes run on this machine, and ports are used again: gossip must not mix them up."""
+LOAD_REQUESTS_MIN = 200
+"""A load sends at least this many requests, however slow the machine is."""
 
 
 @pytest.fixture
@@ -35,10 +37,7 @@ def lone_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]
     node = on_loopback(0, tmp_path_factory.mktemp("lone"))
     node.start("--etcd", "none", "--cluster", CLUSTER)
     try:
-        give_up_s = time.monotonic() + START_MAX_S
-        while not is_ready_now(node):
-            assert time.monotonic() < give_up_s, f"not ready in time: {node.log.read_text()}"
-            time.sleep(0.05)
+        block_until(lambda: is_ready_now(node), "the node is ready")
         yield node
     finally:
         print(node.log.read_text()[-3000:])  # noqa: T201  # shown when a test fails
@@ -47,7 +46,7 @@ def lone_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]
 
 def is_ready_now(node: NodeProcess) -> bool:
     """Ask once, and wait for nothing else."""
-    connection = http.client.HTTPConnection(node.http, timeout=5)
+    connection = http.client.HTTPConnection(node.http, timeout=WAIT_MAX_S)
     try:
         connection.request("GET", "/readyz")
         return connection.getresponse().status == 200
@@ -88,7 +87,7 @@ class Load:
 
     async def run(self, stop: asyncio.Event) -> None:
         rng = random.Random(2)
-        while not stop.is_set():
+        while not stop.is_set() or self.done < LOAD_REQUESTS_MIN:
             node, number = rng.choice(self.nodes), rng.randrange(200)
             method, data = ("PUT", b"%d" % number) if rng.random() < 0.5 else ("GET", None)
             try:

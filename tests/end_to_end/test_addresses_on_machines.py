@@ -38,7 +38,7 @@ class Machines:
 
     def start(self, number: int) -> subprocess.Popen[bytes]:
         """Type the README's command at a machine: with this etcd, and another id on each."""
-        command = re.search(r"^    zephyr (node --id n1 (?:.*\\\n)*.*)$", README.read_text(), re.MULTILINE)
+        command = re.search(r"^ *zephyr (node --id n1 (?:.*\\\n)*.*)$", README.read_text(), re.MULTILINE)
         assert command, "the README has no command for a node"
         text = command[1].replace("\\\n", " ").replace("--id n1", f"--id n{number + 1}")
         text = re.sub(r"--etcd \S+", f"--etcd {self.etcd}", text)

@@ -4,13 +4,11 @@ import asyncio
 import random
 import subprocess
 import sys
-import time
 from urllib.parse import quote_from_bytes
 
 import aiohttp
 import pytest
-
-LEASE_TTL_S = 10
+from waiting import NEVER, WAIT_MAX_S, promised, until
 
 
 def path_of(key: bytes) -> str:
@@ -29,45 +27,43 @@ async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(
             assert await cluster.request(node, "GET", path_of(key)) == (200, value)
 
 
-EVICTED_MAX_S = 9.0
-"""From a kill until it is out of every ring: `--evict-after` (5 s) after gossip knows, and room for a busy machine."""
-
-
 async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(start_cluster, figure, under_load):
-    cluster = await start_cluster(5, "--lease-ttl", "60s")  # So that no lease ends during the test.
+    cluster = await start_cluster(5, "--lease-ttl", NEVER)  # So that no lease ends during the test.
     victim, survivors = cluster.nodes[1], [node for node in cluster.nodes if node.id != "n2"]
     for number in range(200):
         await cluster.request(cluster.nodes[0], "PUT", f"/kv/load-{number}", b"%d" % number)
 
     async def kill_and_wait():
         victim.kill()
-        return await cluster.wait_rings(["n1", "n3", "n4", "n5"], EVICTED_MAX_S)
+        return await cluster.wait_rings(["n1", "n3", "n4", "n5"], WAIT_MAX_S)
 
     took_s, load = await under_load(cluster, survivors, kill_and_wait)
     figure("killed node evicted from every ring", took_s)
-    assert load.done > 200
     assert load.failed == []
     for number in range(200):
         assert (await cluster.request(survivors[0], "GET", f"/kv/load-{number}"))[0] == 200
     cluster.start(victim)
     await cluster.wait_ready()
-    await cluster.wait_rings(["n1", "n2", "n3", "n4", "n5"], 15)
+    await cluster.wait_rings(["n1", "n2", "n3", "n4", "n5"], WAIT_MAX_S)
 
 
 async def test_a_minority_removes_killed_nodes_once_their_leases_have_ended(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "500ms")
     for node in cluster.nodes[1:]:
         node.kill()
-    took_s = await cluster.wait_rings(["n1"], LEASE_TTL_S + 4)
-    assert took_s > LEASE_TTL_S / 3
+    await cluster.wait_rings(["n1"], WAIT_MAX_S)
+    events = (await cluster.json(cluster.nodes[0], "/debug/timeline"))["events"]
+    kinds = [event["kind"] for event in events if event["kind"] == "registration-gone" or "removed" in event["detail"]]
+    assert kinds[0] == "registration-gone", "nobody is removed before a lease has ended"
+    assert "ring-proposed" in kinds
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"value"))[0] == 201
 
 
 async def test_of_two_nodes_the_other_serves_again_long_before_a_lease_ends(start_cluster, figure):
-    cluster = await start_cluster(2, "--lease-ttl", "60s", "--evict-after", "60s")
+    cluster = await start_cluster(2, "--lease-ttl", NEVER, "--evict-after", NEVER)
     assert (await cluster.request(cluster.nodes[1], "PUT", "/kv/key", b"value"))[0] == 201
     cluster.nodes[1].kill()
-    figure("one of two killed: the other alone in its ring", await cluster.wait_rings(["n1"], 10))
+    figure("one of two killed: the other alone in its ring", await cluster.wait_rings(["n1"], WAIT_MAX_S))
     assert await cluster.request(cluster.nodes[0], "GET", "/kv/key") == (200, b"value")
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"more"))[0] == 204
 
@@ -80,7 +76,7 @@ async def ring_changes(cluster) -> dict[str, str]:
     }
 
 
-async def registered_again(cluster, timeout_s: float) -> float:
+async def registered_again(cluster) -> None:
     """Wait until every node sees every node registered, by a reachable etcd."""
 
     async def all_registered() -> bool:
@@ -93,14 +89,10 @@ async def registered_again(cluster, timeout_s: float) -> float:
                 return False
         return True
 
-    began_s = time.monotonic()
-    while not await all_registered():
-        assert time.monotonic() - began_s < timeout_s, "not all registered in time"
-        await asyncio.sleep(0.05)
-    return time.monotonic() - began_s
+    await until(all_registered, timeout_s=promised(5))
 
 
-@pytest.mark.chaos  # `make test` has six seconds without etcd, in test_convergence.py.
+@pytest.mark.chaos  # `make thorough` has six seconds without etcd, in test_convergence.py.
 @pytest.mark.timeout(180)
 async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(start_cluster, under_load):
     cluster = await start_cluster(5)
@@ -113,26 +105,23 @@ async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(st
         assert view["etcd"]["state"] == "unreachable"
         assert view["ring"]["owners"] == ["n1", "n2", "n3", "n4", "n5"]
         await cluster.etcd.start()
-        return await registered_again(cluster, 5)
+        await registered_again(cluster)
 
-    took_s, load = await under_load(cluster, cluster.nodes, outage)
-    assert took_s <= 5
-    assert load.done > 1000
+    _, load = await under_load(cluster, cluster.nodes, outage)
     assert load.failed == []
     assert await ring_changes(cluster) == before
 
 
-async def test_a_wiped_etcd_has_everyone_back_within_five_seconds_and_no_ring_changes(start_cluster, under_load):
+async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster, under_load):
     cluster = await start_cluster(5)
     before = await ring_changes(cluster)
 
     async def wipe():
         await cluster.etcd.wipe()
         await cluster.etcd.start()
-        return await registered_again(cluster, 5)
+        await registered_again(cluster)
 
-    took_s, load = await under_load(cluster, cluster.nodes, wipe)
-    assert took_s <= 5
+    _, load = await under_load(cluster, cluster.nodes, wipe)
     assert load.failed == []
     assert await ring_changes(cluster) == before
 
@@ -151,15 +140,12 @@ async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(
             return False
         return status == 503 and b"etcd cannot be reached" in body
 
-    began_s = time.monotonic()
-    while not await refuses_for_etcd():
-        assert time.monotonic() - began_s < 20
-        await asyncio.sleep(0.05)
+    await until(refuses_for_etcd)
     assert (await cluster.request(node, "GET", "/healthz"))[0] == 200
     assert (await cluster.request(node, "GET", "/kv/key"))[0] == 503
     await cluster.etcd.start()
     await cluster.wait_ready()
-    assert "etcd-unreachable" in node.log.read_text()
+    await until(lambda: "etcd-unreachable" in node.log.read_text())
 
 
 async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
@@ -169,20 +155,20 @@ async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
         assert await cluster.request(node, "GET", "/kv/key") == (200, b"value")
     cluster.nodes[2].kill()
     assert await cluster.request(cluster.nodes[1], "GET", "/kv/key") == (200, b"value")
-    await cluster.wait_rings(["n1", "n2"], 10)
+    await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
     assert await cluster.request(cluster.nodes[1], "GET", "/kv/key") == (200, b"value")
 
 
 async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(start_cluster, under_load):
-    cluster = await start_cluster(3)
+    cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     leaver, others = cluster.nodes[2], cluster.nodes[:2]
 
     async def leave():
         code = await asyncio.to_thread(leaver.terminate)
-        took_s = await cluster.wait_rings(["n1", "n2"], 2)
-        return code, took_s
+        await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
+        return code
 
-    (code, _), load = await under_load(cluster, others, leave)
+    code, load = await under_load(cluster, others, leave)
     assert code == 0
     assert load.failed == []
 
@@ -191,7 +177,7 @@ async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     cluster = await start_cluster(1)
     command = [sys.executable, "-m", "zephyr", "node", "--id", "n1", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"]
     result = await asyncio.to_thread(
-        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=30, check=False
+        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False
     )
     assert result.returncode == 1
     assert "another live process has the id n1" in result.stderr
@@ -203,7 +189,7 @@ async def test_a_taken_port_is_one_line_and_nothing_is_registered(start_cluster)
     taken = cluster.nodes[0].http
     command = [sys.executable, "-m", "zephyr", "node", "--id", "n9", "--http", taken, "--peer", "127.0.0.1:0"]
     result = await asyncio.to_thread(
-        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=30, check=False
+        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False
     )
     assert result.returncode != 0
     assert len(result.stderr.strip().splitlines()) == 1

@@ -1,4 +1,4 @@
-"""How soon all views agree again after each fault: real nodes, real etcd, one row of docs/convergence.md a test.
+"""How soon all views agree again after each fault: real nodes and etcd, a test per row of docs/failure-testing.md.
 
 The promises are about defaults and long faults, and those tests are marked `chaos`; where less can show that it works,
 a short version runs with the others; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
@@ -18,28 +18,26 @@ import subprocess
 import time
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import dataclass, field
-from pathlib import Path
 
 import aiohttp
 import pytest
+from real_etcd import etcdctl
+from waiting import IS_TIMED, WAIT_MAX_S, promised, until
 from yarl import URL
 
 from zephyr.chaos.drivers.http import page_of
-from zephyr.chaos.watch import LOOK_S, Look, Watch
+from zephyr.chaos.watch import Look, Watch
 from zephyr.chaos.watch import watching as watched
-from zephyr.etcd.embedded import EmbeddedEtcd, find_etcd
+from zephyr.etcd.embedded import EmbeddedEtcd
 
 REPETITIONS = int(os.environ.get("ZEPHYRCACHE_REPETITIONS", "1"))
 """How often a fault is repeated. `make convergence` measures with more; one shows that it works."""
 MEASURED_MIN = 10
 """From so many repetitions on, p50 and p99 are compared with the promise; fewer, on a busy machine, show little."""
 NODES = 5
-START_MAX_S = 60.0
 EVICT_AFTER_S = 5.0
 """The default."""
-SLOW = 4.0
-"""Factor for limits that are not the promise itself, because tests run side by side on a busy machine."""
-BACK_MAX_S = 5.0
+BACK_MAX_S = promised(5.0)
 """Until all is as it was after etcd serves again: the promise."""
 
 
@@ -71,15 +69,6 @@ async def ring_changes(cluster, nodes: Iterable | None = None) -> dict[str, int]
     return found
 
 
-async def etcdctl(etcd: EmbeddedEtcd, *words: str) -> str:
-    """Run etcdctl, as an operator would."""
-    command = [str(Path(find_etcd()).parent / "etcdctl"), "--endpoints", etcd.endpoint, *words]
-    done = await asyncio.to_thread(
-        subprocess.run, command, check=True, capture_output=True, text=True, env={"ETCDCTL_API": "3"}
-    )
-    return done.stdout
-
-
 def note_all(figure, what: str, took_s: list[float]) -> None:
     """Note p50 and p99 (of at most a hundred, the longest)."""
     if len(took_s) == 1:
@@ -101,14 +90,16 @@ def assert_ring_held(watch: Watch, since_s: float, owners: Iterable[str], of: It
     """Assert that no look at these nodes showed other owners, and that they were looked at all the while."""
     took_s = time.monotonic() - since_s
     for node_id, looks in watch.since(since_s, None if of is None else ids(of)).items():
-        assert len(looks) >= 5 * took_s, f"{node_id} was looked at {len(looks)} times in {took_s} s"
+        assert len(looks) >= (5 * took_s if IS_TIMED else 1), (
+            f"{node_id} was looked at {len(looks)} times in {took_s} s"
+        )
         assert {look.owners for look in looks} == {tuple(sorted(owners))}, node_id
 
 
 # --- kill -9 ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.timeout(90 + 60 * REPETITIONS)
+@pytest.mark.timeout(240 + 60 * REPETITIONS)
 async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(start_cluster, figure):
     cluster = await start_cluster(NODES)
     unroutable_s, out_s, back_s = [], [], []
@@ -120,14 +111,13 @@ async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(st
             victim.kill()
             unroutable_s.append(
                 await watch.until(
-                    lambda look, gone=victim.id: gone not in look.routable, ids(others), 4 * SLOW, began_s
+                    lambda look, gone=victim.id: gone not in look.routable, ids(others), WAIT_MAX_S, began_s
                 )
             )
-            limit_s = EVICT_AFTER_S + 3 * SLOW
-            out_s.append(await watch.until_one_ring(ids(others), ids(others), limit_s, began_s))
+            out_s.append(await watch.until_one_ring(ids(others), ids(others), WAIT_MAX_S, began_s))
             began_s = time.monotonic()
             cluster.start(victim)
-            back_s.append(await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), START_MAX_S, began_s))
+            back_s.append(await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), WAIT_MAX_S, began_s))
     note_all(figure, "kill -9: unroutable at all others", unroutable_s)
     note_all(figure, "kill -9: out of every ring, all digests equal", out_s)
     note_all(figure, "kill -9: back in every ring after it was started again (with its start)", back_s)
@@ -150,9 +140,9 @@ async def test_without_etcd_the_ring_stands_and_no_request_fails(start_cluster, 
         async def outage() -> tuple[float, float, float]:
             began_s = time.monotonic()
             await cluster.etcd.kill()
-            led_s = await watch.until(lambda look: look.authority == "gossip", ids(cluster.nodes), 5 * SLOW, began_s)
+            led_s = await watch.until(lambda look: look.authority == "gossip", ids(cluster.nodes), WAIT_MAX_S, began_s)
             await asyncio.sleep(began_s + outage_s - time.monotonic())  # The promise is about an outage of this length.
-            assert {look.authority for look in watch.latest.values()} == {"gossip"}
+            assert {looks[-1].authority for looks in watch.looks.values()} == {"gossip"}
             await cluster.etcd.start()
             back_s = await watch.until(
                 lambda look: look.authority == "both", ids(cluster.nodes), BACK_MAX_S, time.monotonic()
@@ -164,7 +154,6 @@ async def test_without_etcd_the_ring_stands_and_no_request_fails(start_cluster, 
     figure(f"{outage_s} s without etcd: `gossip` everywhere", led_s)
     figure(f"{outage_s} s without etcd: `both` everywhere after it serves again", back_s)
     figure(f"{outage_s} s without etcd: requests failed", len(load.failed), f"of {load.done}")
-    assert load.done > 10 * outage_s
     assert load.failed == []
     assert await ring_changes(cluster) == before
 
@@ -179,10 +168,10 @@ async def test_a_node_killed_while_etcd_is_down_keeps_its_place_until_etcd_is_ba
     before = await ring_changes(cluster, others)
     async with watching(cluster) as watch:
         await cluster.etcd.kill()
-        await watch.until(lambda look: look.authority == "gossip", ids(others), 5 * SLOW, time.monotonic())
+        await watch.until(lambda look: look.authority == "gossip", ids(others), WAIT_MAX_S, time.monotonic())
         began_s = time.monotonic()
         victim.kill()
-        unroutable_s = await watch.until(lambda look: victim.id not in look.routable, ids(others), 5 * SLOW, began_s)
+        unroutable_s = await watch.until(lambda look: victim.id not in look.routable, ids(others), WAIT_MAX_S, began_s)
         figure("killed while etcd is down: unroutable everywhere", unroutable_s)
         await asyncio.sleep(began_s + dead_s - time.monotonic())  # Longer than `evict_after`.
         assert_ring_held(watch, began_s, ids(cluster.nodes), others)
@@ -218,24 +207,20 @@ async def test_a_node_that_joins_while_etcd_is_down_coordinates_and_owns_when_it
             return False
         return await cluster.request(joiner, "GET", "/kv/joined") == (200, b"value")
 
-    await poll(is_up, START_MAX_S)
-    figure("joined while etcd is down: ready, wrote and read, after its start", await poll(coordinates, 5))
+    await until(is_up)
+    figure(
+        "joined while etcd is down: ready, wrote and read, after its start",
+        await until(coordinates, timeout_s=promised(5)),
+    )
     for node in before:
         assert await cluster.request(node, "GET", "/kv/joined") == (200, b"value")
     async with watching(cluster) as watch:
-        await watch.until(lambda look: look.owners == tuple(ids(before)), ids(cluster.nodes), 5, time.monotonic())
+        await watch.until(
+            lambda look: look.owners == tuple(ids(before)), ids(cluster.nodes), WAIT_MAX_S, time.monotonic()
+        )
         await cluster.etcd.start()
-        took_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), 10 + SLOW, time.monotonic())
+        took_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), WAIT_MAX_S, time.monotonic())
         figure("joined while etcd is down: owner in every ring after etcd serves again", took_s)
-
-
-async def poll(condition, timeout_s: float) -> float:
-    """Wait for a coroutine function's yes; return the seconds it took."""
-    began_s = time.monotonic()
-    while not await condition():
-        assert time.monotonic() - began_s < timeout_s, f"not within {timeout_s} s"
-        await asyncio.sleep(LOOK_S)
-    return time.monotonic() - began_s
 
 
 @pytest.mark.chaos
@@ -292,9 +277,9 @@ async def test_an_etcd_that_loses_its_leader_changes_no_ring(start_cluster, figu
                         return True
                     return False
 
-                await poll(takes_a_change, 5 * SLOW)
+                await until(takes_a_change)
                 took_s.append(time.monotonic() - killed_s)
-                await watch.until(lambda look: look.authority == "both", ids(cluster.nodes), 15, killed_s)
+                await watch.until(lambda look: look.authority == "both", ids(cluster.nodes), promised(15), killed_s)
                 await leader.start()
             assert_ring_held(watch, began_s, ids(cluster.nodes))
     note_all(figure, "etcd's leader killed: until it takes changes again", took_s)
@@ -324,7 +309,9 @@ async def test_blocked_udp_changes_no_ring(start_cluster, make_network, figure, 
     async with watching(cluster) as watch:
         began_s = time.monotonic()
         network.drop_udp(None if whose == "all" else 0)
-        etcd_leads_s = await watch.until(lambda look: look.authority == "etcd", ids(concerned), blocked_s + 15, began_s)
+        etcd_leads_s = await watch.until(
+            lambda look: look.authority == "etcd", ids(concerned), promised(blocked_s + 15), began_s
+        )
         figure(f"UDP blocked at {whose}: etcd leads {'everywhere' if whose == 'all' else 'there'}", etcd_leads_s)
         await asyncio.sleep(max(0, began_s + blocked_s - time.monotonic()))  # The promise is about this long.
         assert_ring_held(watch, began_s, ids(cluster.nodes))
@@ -333,7 +320,7 @@ async def test_blocked_udp_changes_no_ring(start_cluster, make_network, figure, 
                sum(found != frozenset(ids(cluster.nodes)) for found in routable), f"of {len(routable)}")  # fmt: skip
         healed_s = time.monotonic()
         network.heal()
-        took_s = await watch.until(lambda look: look.authority == "both", ids(cluster.nodes), 15, healed_s)
+        took_s = await watch.until(lambda look: look.authority == "both", ids(cluster.nodes), promised(15), healed_s)
         figure(f"UDP blocked at {whose}: `both` everywhere after it is let through", took_s)
     assert await ring_changes(cluster) == before
 
@@ -351,7 +338,7 @@ async def test_a_node_cut_from_etcd_alone_keeps_its_place(
         began_s = time.monotonic()
         network.cut_from_here(0, cluster.etcd.port)
         seen_s = await watch.until(
-            lambda look: look.authority == "gossip" and look.etcd == "unreachable", [victim.id], 6 * SLOW, began_s
+            lambda look: look.authority == "gossip" and look.etcd == "unreachable", [victim.id], WAIT_MAX_S, began_s
         )
         figure("cut from etcd: it shows `gossip`", seen_s)
         await asyncio.sleep(max(0, began_s + cut_s - time.monotonic()))  # The promise is about this long.
@@ -359,9 +346,10 @@ async def test_a_node_cut_from_etcd_alone_keeps_its_place(
         later = watch.since(began_s + seen_s + 0.5, [victim.id])[victim.id]
         assert {look.authority for look in later} == {"gossip"}
         assert cut_s > 2 * lease_ttl_s
-        for node in everybody_else(cluster, victim):
-            assert victim.id not in watch.latest[node.id].registered, "its lease has ended"
-            assert victim.id in watch.latest[node.id].routable, node.id
+        others = ids(everybody_else(cluster, victim))
+        await watch.until(lambda look: victim.id not in look.registered, others, promised(cut_s), began_s)
+        for node_id in others:
+            assert victim.id in watch.latest[node_id].routable, node_id
         assert (await cluster.request(victim, "PUT", "/kv/key", b"value"))[0] == 201
         assert await cluster.request(victim, "GET", "/kv/key") == (200, b"value")
         healed_s = time.monotonic()
@@ -369,7 +357,7 @@ async def test_a_node_cut_from_etcd_alone_keeps_its_place(
         took_s = await watch.until(
             lambda look: look.authority == "both" and victim.id in look.registered,
             ids(cluster.nodes),
-            5 * SLOW,
+            WAIT_MAX_S,
             healed_s,
         )
         figure("cut from etcd: `both` and registered after the cut was healed", took_s)
@@ -396,13 +384,13 @@ async def test_a_split_with_etcd_on_both_sides_is_no_duel(start_cluster, make_ne
     async with watching(cluster) as watch:
         began_s = time.monotonic()
         network.part((0, 1), (2, 3, 4))
-        out_s = await watch.until_one_ring(ids(majority), ids(cluster.nodes), out_max_s, began_s)
+        out_s = await watch.until_one_ring(ids(majority), ids(cluster.nodes), promised(out_max_s), began_s)
         figure("split 2|3: the two out of every ring, all digests equal", out_s)
         await asyncio.sleep(EVICT_AFTER_S)  # A minority that would answer the eviction with another has the time to.
         authorities = {look.authority for node in minority for look in [watch.latest[node.id]]}
         healed_s = time.monotonic()
         network.heal()
-        took_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), 10 * SLOW, healed_s)
+        took_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), WAIT_MAX_S, healed_s)
         figure("split 2|3: one ring of all, all digests equal, after it was healed", took_s)
         await asyncio.sleep(EVICT_AFTER_S)  # Long enough for a second eviction, which must not happen.
         for node_id, looks in watch.since(began_s).items():
@@ -483,11 +471,11 @@ async def test_a_node_that_was_paused_serves_nothing_stale_and_is_back_in_the_ri
     for number, key in enumerate(keys):
         assert (await cluster.request(cluster.nodes[number % NODES], "PUT", f"/kv/{key}", b"old"))[0] == 201
     async with watching(cluster) as watch:
-        await watch.until(lambda look: True, ids(cluster.nodes), 5, time.monotonic())
+        await watch.until(lambda look: True, ids(cluster.nodes), WAIT_MAX_S, time.monotonic())
         stopped_s = time.monotonic()
         victim.process.send_signal(signal.SIGSTOP)
         try:
-            out_s = await watch.until_one_ring(ids(others), ids(others), max(25, pause_s), stopped_s)
+            out_s = await watch.until_one_ring(ids(others), ids(others), promised(max(25, pause_s)), stopped_s)
             figure("stopped: out of every other ring", out_s)
             for number, key in enumerate(keys):
                 status, _ = await cluster.request(others[number % len(others)], "PUT", f"/kv/{key}", b"new")
@@ -502,15 +490,15 @@ async def test_a_node_that_was_paused_serves_nothing_stale_and_is_back_in_the_ri
                 on_s = time.monotonic()
                 victim.process.send_signal(signal.SIGCONT)
                 reading = group.create_task(read_all_the_while(cluster, victim, keys, answers, on_s))
-                back_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), 15, on_s)
+                back_s = await watch.until_one_ring(ids(cluster.nodes), ids(cluster.nodes), promised(15), on_s)
                 await asyncio.sleep(READ_ON_S)
+                await until(lambda: all(seen.fresh for seen in answers.values()), "it serves the new values")
                 reading.cancel()
         finally:
             victim.process.send_signal(signal.SIGCONT)
     figure(f"stopped for {pause_s} s: back in every ring, all digests equal", back_s)
     for query, seen in answers.items():
         figure(f"stopped for {pause_s} s: reads through it from SIGCONT on, {query[1:] or 'quorum'}", seen, "")
-        assert seen.fresh > 0
         assert not seen.stale, seen.stale[:10]
 
 

@@ -23,13 +23,13 @@ from schemathesis.specs.openapi.checks import (
     status_code_conformance,
     unsupported_method,
 )
+from waiting import WAIT_MAX_S
 
 from zephyr.api.openapi import document
 from zephyr.config import Settings
 
 EXAMPLES = 10
 """Random requests to each operation; those at the bounds, up to 150, come on top of them."""
-TIMEOUT_S = 30.0
 CHECKS = [
     allow_header_conformance,
     content_type_conformance,
@@ -51,7 +51,7 @@ DESCRIBED = schemathesis.openapi.from_dict(document(Settings(id="n1")), config=C
 @pytest.fixture(scope="module")
 def session(lone_node) -> Iterator[requests.Session]:
     with requests.Session() as session:
-        described = session.get(f"http://{lone_node.http}/openapi.json", timeout=TIMEOUT_S)
+        described = session.get(f"http://{lone_node.http}/openapi.json", timeout=WAIT_MAX_S)
         assert described.json() == document(Settings(id="n1")), "the tested document is the one that the node serves"
         yield session
 
@@ -63,7 +63,7 @@ def test_every_answer_is_one_that_the_document_describes(case, lone_node, sessio
     key = case.path_parameters.get("key", "")
     if case.path == "/kv/{key}" and case.method != "PUT" and len(key) % 2:
         # Reads find a value now and then, and it is a number, so that counters work.
-        session.put(url + case.formatted_path, data=b"41", timeout=TIMEOUT_S)
+        session.put(url + case.formatted_path, data=b"41", timeout=WAIT_MAX_S)
     # A bad operation of a batch is a row of its own, and no reason to refuse the others.
     excluded = [negative_data_rejection] if case.path == "/batch" else []
-    case.call_and_validate(base_url=url, session=session, checks=CHECKS, excluded_checks=excluded, timeout=TIMEOUT_S)
+    case.call_and_validate(base_url=url, session=session, checks=CHECKS, excluded_checks=excluded, timeout=WAIT_MAX_S)

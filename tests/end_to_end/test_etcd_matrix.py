@@ -7,33 +7,23 @@ import os
 import signal
 import subprocess
 import time
-from pathlib import Path
 
 import aiohttp
 import grpc
 import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
+from real_etcd import etcdctl, revoke_behind_a_full_watch
+from waiting import NEVER, WAIT_MAX_S, promised, until
 
-from zephyr.etcd.embedded import EmbeddedEtcd, find_etcd
+from zephyr.etcd.embedded import EmbeddedEtcd
 
 CLUSTER_PREFIX = f"/zephyrcache/test-{os.getpid()}/"
 PREFIX = f"{CLUSTER_PREFIX}members/"
 RING = f"{CLUSTER_PREFIX}ring"
 LEASE_TTL_S = 3
-"""FastRequest, so that leases can end within a test."""
+"""Short, so that leases can end within a test."""
 TTL = ("--lease-ttl", f"{LEASE_TTL_S}s")
-WATCH_CHANGES_HELD, WATCH_CHANGE_BYTES = 400, 64 << 10
-"""etcd holds 128 changes for a watch, and sockets buffer some MiB of unread data: this is more than both."""
-
-
-async def etcdctl(etcd: EmbeddedEtcd, *words: str) -> str:
-    """Run etcdctl, as an operator would."""
-    command = [str(Path(find_etcd()).parent / "etcdctl"), "--endpoints", etcd.endpoint, *words]
-    done = await asyncio.to_thread(
-        subprocess.run, command, check=True, capture_output=True, text=True, env={"ETCDCTL_API": "3"}
-    )
-    return done.stdout
 
 
 async def revision_of(etcd: EmbeddedEtcd) -> int:
@@ -42,14 +32,6 @@ async def revision_of(etcd: EmbeddedEtcd) -> int:
 
 async def view_of(cluster, number: int = 0):
     return await cluster.json(cluster.nodes[number], "/debug/views")
-
-
-async def until(condition, timeout_s: float) -> float:
-    began_s = time.monotonic()
-    while not await condition():
-        assert time.monotonic() - began_s < timeout_s, "not in time"
-        await asyncio.sleep(0.05)
-    return time.monotonic() - began_s
 
 
 async def serves(cluster) -> bool:
@@ -106,11 +88,11 @@ async def test_a_stopped_etcd_changes_no_ring_and_is_used_again_when_it_goes_on(
     changes = await ring_changes(cluster)
     await cluster.etcd.pause()
     try:
-        figure("silence noticed after SIGSTOP", await until(unreachable, 12))
+        figure("silence noticed after SIGSTOP", await until(unreachable, timeout_s=promised(12)))
         assert await serves(cluster)
     finally:
         cluster.etcd.resume()
-    figure("all connected after SIGCONT", await until(lambda: all_connected(cluster), 5))
+    figure("all connected after SIGCONT", await until(lambda: all_connected(cluster), timeout_s=promised(5)))
     assert await ring_changes(cluster) == changes
 
 
@@ -120,7 +102,7 @@ async def test_an_etcd_stopped_for_longer_than_a_lease_changes_no_ring(start_clu
     await cluster.etcd.pause()
     await asyncio.sleep(LEASE_TTL_S + 2)  # For every lease to end, so this long must pass.
     cluster.etcd.resume()
-    await until(lambda: all_connected(cluster), 10)
+    await until(lambda: all_connected(cluster))
     assert await ring_changes(cluster) == changes
 
 
@@ -128,51 +110,36 @@ async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figu
     cluster = await start_cluster(3, *TTL)
     await etcdctl(cluster.etcd, "compaction", str(await revision_of(cluster.etcd)), "--physical")
     cluster.nodes[2].kill()
-    took_s = await cluster.wait_rings(["n1", "n2"], LEASE_TTL_S + 3)
+    took_s = await cluster.wait_rings(["n1", "n2"], promised(LEASE_TTL_S + 3))
     figure(f"killed node out of every ring after a compaction, TTL {LEASE_TTL_S} s", took_s)
     cluster.start(cluster.nodes[2])
     await cluster.wait_ready()
-    await cluster.wait_rings(["n1", "n2", "n3"], 10)
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
 async def test_a_change_that_was_compacted_away_before_a_slow_watch_had_it_is_not_lost(start_cluster, figure):
-    # With a short TTL, the periodic comparison with etcd, every third of a TTL, would often see the change first.
-    cluster = await start_cluster(3, "--lease-ttl", "60s")
+    cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     slow, other, victim = cluster.nodes
     lease = await lease_of(cluster.etcd, victim.id)
-    for node in (slow, other):  # The other one would take computing time, and make the pause longer.
+    for node in (slow, other):  # Otherwise the other one would remove the victim.
         node.signal(signal.SIGSTOP)
     try:
         victim.kill()
-        await revoke_behind_a_full_watch(cluster.etcd, lease)
+        revoke_behind_a_full_watch(cluster.etcd, f"{PREFIX}filler".encode(), lease)
     finally:
         for node in (slow, other):
             node.signal(signal.SIGCONT)
-    took_s = await cluster.wait_rings(["n1", "n2"], 5)
+    took_s = await cluster.wait_rings(["n1", "n2"], promised(5))
     figure("revoked node out of the ring of one whose watch was compacted", took_s)
 
-    async def said() -> bool:
+    # Either the end of the watch or the check that follows a pause makes the node list again, whichever comes first.
+    # tests/etcd/test_client.py shows the end of such a watch without that race.
+    async def knows() -> bool:
         timeline = (await cluster.json(slow, "/debug/timeline"))["events"]
-        ends = [event["detail"] for event in timeline if event["kind"] == "etcd-watch-ended"]
-        return any("compacted at revision" in detail for detail in ends)
+        return any((event["kind"], event["member"]) == ("registration-gone", victim.id) for event in timeline)
 
-    await until(said, 5)
+    await until(knows)
     assert await serves(cluster)
-
-
-async def revoke_behind_a_full_watch(etcd: EmbeddedEtcd, lease: int) -> None:
-    """Write more than etcd sends to a watch that is not read, or keeps for it. Then revoke a lease, and compact.
-
-    One connection is used for all of it, because a node that is paused for seconds begins a new life, and with it a new
-    watch. Each start of `etcdctl` takes a part of a second.
-    """
-    async with grpc.aio.insecure_channel(etcd.endpoint) as channel:
-        keys = rpc_pb2_grpc.KVStub(channel)
-        change = rpc_pb2.PutRequest(key=f"{PREFIX}filler".encode(), value=bytes(WATCH_CHANGE_BYTES))
-        await asyncio.gather(*[keys.Put(change) for _ in range(WATCH_CHANGES_HELD)])
-        await keys.DeleteRange(rpc_pb2.DeleteRangeRequest(key=f"{PREFIX}filler".encode()))
-        revoked = await rpc_pb2_grpc.LeaseStub(channel).LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
-        await keys.Compact(rpc_pb2.CompactionRequest(revision=revoked.header.revision, physical=True))
 
 
 async def lease_of(etcd: EmbeddedEtcd, node_id: str) -> int:
@@ -195,18 +162,18 @@ async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cl
 
     figure(
         f"registered again after its lease was revoked by hand, TTL {LEASE_TTL_S} s",
-        await until(is_back, LEASE_TTL_S + 3),
+        await until(is_back, timeout_s=promised(LEASE_TTL_S + 3)),
     )
-    await cluster.wait_rings(["n1", "n2", "n3"], 5)
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
     assert await serves(cluster)
 
 
 async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     await etcdctl(cluster.etcd, "del", PREFIX + "n2")
-    took_s = await until(lambda: is_registered(cluster.etcd, "n2"), 5)
+    took_s = await until(lambda: is_registered(cluster.etcd, "n2"), timeout_s=promised(5))
     figure("registered again after its key was deleted by hand", took_s)
-    await cluster.wait_rings(["n1", "n2", "n3"], 5)
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
 async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster, figure):
@@ -220,14 +187,14 @@ async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster,
         ("/zephyrcache/other/members/n1", "{}"),
     ):
         await etcdctl(cluster.etcd, "put", key, value)
-    figure("garbage on the timeline", await until(lambda: has_event(cluster, 0, "unusable-key"), 5))
+    figure("garbage on the timeline", await until(lambda: has_event(cluster, 0, "unusable-key"), timeout_s=promised(5)))
     assert await serves(cluster)
     assert (await view_of(cluster))["ring"]["owners"] == ["n1", "n2"]
     node = cluster.nodes[1]
     node.kill()
     cluster.start(node)
     await cluster.wait_ready()
-    await cluster.wait_rings(["n1", "n2"], 10)
+    await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
 
 
 async def test_the_number_of_replicas_changes_once_every_member_wants_it(start_cluster):
@@ -241,7 +208,7 @@ async def test_the_number_of_replicas_changes_once_every_member_wants_it(start_c
         async def has(replicas: int = replicas) -> bool:
             return json.loads(await etcdctl(cluster.etcd, "get", RING, "--print-value-only"))["replicas"] == replicas
 
-        await until(has, 10)
+        await until(has)
 
 
 @contextlib.asynccontextmanager
@@ -273,7 +240,7 @@ async def test_a_rolling_restart_while_etcd_is_out_of_space_changes_no_ring_and_
         for number in range(100):
             assert await cluster.request(cluster.nodes[number % 3], "GET", f"/kv/{number}") == (200, b"value")
     assert json.loads(await etcdctl(cluster.etcd, "get", RING, "--print-value-only")) == before
-    await until(lambda: all_connected(cluster), 10)
+    await until(lambda: all_connected(cluster))
 
 
 async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
@@ -293,11 +260,11 @@ async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(star
         began_s = time.monotonic()
         await members[leader].kill()
         assert await serves(cluster)
-        await until(lambda: takes_a_change(members[follower]), 15)
+        await until(lambda: takes_a_change(members[follower]))
         await etcdctl(members[follower], "del", PREFIX + "n2")
-        await until(lambda: is_registered(members[follower], "n2"), 5)
+        await until(lambda: is_registered(members[follower], "n2"))
         figure("registration deleted and there again after the death of the leader", time.monotonic() - began_s)
-        await cluster.wait_rings(["n1", "n2", "n3"], 5)
+        await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
         changes = await ring_changes(cluster)
         await members[follower].kill()
@@ -305,10 +272,13 @@ async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(star
         async def unreachable() -> bool:
             return (await view_of(cluster))["etcd"]["state"] == "unreachable"
 
-        figure("loss of the quorum noticed", await until(unreachable, 10))
+        figure("loss of the quorum noticed", await until(unreachable, timeout_s=promised(10)))
         assert await serves(cluster)
         await members[follower].start()
-        figure("all connected after the quorum was back", await until(lambda: all_connected(cluster), 10))
+        figure(
+            "all connected after the quorum was back",
+            await until(lambda: all_connected(cluster), timeout_s=promised(10)),
+        )
         assert await ring_changes(cluster) == changes
         assert await serves(cluster)
 
@@ -325,7 +295,7 @@ def certificates(tmp_path):
 
 async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, figure):
     tls = ("--cert-file", str(certificates / "server.pem"), "--key-file", str(certificates / "server.key"))
-    etcd = EmbeddedEtcd(scheme="https", arguments=tls)
+    etcd = EmbeddedEtcd(scheme="https", arguments=(*tls, "--bcrypt-cost", "4"))
     await etcd.start()
     try:
         ca = ("--etcd-ca", str(certificates / "ca.pem"))
@@ -342,7 +312,7 @@ async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, f
 
         await ctl("--user root:secret auth disable")
         await ctl(f"del {PREFIX}n2")
-        took_s = await until(lambda: ctl(f"get {PREFIX}n2 --keys-only"), 5)
+        took_s = await until(lambda: ctl(f"get {PREFIX}n2 --keys-only"), timeout_s=promised(5))
         figure("registered again after authentication was disabled and the key deleted", took_s)
         await ctl("auth enable")
 
@@ -358,7 +328,7 @@ async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, f
                 return False
             return status == 503 and b"authentication failed" in body
 
-        figure("wrong password named by /readyz of a node that was started", await until(says_why, 20))
+        figure("wrong password named by /readyz of a node that was started", await until(says_why))
         assert "secret" not in node.log.read_text()
         assert "guess" not in node.log.read_text()
     finally:
@@ -375,7 +345,7 @@ async def test_after_sixty_seconds_without_etcd_it_is_usable_within_five(start_c
         await asyncio.sleep(5)  # The promise is about sixty seconds of outage, so they must pass.
         assert await serves(cluster)
     await cluster.etcd.start()
-    took_s = await until(lambda: all_connected(cluster), 5)
+    took_s = await until(lambda: all_connected(cluster), timeout_s=promised(5))
     figure("usable after 60 s without etcd", took_s)
     assert await ring_changes(cluster) == changes
 
@@ -386,7 +356,9 @@ async def test_an_etcd_that_is_killed_and_restarted_is_used_again_at_once(start_
     await cluster.etcd.kill()
     assert await serves(cluster)
     await cluster.etcd.start()
-    figure("all connected after kill -9 and restart", await until(lambda: all_connected(cluster), 5))
+    figure(
+        "all connected after kill -9 and restart", await until(lambda: all_connected(cluster), timeout_s=promised(5))
+    )
     assert await ring_changes(cluster) == changes
     assert await serves(cluster)
 
@@ -401,7 +373,7 @@ async def test_a_wiped_data_directory_has_all_registered_again(start_cluster, fi
         keys = await etcdctl(cluster.etcd, "get", PREFIX, "--prefix", "--keys-only")
         return len(keys.split()) == len(cluster.nodes)
 
-    figure("all registered after a wipe", await until(all_keys, 5))
+    figure("all registered after a wipe", await until(all_keys, timeout_s=promised(5)))
     assert await serves(cluster)
-    await until(lambda: all_connected(cluster), 12)
+    await until(lambda: all_connected(cluster))
     assert await ring_changes(cluster) == changes

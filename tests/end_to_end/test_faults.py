@@ -6,6 +6,7 @@ import sys
 import time
 
 import pytest
+from waiting import WAIT_MAX_S
 
 from zephyr.chaos.drivers.processes import START_MAX_S
 from zephyr.gossip.messages import Ping
@@ -22,12 +23,11 @@ zephyr.{place} = fail
 from zephyr.cli import main
 sys.exit(main())
 """
-END_MAX_S = 10
 
 
 def ask(node) -> None:
     """Send one read, and accept any result."""
-    connection = http.client.HTTPConnection(node.http, timeout=5)
+    connection = http.client.HTTPConnection(node.http, timeout=WAIT_MAX_S)
     try:
         connection.request("GET", "/kv/key")
         connection.getresponse().read()
@@ -67,7 +67,7 @@ def test_an_unexpected_exception_ends_the_process(new_node, place, etcd, provoke
             time.sleep(0.05)
         if provoke is not None:
             provoke(node)
-        assert node.process.wait(END_MAX_S) == EXIT_FAULT
+        assert node.process.wait(WAIT_MAX_S) == EXIT_FAULT
         log = node.log.read_text()
         assert "Traceback" in log
         assert "LookupError: injected" in log

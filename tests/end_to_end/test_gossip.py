@@ -14,14 +14,11 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from waiting import WAIT_MAX_S, until
 
 from zephyr.etcd.embedded import free_port
 
-KNOWN_MAX_S = 5.0
-"""Until all others call an ended process dead: it takes a third of a second, a silent one takes longer than this."""
 PAUSE_S = 3.0
-BACK_MAX_S = 10.0
-"""Until all call a node alive that goes on after a pause."""
 STALLING_NODE = """
 import signal, sys, time
 signal.signal(signal.SIGUSR2, lambda *_: time.sleep(2))
@@ -40,14 +37,14 @@ def running(cluster) -> list:
     return [node for node in cluster.nodes if node.process]
 
 
-async def until_all_say(cluster, member: str, state: str, timeout_s: float) -> float:
+async def until_all_say(cluster, member: str, state: str) -> float:
     """Wait until every running node but the member itself says so."""
     began_s = time.monotonic()
     while True:
         said = [(await states(cluster, node)).get(member) for node in running(cluster) if node.id != member]
         if all(found == state for found in said):
             return time.monotonic() - began_s
-        assert time.monotonic() - began_s < timeout_s, f"{member} is {said}, not {state}"
+        assert time.monotonic() - began_s < WAIT_MAX_S, f"{member} is {said}, not {state}"
         await asyncio.sleep(0.02)
 
 
@@ -66,20 +63,23 @@ async def test_all_know_of_a_killed_process_at_once_and_of_its_next_life(start_c
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[2]
     for node in cluster.nodes:
-        await until_all_say(cluster, node.id, "alive", 10)
+        await until_all_say(cluster, node.id, "alive")
     victim.kill()
-    figure("killed process dead for all, by gossip", await until_all_say(cluster, "n3", "dead", KNOWN_MAX_S))
+    figure("killed process dead for all, by gossip", await until_all_say(cluster, "n3", "dead"))
+    await until(lambda: len(deaths(cluster)) >= 4, "all have logged it")
     assert {member for _, member in deaths(cluster)} == {"n3"}
+    certificates = [await cluster.json(node, "/debug/certificate/n3") for node in running(cluster)]
+    assert {page["cause"] for page in certificates if "suspicion" in page} == {"exit"}, "nobody waited out a silence"
     cluster.start(victim)
     await cluster.wait_ready(victim)
-    await until_all_say(cluster, "n3", "alive", 10)
+    await until_all_say(cluster, "n3", "alive")
 
 
 async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     cluster = await start_cluster(3, "--log-format", "json", etcd=False)
     assert await asyncio.to_thread(cluster.nodes[2].terminate) == 0
-    await until_all_say(cluster, "n3", "left", 5)
-    await cluster.wait_rings(["n1", "n2"], 5)
+    await until_all_say(cluster, "n3", "left")
+    await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
     assert deaths(cluster) == []
 
 
@@ -89,9 +89,9 @@ async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_
     victim.process.send_signal(signal.SIGSTOP)
     await asyncio.sleep(PAUSE_S)  # The fault itself takes this long.
     victim.process.send_signal(signal.SIGCONT)
-    figure("stopped process alive for all again", await until_all_say(cluster, "n2", "alive", BACK_MAX_S))
+    figure("stopped process alive for all again", await until_all_say(cluster, "n2", "alive"))
     for node in cluster.nodes:
-        await until_all_say(cluster, node.id, "alive", BACK_MAX_S)
+        await until_all_say(cluster, node.id, "alive")
     assert [pair for pair in deaths(cluster) if pair[1] != "n2"] == []
 
 
@@ -103,7 +103,7 @@ async def test_a_node_whose_event_loop_is_blocked_accuses_nobody(start_cluster):
     cluster.start(staller)
     await cluster.wait_ready(staller)
     for node in cluster.nodes:
-        await until_all_say(cluster, node.id, "alive", 10)
+        await until_all_say(cluster, node.id, "alive")
     for _ in range(2):
         staller.process.send_signal(signal.SIGUSR2)
         await asyncio.sleep(4)  # The loop is blocked for two seconds, and has two more to accuse others.
@@ -125,15 +125,12 @@ async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start
         keyring.write_text("\n".join(keys))
         for node in cluster.nodes:
             node.process.send_signal(signal.SIGHUP)
-            deadline_s = time.monotonic() + 5
-            while node.log.read_text().count('"keys": ') < step:
-                assert time.monotonic() < deadline_s, "it did not read its keys"
-                await asyncio.sleep(0.02)
+            await until(lambda log=node.log, step=step: log.read_text().count('"keys": ') >= step, "it read its keys")
         await asyncio.sleep(1.5)  # Each member is probed with the present keys.
     keyring.write_text("nonsense")
     cluster.nodes[0].process.send_signal(signal.SIGHUP)
-    await asyncio.sleep(1.5)
-    assert "line 1" in cluster.nodes[0].log.read_text()
+    await until(lambda: "line 1" in cluster.nodes[0].log.read_text())
+    await asyncio.sleep(1.5)  # It is probed with the keys that it kept.
     for node in cluster.nodes:
         assert set((await states(cluster, node)).values()) == {"alive"}
         metrics = (await cluster.request(node, "GET", "/metrics"))[1].decode()
@@ -152,12 +149,12 @@ async def test_of_two_processes_with_one_id_the_first_stays_however_often_the_ot
     duplicate = replace(first, http=http, peer=peer, gossip=gossip, log=tmp_path / "duplicate.log", process=None)
     for _ in range(3):
         cluster.start(duplicate)
-        assert await asyncio.to_thread(duplicate.process.wait, 20) == 1
+        assert await asyncio.to_thread(duplicate.process.wait, WAIT_MAX_S) == 1
         duplicate.process = None
         assert f"another live process has the id {first.id}, at {first.gossip}" in duplicate.log.read_text()
         assert first.process.poll() is None
         assert (await cluster.request(first, "GET", "/kv/key"))[1] == b"value"
-    await cluster.wait_rings(ids, 10)
+    await cluster.wait_rings(ids, WAIT_MAX_S)
     assert await cluster.is_ready(first)
     assert deaths(cluster) == []
 
@@ -199,7 +196,7 @@ def test_a_node_with_an_unusable_setting_says_so_in_one_line_and_exits_with_64(t
     if keyring is not None:
         (tmp_path / "keyring").write_bytes(keyring)
         command += ["--gossip-keyring", str(tmp_path / "keyring")]
-    ended = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=60, check=False)
+    ended = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False)
     assert (ended.returncode, ended.stdout) == (64, "")
     assert ended.stderr.startswith("zephyr: --")
     assert says in ended.stderr
@@ -233,7 +230,7 @@ def test_a_peer_port_that_refuses_while_udp_answers_kills_nobody(tmp_path: Path)
                 process = subprocess.Popen([*command, "--log-format", "json"], stdout=file, stderr=file)
             stack.callback(process.wait)
             stack.callback(process.kill)
-        deadline_s = time.monotonic() + 20
+        deadline_s = time.monotonic() + WAIT_MAX_S
         while not all(log.read_text().count('"peer-connected"') >= 2 for log in logs):
             assert time.monotonic() < deadline_s, [log.read_text() for log in logs]
             time.sleep(0.1)
@@ -241,7 +238,7 @@ def test_a_peer_port_that_refuses_while_udp_answers_kills_nobody(tmp_path: Path)
             rule = ["-p", "tcp", side, "7843", "-j", "REJECT", "--reject-with", "tcp-reset"]
             subprocess.run([*inside, "iptables", "-A", "INPUT", *rule], check=True)
         while not all('"peer-disconnected"' in log.read_text() for log in logs[:2]):
-            assert time.monotonic() < deadline_s + 10, [log.read_text() for log in logs]
+            assert time.monotonic() < deadline_s + WAIT_MAX_S, [log.read_text() for log in logs]
             time.sleep(0.1)
         time.sleep(8)  # More than a suspicion takes.
         for log in logs:

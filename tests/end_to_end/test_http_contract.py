@@ -14,8 +14,8 @@ from itertools import count
 from typing import Any, NamedTuple
 
 import pytest
+from waiting import WAIT_MAX_S
 
-TIMEOUT_S = 20.0
 MIB = 1 << 20
 NUMBERS = count()
 FOREIGN = '"somebody else\'s"'.replace(" ", "-")
@@ -204,7 +204,7 @@ ROWS: dict[str, list[Step]] = {
 @pytest.mark.parametrize("row", ROWS)
 def test_every_row_of_the_contract_holds(row, lone_node):
     key = f"row-{next(NUMBERS)}"
-    connection = http.client.HTTPConnection(lone_node.http, timeout=TIMEOUT_S)
+    connection = http.client.HTTPConnection(lone_node.http, timeout=WAIT_MAX_S)
     tags: list[str] = []
     try:
         for number, step in enumerate(ROWS[row]):
@@ -245,7 +245,7 @@ def check_problem(response: http.client.HTTPResponse, body: bytes, step: Step, w
 
 def exchange(node: Any, method: str, target: str, body: bytes | None = None) -> Any:
     """Ask once, and return the JSON of a 200."""
-    connection = http.client.HTTPConnection(node.http, timeout=TIMEOUT_S)
+    connection = http.client.HTTPConnection(node.http, timeout=WAIT_MAX_S)
     try:
         connection.request(method, target, body)
         response = connection.getresponse()

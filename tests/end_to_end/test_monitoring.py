@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import os
 import random
 import re
 import shutil
@@ -271,16 +270,10 @@ async def test_every_expression_returns_data_and_no_alert_fires_for_what_heals_b
     assert healed <= OF_THE_MACHINE, "an alert fired for a kill, a new node or a restart, which heal by themselves"
     assert fired["ZephyrEtcdAway"][0] > moments["etcd was killed"]
 
-    lasted = (prometheus.began_s, time.time())
     answers = await ask_all(prometheus)
     assert len(answers) > 50
     empty = [expression for expression, series in answers.items() if not is_data(series)]
     assert [item for item in empty if not any(name in item for name in RIGHTLY_EMPTY)] == [], "panels without data"
-    if folder := os.environ.get("ZEPHYRCACHE_PICTURES"):
-        from monitoring.pictures import draw  # noqa: PLC0415  # needs matplotlib
-
-        for name, text in DASHBOARDS.items():
-            draw(json.loads(text), answers.__getitem__, lasted, Path(folder) / f"board-{name}.png")
     await check_rules(prometheus)
     await check_metrics(prometheus)
 

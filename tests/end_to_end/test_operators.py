@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 
-DEADLINE_S = 60.0
-"""Limit for every wait of these tests, far above the usual time."""
+from waiting import WAIT_MAX_S, until
 
 
 async def events_of(cluster, node):
@@ -23,9 +22,9 @@ async def events_of(cluster, node):
 
 
 async def test_a_death_is_reported_as_it_happens_and_certified_by_its_accuser(start_cluster):
-    cluster = await start_cluster(4)
+    cluster = await start_cluster(4, "--evict-after", "1s")
     events = events_of(cluster, cluster.nodes[0])
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         kind, view = await anext(events)
         assert (kind, view["authority"]) == ("view", "both")
         cluster.nodes[3].kill()
@@ -62,11 +61,11 @@ async def test_an_operator_evicts_a_living_member_which_joins_again(start_cluste
         ring = (await cluster.json(second, "/debug/views"))["ring"]
         return int(ring["epoch"]) >= int(before["ring"]["epoch"]) + 2 and "n2 joined" in ring["why"]
 
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         while not await has_left_and_joined():  # noqa: ASYNC110  # another process sends no event
             await asyncio.sleep(0.05)
-    await cluster.wait_rings(["n1", "n2", "n3"], DEADLINE_S)
-    async with asyncio.timeout(DEADLINE_S):
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
+    async with asyncio.timeout(WAIT_MAX_S):
         while not (await cluster.json(first, "/cluster/health"))["healthy"]:  # noqa: ASYNC110  # as above
             await asyncio.sleep(0.1)
     assert (await cluster.request(first, "POST", "/cluster/evict/n9"))[0] == 404
@@ -87,7 +86,7 @@ async def test_flushed_keys_are_gone_at_every_node_and_a_write_after_that_stays(
         assert (await cluster.request(node, "GET", "/kv/b%2F7"))[0] == 200
 
     await cluster.etcd.kill()
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         while (await cluster.request(first, "DELETE", "/kv/?prefix=&timeout=1"))[0] != 503:  # noqa: ASYNC110  # as above
             await asyncio.sleep(0.1)
     assert (await cluster.request(first, "GET", "/kv/b%2F7"))[0] == 200
@@ -126,19 +125,23 @@ async def test_a_drained_node_is_emptied_and_serves_on_until_an_operator_ends_th
     status, body = await cluster.request(first, "POST", "/cluster/drain/n4")
     assert (status, json.loads(body)) == (202, {"member": "n4", "drained": True, "proposed": True})
 
-    await cluster.wait_rings(["n1", "n2", "n3"], DEADLINE_S)
-    async with asyncio.timeout(DEADLINE_S):
+    await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
+    async with asyncio.timeout(WAIT_MAX_S):
         while (await cluster.json(drained, "/info"))["items"]:  # noqa: ASYNC110  # another process sends no event
             await asyncio.sleep(0.05)
     for number in range(50):
         assert await cluster.request(drained, "GET", f"/kv/key-{number}") == (200, b"%d" % number)
     status, body = await cluster.request(drained, "GET", "/readyz")
     assert (status, b"drained" in body) == (200, True)
-    health = await cluster.json(first, "/cluster/health")
-    assert (health["healthy"], health["drained"]) == (True, ["n4"])
+
+    async def is_healthy() -> bool:
+        health = await cluster.json(first, "/cluster/health")
+        return (health["healthy"], health["drained"]) == (True, ["n4"])
+
+    await until(is_healthy)
 
     assert (await cluster.request(drained, "DELETE", "/cluster/drain/n4"))[0] == 202, "any node takes the order"
-    await cluster.wait_rings(["n1", "n2", "n3", "n4"], DEADLINE_S)
+    await cluster.wait_rings(["n1", "n2", "n3", "n4"], WAIT_MAX_S)
 
 
 async def test_followed_events_end_at_once_with_the_node(start_cluster):
@@ -146,7 +149,7 @@ async def test_followed_events_end_at_once_with_the_node(start_cluster):
     events = events_of(cluster, cluster.nodes[0])
     assert (await anext(events))[0] == "view"
     ending = asyncio.create_task(asyncio.to_thread(cluster.nodes[0].terminate))
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         async for _ in events:
             pass
         assert await ending == 0

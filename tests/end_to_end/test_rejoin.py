@@ -4,15 +4,15 @@ import asyncio
 import time
 
 import pytest
+from waiting import WAIT_MAX_S, until
 
-from zephyr.chaos.drivers.processes import on_loopback, until
+from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.etcd.embedded import free_port
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S
 
 KEYS = 2000
 
 
-@pytest.mark.timeout(240)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)])
 async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_is_lost(start_cluster, figure, etcd):
     cluster = await start_cluster(5, "--evict-after", "500ms", etcd=etcd)
@@ -25,11 +25,11 @@ async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_i
     for victim in cluster.nodes[:4]:
         victim.kill()
         rest = [node for node in cluster.nodes if node is not victim]
-        await cluster.wait_rings([node.id for node in rest], 20)
+        await cluster.wait_rings([node.id for node in rest], WAIT_MAX_S)
         for node in rest:
-            await until(lambda node=node: cluster.is_ready(node), 20, f"{node.id} is in sync")
+            await until(lambda node=node: cluster.is_ready(node), f"{node.id} is in sync")
         cluster.start(victim)
-        await cluster.wait_rings(everybody, 60)
+        await cluster.wait_rings(everybody, WAIT_MAX_S)
         began_s = time.monotonic()
         await cluster.wait_ready()
         took_s.append(time.monotonic() - began_s)
@@ -41,7 +41,7 @@ async def test_one_node_after_the_other_is_killed_and_started_again_and_no_key_i
         info = [await cluster.json(node, "/info") for node in cluster.nodes]
         return sum(item["items"] for item in info) == 3 * KEYS
 
-    await until(are_three_copies, 10, "three copies of each: departed slots are dropped")
+    await until(are_three_copies, "three copies of each: departed slots are dropped")
 
 
 async def test_new_nodes_whose_port_nobody_can_reach_get_no_place_and_harm_no_request(start_cluster, tmp_path):
@@ -57,7 +57,7 @@ async def test_new_nodes_whose_port_nobody_can_reach_get_no_place_and_harm_no_re
         rows = (await cluster.json(old, "/debug/views"))["members"]
         return sum("cannot be reached from here" in row["reason"] for row in rows) == 2
 
-    await until(is_noticed, 20, "n1 has tried to connect")
+    await until(is_noticed, "n1 has tried to connect")
     ends_s = time.monotonic() + 2 * JOIN_WAIT_MAX_S
     while time.monotonic() < ends_s:
         assert (await cluster.request(old, "PUT", "/kv/key", b"value"))[0] in (201, 204)

@@ -4,6 +4,7 @@ import asyncio
 import time
 
 import pytest
+from waiting import WAIT_MAX_S
 
 from zephyr.limits import frame_bytes_max
 from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, RING_VERSION_BYTES, Member
@@ -44,7 +45,7 @@ class Rogue:
 
     async def next(self):
         while not self.frames:
-            data = await asyncio.wait_for(self.reader.read(65536), 10)
+            data = await asyncio.wait_for(self.reader.read(65536), WAIT_MAX_S)
             if not data:
                 return None
             self.frames += self.decoder.feed(data)

@@ -7,6 +7,7 @@ import json
 import random
 import subprocess
 import sys
+import time
 from collections import Counter
 from collections.abc import Mapping
 from itertools import cycle
@@ -14,6 +15,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import pytest
+from waiting import NEVER, WAIT_MAX_S
 from yarl import URL
 
 RACERS = 50
@@ -95,6 +97,7 @@ async def test_changes_by_version_lose_none(cluster):
 async def test_a_deadline_is_changed_at_any_node(cluster):
     first, second, third = cluster.nodes
     created = await send(cluster, first, "PUT", "/kv/session?ttl=600", b"value", Content_Type="a/b")
+    began_s = time.monotonic()
     changed = await send(cluster, second, "PATCH", "/kv/session?ttl=60")
     assert (changed.status, changed.headers["ETag"] != created.headers["ETag"]) == (204, True)
     read = await send(cluster, third, "GET", "/kv/session")
@@ -103,13 +106,13 @@ async def test_a_deadline_is_changed_at_any_node(cluster):
         "a/b",
         changed.headers["ETag"],
     )
-    assert read.headers["X-Zephyr-Ttl"] in {"59", "58"}
+    assert 59 - (time.monotonic() - began_s) <= int(read.headers["X-Zephyr-Ttl"]) <= 60
     removed = await send(cluster, first, "PATCH", "/kv/session?ttl=none", If_Match=changed.headers["ETag"])
     assert removed.status == 204
     assert "X-Zephyr-Ttl" not in (await send(cluster, second, "GET", "/kv/session")).headers
     short = await send(cluster, third, "PATCH", "/kv/session?ttl=50ms")
     assert short.status == 204
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(WAIT_MAX_S):
         while (await send(cluster, first, "GET", "/kv/session")).status != 404:  # noqa: ASYNC110  # time is the event
             await asyncio.sleep(0.02)
     assert (await send(cluster, second, "PATCH", "/kv/session?ttl=60")).status == 404
@@ -185,12 +188,12 @@ async def test_a_key_is_explained_by_every_node(cluster):
 
 
 async def test_a_sloppy_write_names_the_owner_for_which_another_node_keeps_it(start_cluster):
-    cluster = await start_cluster(NODES + 1, etcd=False)
+    cluster = await start_cluster(NODES + 1, "--evict-after", NEVER, etcd=False)
     owners = (await cluster.json(cluster.nodes[0], "/debug/ring?key=kept"))["owners"]
     victim = next(node for node in cluster.nodes if node.id == owners[1])
     coordinator = next(node for node in cluster.nodes if node.id == owners[0])
     victim.kill()
-    async with asyncio.timeout(20):
+    async with asyncio.timeout(WAIT_MAX_S):
         while (strict := await send(cluster, coordinator, "PUT", "/kv/kept?w=all", b"1")).status != 503:
             assert strict.status == 504, "sent to an owner that is not known to be dead yet"
     kept = await send(cluster, coordinator, "PUT", "/kv/kept?w=all&sloppy=true", b"2")
@@ -212,7 +215,7 @@ async def test_the_commands_ask_a_real_cluster(cluster):
             sys.executable, "-m", "zephyr", *arguments, "--url", urls, stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
-        out, err = await asyncio.wait_for(process.communicate(), 60)
+        out, err = await asyncio.wait_for(process.communicate(), WAIT_MAX_S)
         assert process.returncode is not None
         return process.returncode, out.decode(), err.decode()
 
@@ -223,7 +226,7 @@ async def test_the_commands_ask_a_real_cluster(cluster):
 
     assert await zephyr("incr", "n", "5", "--ttl", "1h") == (0, "5\n", "")
     assert await zephyr("incr", "n", "-7") == (0, "-2\n", "")
-    assert 3590 <= (await document("ttl", "n"))["expires_s"] <= 3600
+    assert 3600 - WAIT_MAX_S <= (await document("ttl", "n"))["expires_s"] <= 3600
     assert await zephyr("ttl", "n", "none") == (0, "", "")
     assert await zephyr("ttl", "n") == (0, "none\n", "")
     tag = (await document("get", "n"))["etag"]

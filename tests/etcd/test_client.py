@@ -2,22 +2,21 @@
 
 import asyncio
 import random
-import subprocess
-import time
-from pathlib import Path
 
 import grpc
 import pytest
+import real_etcd
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from msgspec.structs import replace
 from name_server import A, name_server
+from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.clock import monotonic_s
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.etcd.client import PING_PERIOD_MS, PING_TIMEOUT_MS, EtcdClient
-from zephyr.etcd.embedded import EmbeddedEtcd, find_etcd, free_port
+from zephyr.etcd.client import PING_TIMEOUT_MS, EtcdClient
+from zephyr.etcd.embedded import EmbeddedEtcd, free_port
 from zephyr.etcd.registration import Keyspace
 from zephyr.events import (
     CheckKeys,
@@ -47,12 +46,12 @@ class Dialogue:
 
     def __init__(self, *endpoints: str, **settings: object):
         self.events: asyncio.Queue = asyncio.Queue()
-        changed = Settings(**{"id": "n1", "etcd": endpoints, "etcd_timeout": 2.0, **settings})
+        changed = Settings(**{"id": "n1", "etcd": endpoints, "etcd_timeout": WAIT_MAX_S, **settings})
         self.client = EtcdClient(changed, KEYS.range_start, KEYS.range_end, self.events.put_nowait, random.Random(1))
 
-    async def next(self, kind: type, timeout_s: float = 10):
+    async def next(self, kind: type):
         """Return the next event, which must be of this kind."""
-        event = await asyncio.wait_for(self.events.get(), timeout_s)
+        event = await asyncio.wait_for(self.events.get(), WAIT_MAX_S)
         assert isinstance(event, kind), event
         return event
 
@@ -60,21 +59,17 @@ class Dialogue:
         self.client.execute(effect)
         return await self.next(kind)
 
-    async def until_answered(self, timeout_s: float = 5) -> float:
-        """Ask for a listing until one comes; return the seconds it took."""
-        began_s = time.monotonic()
-        while True:
-            self.client.execute(ReadSnapshot())
-            if isinstance(await asyncio.wait_for(self.events.get(), 10), EtcdSnapshotRead):
-                return time.monotonic() - began_s
-            assert time.monotonic() - began_s < timeout_s
-            await asyncio.sleep(0.05)
+    async def until_answered(self) -> None:
+        """Ask for a listing until one comes."""
+
+        async def is_answered() -> bool:
+            return isinstance(await self.ask(ReadSnapshot(), object), EtcdSnapshotRead)
+
+        await until(is_answered)
 
 
 async def etcdctl(etcd: EmbeddedEtcd, words: str) -> None:
-    """Run etcdctl, as an operator would."""
-    command = [str(Path(find_etcd()).parent / "etcdctl"), "--endpoints", etcd.endpoint, *words.split()]
-    await asyncio.to_thread(subprocess.run, command, check=True, capture_output=True, env={"ETCDCTL_API": "3"})
+    await real_etcd.etcdctl(etcd, *words.split())
 
 
 @pytest.fixture
@@ -149,6 +144,16 @@ async def test_a_compacted_start_revision_ends_the_watch_with_the_reason(etcd, d
     assert ended == EtcdWatchEnded(1, "compacted at revision 4")
 
 
+async def test_a_watch_that_falls_behind_a_compaction_ends_with_the_reason(etcd, dialogue):
+    lease = await dialogue.ask(GrantLease(int(NEVER_S)), LeaseGranted)
+    await dialogue.ask(TransactKey("register", KEY, b"value", lease.lease_id, 0), EtcdTransactionDone)
+    await dialogue.ask(WatchKeys(1, 2), EtcdWatched)
+    revision = real_etcd.revoke_behind_a_full_watch(etcd, KEYS.member("filler"), lease.lease_id)
+    while isinstance(event := await dialogue.next((EtcdWatched, EtcdWatchEnded)), EtcdWatched):
+        assert event.revision < revision, "the watch did not fall behind"
+    assert event == EtcdWatchEnded(1, f"compacted at revision {revision}")
+
+
 async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_the_restart(etcd, dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -156,13 +161,13 @@ async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_t
     assert (await dialogue.next(EtcdWatchEnded)).watch_id == 1
     # The end of the watch may come before gRPC is done with the connection: the next call can still be put on that.
     closed, refused = f"{etcd.endpoint}: connection closed", f"{etcd.endpoint}: connection refused"
-    async with asyncio.timeout(5):
+    async with asyncio.timeout(WAIT_MAX_S):
         while (failed := await dialogue.ask(ReadSnapshot(), EtcdCallFailed)).reason != refused:
             assert failed.reason == closed
             assert not failed.definite
     assert not failed.definite
     await etcd.start()
-    assert await dialogue.until_answered() < 5
+    await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)  # The first call works: there is no back-off to wait for.
 
 
 async def test_a_stopped_etcd_ends_a_watch_beside_which_there_is_no_call(etcd, dialogue):
@@ -170,7 +175,7 @@ async def test_a_stopped_etcd_ends_a_watch_beside_which_there_is_no_call(etcd, d
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
     await etcd.pause()
     try:
-        ended = await dialogue.next(EtcdWatchEnded, timeout_s=2 * (PING_PERIOD_MS + PING_TIMEOUT_MS) / 1000)
+        ended = await dialogue.next(EtcdWatchEnded)
         assert ended.watch_id == 1
     finally:
         etcd.resume()
@@ -255,7 +260,7 @@ async def test_tls_with_a_client_certificate(certificates):
     }
     trusted, stranger = Dialogue(etcd.endpoint, **ours), Dialogue(etcd.endpoint, etcd_ca=ours["etcd_ca"])
     try:
-        await trusted.until_answered(10)
+        await trusted.until_answered()
         failed = await stranger.ask(ReadSnapshot(), EtcdCallFailed)
         assert etcd.endpoint in failed.reason
     finally:

@@ -15,6 +15,7 @@ from typing import Any, Self
 
 import pytest
 from ipv6 import needs_ipv6
+from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings, parse_address
 from zephyr.errors import ConfigError, WireError
@@ -37,8 +38,6 @@ from zephyr.gossip.udp import GossipHost, GossipTransport
 from zephyr.gossip.wire import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, Keyring, encode_message
 from zephyr.model import Address, Member, NodeId
 
-WAIT_S = 10.0
-"""Deadline of every wait, far above the usual time, so that only a hang reaches it."""
 ANY_PORT = "127.0.0.1:0"
 PING = Ping(7, "n2")
 ACK = Ack(7, b"ring" * 4, 3)
@@ -46,7 +45,7 @@ ACK = Ack(7, b"ring" * 4, 3)
 
 async def polled(condition: Callable[[], Any]) -> None:
     """Wait for a condition that no callback announces."""
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         while not condition():  # noqa: ASYNC110  # see above
             await asyncio.sleep(0.001)
 
@@ -86,7 +85,9 @@ class Node:
     def send(self, address: Address, *messages: GossipMessage) -> None:
         self.transport.execute(SendDatagram(address, tuple(map(encode_message, messages))))
 
-    def ask(self, address: Address, *messages: GossipMessage, timeout_s: float = WAIT_S, stream_id: int = 1) -> None:
+    def ask(
+        self, address: Address, *messages: GossipMessage, timeout_s: float = WAIT_MAX_S, stream_id: int = 1
+    ) -> None:
         self.transport.execute(OpenStream(stream_id, address, tuple(map(encode_message, messages)), timeout_s))
 
     async def failure(self) -> str:
@@ -127,7 +128,7 @@ async def connect_raw(address: Address) -> tuple[asyncio.StreamReader, asyncio.S
 
 async def rest(reader: asyncio.StreamReader) -> bytes:
     """Read until the other side closes."""
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         with suppress(ConnectionResetError):
             return await reader.read()
         return b""
@@ -685,7 +686,7 @@ async def test_the_end_of_a_stream_makes_room_for_the_next_before_it_is_dispatch
 
 async def test_a_request_that_is_too_long_is_a_failure_and_counted():
     async with pair() as (one, two):
-        one.transport.execute(OpenStream(1, two.address, (padding(STREAM_BYTES_MAX),), WAIT_S))
+        one.transport.execute(OpenStream(1, two.address, (padding(STREAM_BYTES_MAX),), WAIT_MAX_S))
         assert "longer than a stream may carry" in await one.failure()
         assert one.counters.send_errors == {"oversized": 1}
 
@@ -966,7 +967,7 @@ async def test_closing_leaves_nothing_and_frees_the_port_at_once():
             two.ask(address, PING)  # waits for a reply
             with socket.create_connection(parse_address(address)) as idle:
                 await polled(lambda: len(one.transport._served) == 2 and len(names.asked) == 3 and one.events)
-                async with asyncio.timeout(WAIT_S):
+                async with asyncio.timeout(WAIT_MAX_S):
                     await one.transport.close()
                 assert idle.recv(1) == b""
             assert await two.failure() == f"{address} closed without an answer"

@@ -6,7 +6,8 @@ import asyncio
 import struct
 
 import pytest
-from transports import VALUE_MAX, VERSION, WAIT_S, polled, request
+from transports import VALUE_MAX, VERSION, polled, request
+from waiting import WAIT_MAX_S
 
 from zephyr.clock import monotonic_s
 from zephyr.limits import frame_bytes_max
@@ -200,7 +201,7 @@ async def test_closing_is_bounded_though_a_peer_reads_nothing(world, monkeypatch
     for _ in range(20):
         n1.send("s1", Operation.WRITE, b"k", bytes(VALUE_MAX))
     await polled(lambda: not n1.transport._links["s1"].connection.writable)
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         await n1.transport.close()
     assert len(n1.failures) == 20
 

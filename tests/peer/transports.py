@@ -10,6 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 from msgspec.structs import replace as changed
+from waiting import WAIT_MAX_S
 
 from zephyr.clock import monotonic_s
 from zephyr.config import Settings, parse_address
@@ -30,8 +31,6 @@ from zephyr.peer.wire import (
     encode_request,
 )
 
-WAIT_S = 10.0
-"""Deadline of every wait, far above the usual time, so that only a hang reaches it."""
 VALUE_MAX = 1 << 20
 VERSION = b"ring" * 4
 ANY_PORT = "127.0.0.1:0"
@@ -51,7 +50,7 @@ class Changes:
         event = asyncio.Event()
         self._waiting.add(event)
         try:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(WAIT_MAX_S):
                 while not condition():
                     await event.wait()
                     event.clear()
@@ -61,7 +60,7 @@ class Changes:
 
 async def polled(condition: Callable[[], Any]) -> None:
     """Wait for a condition that no callback announces."""
-    async with asyncio.timeout(WAIT_S):
+    async with asyncio.timeout(WAIT_MAX_S):
         while not condition():  # noqa: ASYNC110  # see above
             await asyncio.sleep(0.001)
 
@@ -149,7 +148,7 @@ class Node:
         self.failures[call_id] = (reason, sent)
         self.changes.happened()
 
-    def send(self, to: NodeId, operation: int, *arguments: Any, timeout_s: float = WAIT_S) -> int:
+    def send(self, to: NodeId, operation: int, *arguments: Any, timeout_s: float = WAIT_MAX_S) -> int:
         self.call_id += 1
         self.in_call = True
         self.transport.send(SendPeer(to, self.call_id, operation, arguments, monotonic_s() + timeout_s))
@@ -257,7 +256,7 @@ class Raw:
     async def rest(self) -> list[Frame]:
         """Read until the node closes the connection."""
         frames: list[Frame] = []
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(WAIT_MAX_S):
             try:
                 while data := await self._reader.read(1 << 16):
                     frames += self._decoder.feed(data)
@@ -267,7 +266,7 @@ class Raw:
 
     async def frames(self, count: int) -> list[Frame]:
         frames: list[Frame] = []
-        async with asyncio.timeout(WAIT_S):
+        async with asyncio.timeout(WAIT_MAX_S):
             while len(frames) < count:
                 data = await self._reader.read(1 << 16)
                 assert data, "the node closed the connection"
