@@ -49,7 +49,7 @@ def own_environment(monkeypatch):
 @pytest.fixture
 def toml(tmp_path):
     def write(text, encoding="utf-8"):
-        (tmp_path / "node.toml").write_bytes(text.encode(encoding))
+        (tmp_path / "node.toml").write_bytes(text.encode(encoding, "surrogateescape"))
         return f"--config={tmp_path}/node.toml"
 
     return write
@@ -142,14 +142,15 @@ def test_a_file_has_tables_booleans_and_keys_in_any_case(toml):
     [
         ("memroy = 1", "did you mean 'memory'?"),
         ("memory = 1G", "quotes"),
+        ("replicas =\u00a03", "no-break spaces"),
         ("replicas = 10\nid = 1_0", "quotes"),
-        ('etcd-password = "\u00e9"', "UTF-8"),
+        ('etcd-password = "\udce9"', "UTF-8"),
         pytest.param("a = " + "[" * 5000, "nested", id="deep array"),
         pytest.param("a." * 5000 + "a = 1", "dots", id="deep key"),
     ],
 )
 def test_an_error_in_a_file_says_what_to_do(text, says, capsys, toml):
-    code, _, err = run(capsys, "config", "show", toml(text, "cp1252"))
+    code, _, err = run(capsys, "config", "show", toml(text))
     assert code == 64
     assert says in err
 

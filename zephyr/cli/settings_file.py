@@ -65,6 +65,8 @@ def _document(source: str) -> dict[str, Any]:
     try:
         return tomllib.loads(source, parse_float=_Float)
     except tomllib.TOMLDecodeError as error:
+        if "\u00a0" in source:
+            raise ValueError(f"{error}; the file has no-break spaces, which TOML does not count as spaces") from None
         raise ValueError(f'{error}; TOML has each key once, and text in quotes, as in memory = "1GiB"') from None
     except RecursionError:
         raise ValueError("its values are nested too deeply") from None
