@@ -38,6 +38,7 @@ def advice_of(error: Exception) -> str:
 _QUOTE_PAIRS = ('""', "''", "\u201c\u201d", "\u2018\u2019")
 TRUE_WORDS = frozenset({"true", "t", "yes", "y", "on", "enabled", "1"})
 FALSE_WORDS = frozenset({"false", "f", "no", "n", "off", "disabled", "0"})
+NO_TTL_WORDS = ("none", "never")
 
 
 def unquoted(text: str) -> str:

@@ -28,7 +28,7 @@ from zephyr.cli.output import (
     print_warnings,
     printable,
 )
-from zephyr.readers import is_word
+from zephyr.readers import NO_TTL_WORDS, is_word
 
 PAGE_KEYS_MAX = 1000
 """Limit of keys that a node lists in one answer."""
@@ -273,7 +273,7 @@ def ttl(
         return
     answer = ask(urls, timeout_s, "PATCH", _path(key, ttl=duration, w=w), headers=headers)
     if output == "json":
-        _print_change(key, "kept" if is_word(duration, "none") else "expires", answer)
+        _print_change(key, "kept" if is_word(duration, *NO_TTL_WORDS) else "expires", answer)
 
 
 def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
