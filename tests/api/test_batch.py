@@ -117,11 +117,10 @@ def test_operations_become_requests():
         ({}, "op"),
         ({"op": None, "key": "a"}, "op"),
         ({"op": ["get"], "key": "a"}, "op"),
-        ({"op": "GET", "key": "a"}, "op"),
         ({"op": "incr", "key": "a"}, "op"),
         ({"op": "get"}, "key"),
         (get(""), "key"),
-        ({"op": "get", "key": 1}, "key"),
+        ({"op": "get", "key": True}, "key"),
         (get("%"), "key"),
         (get("%zz"), "key"),
         (get("k" * 1025), "key"),
@@ -133,14 +132,16 @@ def test_operations_become_requests():
         ({"op": "put", "key": "a", "value": None}, "value"),
         ({"op": "put", "key": "a", "value": "A"}, "base64"),
         ({"op": "put", "key": "a", "value": "AA=A"}, "base64"),
-        ({"op": "put", "key": "a", "value": "-_-_"}, "base64"),
+        ({"op": "put", "key": "a", "value": "hello world"}, "field text"),
+        ({"op": "put", "key": "a", "value": 1234}, "field text"),
+        ({"op": "put", "key": "a", "text": {}}, "text"),
+        (put("a", text="v"), "either"),
+        ({**get("a"), "as": "hex"}, "base64, text"),
         ({"op": "put", "key": "a", "value": "é"}, "base64"),
         ({"op": "put", "key": "a", "value": {"a": [1]}}, "value"),
         (put("a", ttl=0), "ttl"),
         (put("a", ttl=-1), "ttl"),
-        (put("a", ttl="none"), "ttl"),
         (put("a", ttl=""), "ttl"),
-        (put("a", ttl=None), "ttl"),
         (put("a", ttl=True), "ttl"),
         (put("a", ttl=[1]), "ttl"),
         (put("a", ttl=315_360_001), "ttl"),
@@ -184,11 +185,12 @@ def test_a_value_that_is_too_large_has_its_own_problem_in_its_row():
     "body",
     [
         b"", b" ", b"{}", b'{"op": "get", "key": "a"}', b"null", b"1", b'"a"', b"[", b"[1,]", b"[}", b"[NaN]",
-        b"[Infinity]", b"[-Infinity]", b"[01]", b"['a']", b'["\xff"]', b"\xef\xbb\xbf[]", "[]".encode("utf-16"), b"[]x",
+        b"[Infinity]", b"[-Infinity]", b"[01]", b"['a']", b'["\xff"]', "[]".encode("utf-16-le"), b"[]x",
         b'["a\x01"]',
         b"[" * 100_000, b"[" * 1_000_000 + b"]" * 1_000_000, b"[" + b"0," * 3_000_000 + b"0]",
         b'[{"a":"' + b"x" * 300_000 + b'"' + b',"a":1' * 100_000 + b"}]",
     ],
+    ids=lambda body: f"{body[:30]}-{len(body)}",
 )  # fmt: skip
 def test_a_body_that_is_no_list_of_operations_is_refused_as_a_whole(body):
     with pytest.raises(RefusedError) as refused:
@@ -251,7 +253,7 @@ def test_a_batch_has_its_bounds():
 
 
 @pytest.mark.parametrize(
-    "query", [b"r=0", b"w=4", b"r=", b"r=1&r=1", b"ttl=1", b"sloppy=1", b"sloppy=", b"timeout=61", b"x=1", b"&"]
+    "query", [b"r=0", b"w=4", b"r=", b"r=1&r=1", b"ttl=1", b"sloppy=2", b"sloppy=", b"timeout=61", b"x=1"]
 )
 def test_a_query_that_cannot_be_obeyed_is_refused(query):
     with pytest.raises(RefusedError) as refused:
@@ -366,7 +368,7 @@ def test_a_failure_is_a_row_with_its_problem(failure):
 
 def test_the_key_of_a_malformed_operation_is_shown_where_it_has_one():
     items = [{"op": "x", "key": "a%"}, {"op": "x", "key": 1}, {"op": "x"}, 1, {"op": "x", "key": "k" * 4000}]
-    assert [row["key"] for row in rows_of(read(items))] == ["a%", None, None, None, None]
+    assert [row["key"] for row in rows_of(read(items))] == ["a%", "1", None, None, None]
 
 
 def test_hits_and_misses_are_those_of_the_gets():
@@ -385,6 +387,12 @@ def test_values_that_do_not_fit_into_one_answer_are_to_be_read_by_themselves(mon
     assert [row["status"] for row in rows] == [200, 200, 413, 413, 413, 413, 413, 413, 201, 204]
     assert rows[2]["type"] == rows[7]["type"] == "urn:zephyr:problem:answer-too-large"
     assert store.waves == [[b"0", b"1", b"2", b"3"], [b"0", b"8"]], "a read whose value does not fit is not sent"
+
+
+def test_the_escapes_of_a_text_count_towards_the_size_of_an_answer(monkeypatch):
+    monkeypatch.setattr(batch, "VALUES_BYTES_MAX", 2500)
+    rows = Store().carry_out(read([put("a", bytes(1000)), get("a"), {**get("a"), "as": "text"}]))
+    assert [row["status"] for row in rows] == [201, 200, 413]
 
 
 @given(st.binary(min_size=1, max_size=40), st.binary(max_size=100))

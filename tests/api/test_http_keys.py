@@ -133,11 +133,11 @@ async def test_all_keys_with_a_prefix_are_removed_as_of_a_deletion_that_owners_a
         client = await served.connect()
         for key in ("a%2F1", "a%2F2", "b"):
             await client.ask("PUT", f"/kv/{key}", b"value")
-        answer = await client.ask("DELETE", "/kv/?prefix=a%2F&timeout=3")
+        answer = await client.ask("DELETE", "/kv/?prefix=a%2F&timeout=60")
         [request] = served.node.flushed
         deletion = served.node.asked[-1]
         assert (deletion.key, deletion.value) == (b"a/\0", None)
-        assert (request.prefix, 2 < request.timeout_s <= 3) == (b"a/", True)
+        assert (request.prefix, 2 < request.timeout_s <= 60) == (b"a/", True)
         assert (answer.status, json.loads(answer.body)) == (
             200, {"prefix": "a%2F", "flushed": True, "version": request.version.hex()},
         )  # fmt: skip
@@ -199,9 +199,9 @@ async def test_a_refused_request_leaves_the_connection_usable():
         ("PUT", "/kv/a?incr=1", 400, "bad-parameter"),
         ("POST", "/kv/a?incr=1.5", 400, "bad-parameter"),
         ("GET", "/kv/a?sloppy=true", 400, "bad-parameter"),
-        ("PUT", "/kv/a?sloppy=yes", 400, "bad-parameter"),
+        ("PUT", "/kv/a?sloppy=maybe", 400, "bad-parameter"),
         ("PATCH", "/kv/a", 400, "bad-parameter"),
-        ("PATCH", "/kv/a?ttl=never", 400, "bad-parameter"),
+        ("PATCH", "/kv/a?ttl=soon", 400, "bad-parameter"),
         ("GET", "/scan?limit=0", 400, "bad-parameter"),
         ("GET", "/scan?cursor=abc", 400, "bad-parameter"),
         ("GET", "/scan?x=1", 400, "bad-parameter"),
@@ -357,7 +357,8 @@ async def test_a_number_is_counted_up_and_down():
         read = await client.ask("GET", "/kv/n")
         assert (read.body, read.headers["etag"]) == (b"-2", again.headers["etag"])
         assert read.headers["content-type"] == "text/plain"
-        assert read.headers["x-zephyr-ttl"] in {"59", "60"}
+        assert served.node.asked[0].ttl_ms == 60_000
+        assert int(read.headers["x-zephyr-ttl"]) <= 60
         await client.ask("PUT", "/kv/n", b"many")
         assert (await client.ask("POST", "/kv/n?incr=1")).problem == "not-a-number"
         answer = await client.ask("POST", "/kv/n?incr=1", b"1")

@@ -109,7 +109,7 @@ def test_a_cursor_stands_for_one_place_in_every_program():
     [
         (b"", ScanRequest(b"", 100, ScanCursor(0, b""), 2.0)),
         (b"prefix=&cursor=", ScanRequest(b"", 100, ScanCursor(0, b""), 2.0)),
-        (b"prefix=a%2Fb+%ff&limit=1", ScanRequest(b"a/b+\xff", 1, ScanCursor(0, b""), 2.0)),
+        (b"prefix=a%2Fb+%ff&limit=1", ScanRequest(b"a/b \xff", 1, ScanCursor(0, b""), 2.0)),
         (b"limit=1000&timeout=500ms", ScanRequest(b"", 1000, ScanCursor(0, b""), 0.5)),
         (b"cursor=" + cursor_text(after(KEY)).encode(), ScanRequest(b"", 100, after(KEY), 2.0)),
         (b"prefix=" + b"k" * 1024, ScanRequest(b"k" * 1024, 100, ScanCursor(0, b""), 2.0)),
@@ -122,10 +122,10 @@ def test_a_query_asks_for_a_page(query, expected):
 @pytest.mark.parametrize(
     "query",
     [
-        b"limit=0", b"limit=1001", b"limit=-1", b"limit=1.0", b"limit=", b"limit=all", b"limit=%C2%B2",
+        b"limit=0", b"limit=1001", b"limit=-1", b"limit=1.5", b"limit=", b"limit=all", b"limit=%C2%B2",
         b"limit=" + b"9" * 5000, b"limit=1&limit=1", b"prefix=a&prefix=a",
         b"cursor=x", b"timeout=", b"timeout=0", b"timeout=61", b"prefix=%",
-        b"prefix=" + b"k" * 1025, b"match=a", b"r=1", b"&",
+        b"prefix=" + b"k" * 1025, b"match=a", b"r=1",
     ],
 )  # fmt: skip
 def test_a_query_that_cannot_be_obeyed_is_refused(query):

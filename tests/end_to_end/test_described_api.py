@@ -2,12 +2,13 @@
 
 schemathesis makes the requests, from the document: valid ones, ones at the bounds, and ones that break each rule of
 it. Each answer must have the media type, headers and body that the document gives for its status. Requests that break
-the document must be refused. No answer may be 500, because the document has no 500. A failure prints the request and
-the command that repeats it.
+the document must be refused, unless they use another spelling of a value, as the document allows. No answer may be 500,
+because the document has no 500. A failure prints the request and the command that repeats it.
 """
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 
 import pytest
@@ -25,6 +26,7 @@ from schemathesis.specs.openapi.checks import (
 )
 from waiting import WAIT_MAX_S
 
+from zephyr import readers
 from zephyr.api.openapi import document
 from zephyr.config import Settings
 
@@ -46,6 +48,29 @@ CONFIG = schemathesis.Config.from_dict(
     }
 )
 DESCRIBED = schemathesis.openapi.from_dict(document(Settings(id="n1")), config=CONFIG)
+CANONICAL = {
+    **dict.fromkeys(("r", "w"), readers.parse_quorum),
+    **dict.fromkeys(("incr", "limit", "add", "since"), lambda text: str(readers.parse_whole_number(text))),
+    **dict.fromkeys(("ttl", "timeout"), lambda text: f"{readers.parse_duration_s(text):g}"),
+    "sloppy": lambda text: str(readers.parse_boolean(text)).lower(),
+    "remove": lambda text: "&remove=".join(readers.split_list(text)),
+}
+"""Parameter -> the canonical spelling of its value. The readers know no ranges, so `limit=0` must still be refused."""
+
+
+def broken_parameters(case) -> dict:
+    """Return the query parameter that a request at the bounds breaks, or all of a random request."""
+    broken = getattr(case.meta.phase.data, "parameter", None)
+    return {name: value for name, value in case.query.items() if broken in {name, None}}
+
+
+def has_other_spelling(query) -> bool:
+    for name, value in query.items():
+        for text in map(str, value if isinstance(value, list) else [value]):
+            with contextlib.suppress(KeyError, ValueError):
+                if (name == "ttl" and readers.is_word(text, "none", "never")) or CANONICAL[name](text) != text:
+                    return True
+    return False
 
 
 @pytest.fixture(scope="module")
@@ -65,5 +90,12 @@ def test_every_answer_is_one_that_the_document_describes(case, lone_node, sessio
         # Reads find a value now and then, and it is a number, so that counters work.
         session.put(url + case.formatted_path, data=b"41", timeout=WAIT_MAX_S)
     # A bad operation of a batch is a row of its own, and no reason to refuse the others.
-    excluded = [negative_data_rejection] if case.path == "/batch" else []
-    case.call_and_validate(base_url=url, session=session, checks=CHECKS, excluded_checks=excluded, timeout=WAIT_MAX_S)
+    excluded = [negative_data_rejection] if case.path == "/batch" or has_other_spelling(broken_parameters(case)) else []
+    case.call_and_validate(
+        base_url=url,
+        session=session,
+        checks=CHECKS,
+        excluded_checks=excluded,
+        allow_redirects=False,
+        timeout=WAIT_MAX_S,
+    )

@@ -11,14 +11,16 @@ outcomes to `take`. The module is pure: it does no I/O and never waits.
 
 from __future__ import annotations
 
+import contextlib
 import json
-from base64 import b64decode, b64encode
+from base64 import b64encode
 from collections import Counter, defaultdict
-from collections.abc import Sequence
-from typing import Any, TypeAlias
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple, TypeAlias
 
 import msgspec
 
+from zephyr import readers
 from zephyr.api import contract, errors
 from zephyr.api.contract import Contract, Target
 from zephyr.api.errors import Problem, RefusedError
@@ -35,12 +37,20 @@ VALUES_BYTES_MAX = 16 << 20
 AT_ONCE_MAX = 128
 """Limit of operations that start together, in one frame to each peer. They take about 2 ms of the event loop. With the
 largest values of the default size, 128 MiB are in flight."""
-FIELDS = {"get": {"op", "key"}, "delete": {"op", "key"}, "put": {"op", "key", "value", "ttl", "content_type"}}
-"""The fields that each operation may have."""
+FIELDS = {
+    "get": {"op", "key", "as"},
+    "delete": {"op", "key"},
+    "put": {"op", "key", "value", "text", "ttl", "content_type"},
+}
+"""The fields that each operation may have. A field that is null counts as absent."""
+FORMS = ("base64", "text")
+"""The forms in which a get can ask for its value."""
+TEXT_CONTENT_TYPE = b"text/plain; charset=utf-8"
+"""Default content type of a value that is given as `text`."""
 SHORT_BODY_BYTES_MAX = 128 << 10
 """Bodies up to this size are parsed in a few ms, whatever JSON they contain. Longer ones are checked first."""
 TOKENS_MAX = 64 * OPERATIONS_MAX
-"""Limit of strings and punctuation in a long body. An operation with all its fields has 21. Without the limit, a
+"""Limit of strings and punctuation in a long body. An operation with all its fields has 29. Without the limit, a
 million nested lists would block the loop for 0.1 s, and take a hundred times their size in memory."""
 
 BATCH_TOO_LARGE = Problem("batch-too-large", 413, "The batch is too large")
@@ -48,8 +58,15 @@ ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch ar
 BAD_OPERATION = Problem("bad-operation", 400, "The operation cannot be read")
 
 _TOO_LARGE = errors.problem_members(ANSWER_TOO_LARGE, "read it by itself")
+_SYNONYMS = {"set": "put", "del": "delete"}
 _Operation: TypeAlias = tuple[int, ReadRequest | WriteRequest]
 """The place of an operation in the batch, and its request."""
+
+
+class _Number(NamedTuple):
+    """A JSON number as it was written, so that a numeric key loses no digit."""
+
+    text: str
 
 
 def check_length(body_bytes: int) -> None:
@@ -75,6 +92,8 @@ class Batch:
         """Operations that have not started by key, in their order."""
         self._running: dict[bytes, _Operation] = {}
         """Started operations by key."""
+        self._text_places: set[int] = set()
+        """Places of the gets that ask for text."""
         self._values_bytes = 0
         self.hits = 0
         """Number of gets that found a value."""
@@ -94,6 +113,8 @@ class Batch:
         for place, item in enumerate(items):
             try:
                 request = self._request(item)
+                if "as" in item and _word("as", item["as"], FORMS) == "text":
+                    self._text_places.add(place)
                 self._waiting[request.key].append((place, request))
             except RefusedError as refused:
                 problem = refused.problem if refused.problem is errors.VALUE_TOO_LARGE else BAD_OPERATION
@@ -105,20 +126,20 @@ class Batch:
             raise item
         if not isinstance(item, dict):
             raise RefusedError(BAD_OPERATION, "an operation is a JSON object")
-        name = item.get("op")
-        if not isinstance(name, str) or name not in FIELDS:
-            raise RefusedError(BAD_OPERATION, f"op is one of {', '.join(FIELDS)}")
+        name = _word("op", item.get("op"), FIELDS, _SYNONYMS)
         if unknown := item.keys() - FIELDS[name]:
             raise RefusedError(BAD_OPERATION, f"{name} takes no {contract.shown(min(unknown))}")
-        key = contract.parse_key(_encoded("key", item.get("key")), prefix=b"")  # It is percent-encoded as in a path.
+        key = contract.parse_key(_encoded("key", _literal(item.get("key"))), prefix=b"")  # Encoded as in a path.
         if name == "get":
             return ReadRequest(key, self._options.r)
         write = WriteRequest(key, None, quorum=self._options.w, is_sloppy=self._options.sloppy)
         if name == "put":
-            write.value = _value(item.get("value"))
+            write.value = _value(item)
             self._answers.check_length(len(write.value))
             if "content_type" in item:
                 write.content_type = contract.parse_content_type(_encoded("content_type", item["content_type"]))
+            elif "text" in item:
+                write.content_type = TEXT_CONTENT_TYPE
             if "ttl" in item:
                 write.ttl_ms = _ttl_ms(item["ttl"])
         return write
@@ -156,9 +177,9 @@ class Batch:
                 members["hinted"] = list(outcome.hinted)
             if outcome.is_unconfirmed:
                 members["authority"] = "unconfirmed"
-            self._finish(place, key, members | self._result(request, outcome))
+            self._finish(place, key, members | self._result(place, request, outcome))
 
-    def _result(self, request: ReadRequest | WriteRequest, outcome: Outcome) -> dict[str, Any]:
+    def _result(self, place: int, request: ReadRequest | WriteRequest, outcome: Outcome) -> dict[str, Any]:
         """Return the status of an operation, and the other members of its row that depend on the status."""
         if outcome.failure is not None:
             problem = errors.FAILURES[outcome.failure]
@@ -172,16 +193,20 @@ class Batch:
             return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
         self.hits += 1
         value = record_value(outcome.record)
-        self._values_bytes += len(value)
+        is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
+        text = _json_text(value) if is_text_wanted else None
+        self._values_bytes += len(value if text is None else text)  # Escapes can make a text six times as long.
         if self._values_bytes > VALUES_BYTES_MAX:
             return _TOO_LARGE
         content_type, _, kept = record_content_type(outcome.record).partition(b"\r\nContent-Encoding: ")
-        found = {
+        found: dict[str, Any] = {
             "status": 200,
-            "value": b64encode(value).decode(),
+            "value": b64encode(value).decode() if text is None else None,
             "etag": contract.entity_tag(record_version(outcome.record)).decode(),
             "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
         }
+        if text is not None:
+            found["text"] = msgspec.Raw(text)
         if kept:
             found["content_encoding"] = kept.partition(b"\r\n")[0].decode()
         return found
@@ -199,36 +224,52 @@ class Batch:
 
 def _items(body: bytes) -> list[Any]:
     """Read a JSON list. Raises `RefusedError` (400)."""
-    if len(body) > SHORT_BODY_BYTES_MAX and _has_too_many_tokens(body):
-        raise RefusedError(errors.MALFORMED, f"a batch of this length has at most {TOKENS_MAX} JSON tokens")
     try:
+        text = readers.decode_text(body, bytes_max=BODY_BYTES_MAX)
+        if len(body) > SHORT_BODY_BYTES_MAX and _has_too_many_tokens(text):
+            detail = f"a batch has at most {OPERATIONS_MAX} operations and {TOKENS_MAX} JSON tokens"
+            raise RefusedError(errors.MALFORMED, detail)
         # As a constant, `int` refuses NaN and Infinity, which Python accepts, but which are not JSON.
-        items = json.loads(body.decode(), object_pairs_hook=_object, parse_int=float, parse_constant=int)
+        items = json.loads(text, object_pairs_hook=_object, parse_int=_Number, parse_float=_Number, parse_constant=int)
     except (ValueError, RecursionError) as error:
-        reason = error.msg if isinstance(error, json.JSONDecodeError) else "it is no JSON in UTF-8"
+        reason = str(error) if isinstance(error, json.JSONDecodeError) else "it is no JSON in UTF-8"
         raise RefusedError(errors.MALFORMED, f"a batch is a JSON list of operations: {reason}") from None
     if not isinstance(items, list):
         raise RefusedError(errors.MALFORMED, "a batch is a JSON list of operations")
     return items
 
 
-def _has_too_many_tokens(body: bytes) -> bool:
+def _has_too_many_tokens(text: str) -> bool:
     """Count the strings and punctuation of any text, valid JSON or not, in a fixed number of passes."""
-    unescaped = body.replace(b"\\\\", b"").replace(b'\\"', b"")
-    strings = unescaped.count(b'"') // 2
+    unescaped = text.replace("\\\\", "").replace('\\"', "")
+    strings = unescaped.count('"') // 2
     if strings > TOKENS_MAX:
         return True
-    between_strings = b"".join(unescaped.split(b'"')[::2])
-    return strings + sum(map(between_strings.count, b"[]{},:")) > TOKENS_MAX
+    between_strings = "".join(unescaped.split('"')[::2])
+    return strings + sum(map(between_strings.count, "[]{},:")) > TOKENS_MAX
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any] | RefusedError:
-    """Return a JSON object, or the refusal of an operation that contains a name twice."""
+    """Return a JSON object without its nulls, or the refusal of an operation that contains a name twice."""
     names = dict(pairs)
     if len(names) == len(pairs):
-        return names
+        return {name: value for name, value in pairs if value is not None} if None in names.values() else names
     ((repeated, _),) = Counter(name for name, _ in pairs).most_common(1)
     return RefusedError(BAD_OPERATION, f"{contract.shown(repeated)} is given twice")
+
+
+def _literal(value: Any) -> Any:
+    """Turn a number into the text that the client wrote. Other values stay as they are."""
+    return value.text if isinstance(value, _Number) else value
+
+
+def _word(name: str, text: Any, choices: Collection[str], synonyms: Mapping[str, str] | None = None) -> str:
+    if isinstance(text, str):
+        if text in choices:
+            return text
+        with contextlib.suppress(ValueError):
+            return readers.parse_word(text, choices, synonyms)
+    raise RefusedError(BAD_OPERATION, f"{name} is one of {', '.join(choices)}")
 
 
 def _encoded(name: str, text: Any) -> bytes:
@@ -240,19 +281,33 @@ def _encoded(name: str, text: Any) -> bytes:
         raise RefusedError(BAD_OPERATION, f"{name} holds half a character") from None
 
 
-def _value(text: Any) -> bytes:
+def _value(item: dict[str, Any]) -> bytes:
+    if ("value" in item) == ("text" in item):
+        raise RefusedError(BAD_OPERATION, "put takes either value (base64) or text")
+    if "text" in item:
+        return _encoded("text", _literal(item["text"]))
+    if not isinstance(item["value"], str):
+        raise RefusedError(BAD_OPERATION, "value is a string in base64; use the field text for plain text")
     try:
-        return b64decode(_encoded("value", text), validate=True)
+        return readers.parse_base64(item["value"])
     except ValueError:
-        raise RefusedError(BAD_OPERATION, "value is no base64") from None
+        raise RefusedError(BAD_OPERATION, "value is not base64; use the field text for plain text") from None
 
 
-def _ttl_ms(ttl: Any) -> int:
+def _json_text(value: bytes) -> bytes | None:
+    """Return a value as a JSON string, or None if it is not UTF-8."""
+    try:
+        return msgspec.json.encode(value.decode())
+    except UnicodeDecodeError:
+        return None
+
+
+def _ttl_ms(ttl: Any) -> int | None:
     """Read a TTL: a text as in a query, or a number of seconds."""
-    text = f"{ttl:.9f}" if isinstance(ttl, float) else ttl
+    text = f"{float(ttl.text):.9f}" if isinstance(ttl, _Number) else ttl
     if not isinstance(text, str):
         raise RefusedError(BAD_OPERATION, "ttl is a text such as 500ms, or a number of seconds")
-    return contract.parse_ttl_ms(text)
+    return contract.parse_optional_ttl_ms(text)
 
 
 def _row(key: str | None, members: dict[str, Any]) -> bytes:
@@ -265,7 +320,7 @@ def _shown_key(item: Any) -> str | None:
 
     None if it has no usable key.
     """
-    key = item.get("key") if isinstance(item, dict) else None
+    key = _literal(item.get("key")) if isinstance(item, dict) else None
     if not isinstance(key, str) or len(key) > 3 * KEY_BYTES_MAX:
         return None
     return key.encode(errors="replace").decode()

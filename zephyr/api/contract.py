@@ -12,7 +12,7 @@ The module is pure: other modules receive and send the bytes, and carry out the 
 Three rules hold for all requests:
 
 - Keys are never normalised. The key is the raw path after `/kv/`, percent-decoded once. `//`, `..`, `%2F` and `%00` are
-  bytes of the key, and `+` is a plus. Two spellings of the same bytes are the same key.
+  bytes of the key, and `+` is a plus. Two spellings of the same bytes are the same key. In a query, `+` is a space.
 - No parameter or condition is silently ignored if a client could rely on it. If the node cannot obey it, it refuses the
   request.
 - Every error is one `Problem`, and its type never changes.
@@ -28,16 +28,17 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 from wsgiref.handlers import format_date_time
 
+from zephyr import readers
 from zephyr.api import cache_control, errors
 from zephyr.api.cache_control import MUST_ASK
 from zephyr.api.conditions import is_met, parse_condition
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.response import Response
-from zephyr.config import KEY_BYTES_MAX, NODE_ID_PATTERN, Settings, parse_duration_s
+from zephyr.config import KEY_BYTES_MAX, NODE_ID_PATTERN, Settings
 from zephyr.limits import transfer_s
 from zephyr.model import Condition, Failure, NodeId, Outcome, ReadRequest, Trace, UpdateRequest, Version, WriteRequest
 from zephyr.store.record import (
@@ -80,15 +81,19 @@ PARAMETERS: dict[str, tuple[str, ...]] = {
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
 MAY_BE_EMPTY = ("prefix", "cursor")
+NO_TTL_WORDS = ("none", "never")
+QUERY_BYTES_MAX = 8 << 10
+"""Limit of a query for keys, because parsed queries are cached. The longest prefix and cursor fit, fully encoded."""
+UNIX_MS_MAX = 10**15 - 1
 SCAN_LIMIT_MAX = 1000
 FLUSH_TIMEOUT_S = 10.0
 """Default deadline of a flush. It may have to wait for members that were cut off a moment ago."""
 
+_Value = TypeVar("_Value")
 _PERCENT_MALFORMED = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
 _AUTHORITY = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*")
 _NUMBER = re.compile(r"[0-9]{1,15}")
-_STEP = re.compile(r"[+-]?[0-9]{1,19}")
 _CODINGS = re.compile(r"[A-Za-z0-9_-]+([ \t]*,[ \t]*[A-Za-z0-9_-]+)*")
 
 
@@ -196,8 +201,13 @@ def lenient_parameter(query: bytes, name: str) -> bytes | None:
     for part in query.split(b"&"):
         raw_name, _, raw_value = part.partition(b"=")
         if raw_name == name.encode():
-            return percent_decoded(raw_value, errors.BAD_PARAMETER, name)
+            return _form_decoded(raw_value, name)
     return None
+
+
+def _form_decoded(text: bytes, what: str) -> bytes:
+    """Decode a name or a value of a query, where `+` is a space (WHATWG URL, section 5.1)."""
+    return percent_decoded(text.replace(b"+", b" "), errors.BAD_PARAMETER, what)
 
 
 def wrong(name: str, text: str, reason: str) -> RefusedError:
@@ -205,11 +215,24 @@ def wrong(name: str, text: str, reason: str) -> RefusedError:
     return RefusedError(errors.BAD_PARAMETER, f"{name}: {shown(text)} {reason}")
 
 
+def _read(reader: Callable[[str], _Value], name: str, text: str, expected: str) -> _Value:
+    """Read a parameter with one of `zephyr.readers`. Raises `RefusedError` (400)."""
+    try:
+        return reader(text)
+    except ValueError as error:
+        raise wrong(name, text, f"is not {expected}{readers.advice_of(error)}") from None
+
+
+def _whole_number(name: str, text: str, least: int, most: int, expected: str) -> int:
+    number = _read(readers.parse_whole_number, name, text, expected)
+    if not least <= number <= most:
+        raise wrong(name, text, f"is not {expected}")
+    return number
+
+
 def parse_unix_ms(text: str) -> int:
     """Read a time in unix ms. Raises `RefusedError` (400)."""
-    if not _NUMBER.fullmatch(text):
-        raise RefusedError(errors.BAD_PARAMETER, "a moment is a whole number of ms since 1970")
-    return int(text)
+    return _whole_number("since", text, 0, UNIX_MS_MAX, "a whole number of ms since 1970")
 
 
 def parse_event_id(text: str | None) -> int | None:
@@ -226,14 +249,17 @@ def parse_node_id(text: str) -> NodeId:
 
 def parse_count(name: str, text: str, most: int) -> int:
     """Read a number from 1 to `most`. Raises `RefusedError` (400)."""
-    if not _NUMBER.fullmatch(text) or not 1 <= int(text) <= most:
-        raise wrong(name, text, f"is not between 1 and {most}")
-    return int(text)
+    return _whole_number(name, text, 1, most, f"between 1 and {most}")
 
 
 def parse_ttl_ms(text: str) -> int:
     """Read a TTL in whole ms, at least 1. Raises `RefusedError` (400) unless it is above 0 and at most `TTL_MS_MAX`."""
     return max(1, round(_duration_s("ttl", text, TTL_MS_MAX / 1000, "ten years") * 1000))
+
+
+def parse_optional_ttl_ms(text: str) -> int | None:
+    """Read a TTL, or `none` for a value that never expires. Raises `RefusedError` (400)."""
+    return None if readers.is_word(text, *NO_TTL_WORDS) else parse_ttl_ms(text)
 
 
 def parse_timeout_s(text: str) -> float:
@@ -242,12 +268,10 @@ def parse_timeout_s(text: str) -> float:
 
 
 def _duration_s(name: str, text: str, most_s: float, most: str) -> float:
-    try:
-        seconds = parse_duration_s(text) if text.isascii() else 0.0
-    except ValueError:
-        seconds = 0.0
+    expected = "a duration above 0 such as 30, 1.5, 500ms, 5m, 1h30m or 7d"
+    seconds = _read(readers.parse_duration_s, name, text, expected)
     if seconds <= 0:
-        raise wrong(name, text, "is not a duration above 0 such as 30, 1.5, 500ms, 5m, 2h or 7d")
+        raise wrong(name, text, f"is not {expected}")
     if seconds > most_s:
         raise wrong(name, text, f"is more than {most}")
     return seconds
@@ -255,16 +279,12 @@ def _duration_s(name: str, text: str, most_s: float, most: str) -> float:
 
 def parse_step(text: str) -> int:
     """Read the step of `incr`. Raises `RefusedError` (400) unless it is an integer of 64 bits."""
-    if not _STEP.fullmatch(text) or not STEP_MIN <= int(text) <= STEP_MAX:
-        raise wrong("incr", text, "is not an integer of 64 bits")
-    return int(text)
+    return _whole_number("incr", text, STEP_MIN, STEP_MAX, "an integer of 64 bits")
 
 
 def parse_sloppy(text: str) -> bool:
     """Read `sloppy`. Raises `RefusedError` (400) unless it is true or false."""
-    if text not in {"true", "false"}:
-        raise wrong("sloppy", text, "is neither true nor false")
-    return text == "true"
+    return _read(readers.parse_boolean, "sloppy", text, "true or false")
 
 
 def parse_prefix(text: str) -> bytes:
@@ -359,7 +379,7 @@ class Options:
     timeout: float | None = None
     """In seconds."""
     ttl: int | None = None
-    """In ms. 0 removes the deadline (`none`)."""
+    """In ms. `none` is 0 for PATCH, which must tell it from a missing parameter, and otherwise None."""
     sloppy: bool = False
     incr: int | None = None
     prefix: bytes | None = None
@@ -381,7 +401,7 @@ class Contract:
             "r": partial(self._quorum, "r"),
             "w": partial(self._quorum, "w"),
             "timeout": parse_timeout_s,
-            "ttl": parse_ttl_ms,
+            "ttl": parse_optional_ttl_ms,
             "sloppy": parse_sloppy,
             "incr": parse_step,
             "prefix": parse_prefix,
@@ -433,25 +453,32 @@ class Contract:
 
         Raises `RefusedError` (400) for a parameter that is unknown, empty, repeated or malformed.
         """
-        known, options = PARAMETERS[kind], dict[str, Any]()
-        for part in query.split(b"&") if query else ():
-            name, _, text = (
-                percent_decoded(piece, errors.BAD_PARAMETER, "a parameter").decode("latin-1")
-                for piece in part.partition(b"=")
-            )
+        if len(query) > QUERY_BYTES_MAX:
+            raise RefusedError(errors.BAD_PARAMETER, f"a query has at most {QUERY_BYTES_MAX} bytes")
+        known = PARAMETERS[kind]
+        options: dict[str, Any] = {}
+        for part in filter(None, query.split(b"&")):
+            raw_name, _, raw_value = part.partition(b"=")
+            name = _form_decoded(raw_name, "a parameter").lower().decode("latin-1")
+            text = _form_decoded(raw_value, "a parameter").decode("latin-1")
             if name not in known:
                 raise RefusedError(errors.BAD_PARAMETER, f"{shown(name)} is unknown here; known are {', '.join(known)}")
             if name in options:
                 raise RefusedError(errors.BAD_PARAMETER, f"{name} is given twice")
             if not text and name not in MAY_BE_EMPTY:
                 raise RefusedError(errors.BAD_PARAMETER, f"{name} is empty")
-            is_no_deadline = name == "ttl" and text == "none" and kind == "PATCH"
-            options[name] = 0 if is_no_deadline else self._parsers[name](text)
+            options[name] = self._parsers[name](text)
+        if kind == "PATCH" and "ttl" in options:
+            options["ttl"] = options["ttl"] or 0
         return Options(**options)
 
     def _quorum(self, name: str, text: str) -> str:
         """Read `r` or `w`. Raises `RefusedError` (400) if no cluster with these settings can meet it."""
-        return text if text in {"quorum", "all"} else str(parse_count(name, text, self._replicas))
+        expected = f"quorum, all or a number between 1 and {self._replicas}"
+        quorum = _read(readers.parse_quorum, name, text, expected)
+        if quorum.isdigit() and int(quorum) > self._replicas:
+            raise wrong(name, text, f"is not {expected}")
+        return quorum
 
     def flush(self, query: bytes) -> tuple[bytes, float]:
         """Read a flush: (prefix of the keys to remove, deadline in seconds). Even an empty prefix must be given.
@@ -464,6 +491,8 @@ class Contract:
                 errors.BAD_PARAMETER,
                 "prefix is missing: /kv/?prefix=a%2F removes the keys that begin with a/, /kv/?prefix= all keys",
             )
+        if b"" in query.split(b"&"):  # If it belongs to the prefix, ignoring it would remove too many keys.
+            raise RefusedError(errors.BAD_PARAMETER, "the query has a stray &: remove it, or write %26 in a prefix")
         return options.prefix, options.timeout or FLUSH_TIMEOUT_S
 
     def check_length(self, value_bytes: int) -> None:

@@ -21,8 +21,8 @@ from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Se
 from zephyr.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
 
-DURATION_PATTERN = r"^([0-9]*[1-9][0-9]*(\.[0-9]+)?|[0-9]*\.[0-9]*[1-9][0-9]*)(ms|s|m|h|d)?$"
-"""Any duration above 0."""
+DURATION_PATTERN = r"^(0*[1-9][0-9]*(\.[0-9]+)?|0*\.0*[1-9][0-9]*)((ms|s|m|h|d|w)([0-9]+(\.[0-9]+)?(ms|s|m|h|d))*)?$"
+"""The canonical spellings of a duration above 0."""
 ETAG_PATTERN = r'^"[0-9a-f]{32}"$'
 
 Json = dict[str, Any]
@@ -72,6 +72,8 @@ a key is a percent-encoded string. Values are opaque. Errors are problem+json (R
 applied anywhere, 504 that the outcome is unknown. A parameter that is unknown, given twice or empty is refused under
 `/kv/`, `/batch` and `/scan`; pages ignore what they do not know. Any other method is answered 405, any other path 404.
 A request that a browser marks as sent by a page of another origin (`Sec-Fetch-Site`, `Origin`) changes nothing: 403.
+In a query, `+` is a space. The schemas give the canonical spelling of each value. Other common spellings of the same
+value are accepted too, such as `ALL`, `True`, `5 min`, base64url, or null for a field that is not used.
 """
 
 
@@ -312,21 +314,21 @@ _VALIDATORS = ("ETag", "Last-Modified", "Cache-Control", *_ORIGIN, "X-Zephyr-Aut
 def _parameters(settings: Settings) -> dict[str, Json]:
     quorum = {"anyOf": [{"enum": ["quorum", "all"]}, {"type": "integer", "minimum": 1, "maximum": settings.replicas}]}
     duration = {"type": "string", "pattern": DURATION_PATTERN}
+    ttl = {"anyOf": [{"const": "none"}, duration]}
     tags = Annotated[str, Meta(pattern=r'^(\*|(W/)?"[!#-~]*"(, *(W/)?"[!#-~]*")*)$')]
     key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
     prefix = Annotated[str, Meta(max_length=KEY_BYTES_MAX)]
     cursor = Annotated[str, Meta(max_length=scan.CURSOR_CHARACTERS_MAX)]
     step = Annotated[int, Meta(ge=contract.STEP_MIN, le=contract.STEP_MAX)]
     limit = {"type": "integer", "minimum": 1, "maximum": contract.SCAN_LIMIT_MAX, "default": contract.Options().limit}
-    deadline = "seconds (`30`, `1.5`) or with unit (`500ms`, `1.5s`, `5m`, `2h`, `7d`), above 0"
+    deadline = "seconds (`30`, `1.5`) or with unit (`500ms`, `1.5s`, `5m`, `1h30m`, `7d`), above 0"
     above_members = "503 if the cluster has fewer members now."
     parameters = {
         "key": _parameter("path", key, f"Any bytes, percent-encoded; 1 to {KEY_BYTES_MAX} once decoded."),
         "id": _parameter("path", _Id, "Id of a member."),
-        "ttl": _parameter("query", duration, f"How long the value is kept: {deadline}, at most ten years."),
+        "ttl": _parameter("query", ttl, f"How long the value is kept: {deadline}, at most ten years; or `none`."),
         "ttlOrNone": _parameter(
-            "query", {"anyOf": [{"const": "none"}, duration]},
-            f"From now on: {deadline}, at most ten years; or `none`.", name="ttl", required=True,
+            "query", ttl, f"From now on: {deadline}, at most ten years; or `none`.", name="ttl", required=True,
         ),
         "r": _parameter("query", quorum, f"Replicas that must answer. {above_members}"),
         "w": _parameter("query", quorum, f"Replicas that must acknowledge. {above_members}"),
@@ -448,13 +450,29 @@ CERTIFICATE = _object(
 """The accuser's report."""
 
 
+def _batch_operation() -> Json:
+    def operation(name: Any, optional: Json, **required: Any) -> Json:
+        schema = _object(op=name, key=_Key, **required)
+        return {**schema, "properties": schema["properties"] | optional, "additionalProperties": False}
+
+    seconds = {"type": "number", "exclusiveMinimum": 0}
+    ttl = {"anyOf": [{"type": "string", "pattern": DURATION_PATTERN}, seconds, {"enum": ["none", None]}]}
+    stored = {"ttl": ttl, "content_type": {"type": ["string", "null"], "maxLength": 255}}
+    form = {"enum": [*batch.FORMS, None], "description": "With `text`, a value in UTF-8 is returned in `text`."}
+    return {
+        "oneOf": [
+            operation(Literal["get"], {"as": form}),
+            operation(Literal["delete"], {}),
+            operation(Literal["put"], stored, value=bytes),
+            operation(Literal["put"], stored, text=Annotated[str, Meta(description="Stored as UTF-8.")]),
+        ]
+    }
+
+
 def _schemas() -> dict[str, Json]:
-    put = _object(op=Literal["put"], key=_Key, value=bytes)
-    ttl = {"anyOf": [{"type": "string", "pattern": DURATION_PATTERN}, {"type": "number", "exclusiveMinimum": 0}]}
-    put["properties"] |= {"ttl": ttl, "content_type": {"type": "string", "maxLength": 255}}
     problem = _object(type=_ProblemType, title=str, status=int, detail=str, retryable=_Retryable)
     row = _object(key=str | None, status=int, value=bytes | None, etag=_Tag | None)
-    more = _object(content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"])
+    more = _object(text=str, content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"])
     row["properties"] = problem["properties"] | more["properties"] | row["properties"]
     row["description"] = "An error also has the members of a problem."
     key_owners = _object(key=_Key, slot=_Slot, owners=list[_Id])
@@ -465,12 +483,7 @@ def _schemas() -> dict[str, Json]:
     said = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
     return {
         "Problem": problem,
-        "BatchOperation": {
-            "oneOf": [
-                {**_object(op=Literal["get", "delete"], key=_Key), "additionalProperties": False},
-                {**put, "additionalProperties": False},
-            ]
-        },
+        "BatchOperation": _batch_operation(),
         "BatchRow": row,
         "Flush": _object(
             prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version

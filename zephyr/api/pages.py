@@ -33,6 +33,7 @@ from zephyr.gossip.certificate import Stub
 from zephyr.metrics import Metrics
 from zephyr.model import Instant, NodeId
 from zephyr.node import Node
+from zephyr.readers import split_list
 from zephyr.request_counts import OTHER, PAGE
 from zephyr.ring.plan import Plan, newcomers
 
@@ -245,7 +246,8 @@ class Pages:
         """Show the slots that a change of the ring would move. The plan is computed in slices, like a new ring."""
         node = self.served_node()
         added = contract.parse_count("add", request.query["add"], MEMBERS_MAX) if "add" in request.query else 0
-        removed = dict.fromkeys(contract.parse_node_id(name) for name in request.query.getall("remove", ()))
+        names = [name for text in request.query.getall("remove", ()) for name in split_list(text) or [text]]
+        removed = dict.fromkeys(map(contract.parse_node_id, names))
         if not added and not removed:
             raise RefusedError(
                 errors.BAD_PARAMETER, "say what to plan: add=NUMBER of new members, remove=ID of one, or both"
