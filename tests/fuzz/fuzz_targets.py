@@ -1,0 +1,243 @@
+"""One fuzz target for each parser, with valid inputs to start from.
+
+A target returns whether the parser accepted the input. It catches only the error that the parser documents, and checks
+that an accepted value can be used or encoded again. Any other exception is a finding.
+"""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import json
+import math
+import random
+import zlib
+from collections.abc import Callable
+from typing import NamedTuple
+
+from api.http_served import FakeNode
+from fuzz_http import HTTP_SEEDS, http
+
+from zephyr import config, readers
+from zephyr.api.batch import Batch
+from zephyr.api.contract import Contract, Target
+from zephyr.api.errors import RefusedError
+from zephyr.cli.settings_file import parse_settings_file
+from zephyr.errors import ConfigError, WireError
+from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
+from zephyr.gossip import messages
+from zephyr.gossip import wire as gossip_wire
+from zephyr.limits import RING_RECORD_BYTES_MAX
+from zephyr.membership.record import decode_record
+from zephyr.model import RING_VERSION_BYTES, Member
+from zephyr.peer import wire as peer_wire
+from zephyr.redact import redact
+
+CONTRACT = Contract(config.Settings(id="n1"))
+MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")
+RING_VERSION = bytes(RING_VERSION_BYTES)
+
+
+def batch(data: bytes) -> bool:
+    operations, backend = Batch(CONTRACT, Target(b"/batch", b""), 2.0), FakeNode()
+    try:
+        operations.read(data)
+    except RefusedError:
+        return False
+    while requests := operations.due(0):
+        operations.take([backend.decide(request) for request in requests])
+    rows = json.loads(operations.response().body)
+    assert len(rows) == len(json.loads(data, parse_int=float))
+    return all(row["status"] < 400 for row in rows)
+
+
+BATCH_SEEDS = [
+    rb'[{"op":"put","key":"a%2F","value":"aGVs\nbG8=","ttl":"1h30m","content_type":"a/b"},{"op":"delete","key":1}]',
+    rb'[{"op":"put","key":"a","text":"{\"\u00e9\":[\"\\\"]}","ttl":1.5e1},{"op":"get","key":"a","as":"text"}]',
+    '[{"op":"SET","key":"é","value":"-_8","ttl":null}]'.encode("utf-16"),
+]
+
+
+def typed_value(data: bytes) -> bool:
+    """Give one text to each reader, as it would come from a flag or a variable."""
+    text, values = data.decode(errors="surrogateescape"), []
+    for reader in (
+        readers.parse_boolean, readers.parse_whole_number, readers.parse_number, readers.parse_quorum,
+        readers.parse_size_bytes, readers.parse_duration_s, readers.parse_typed_address, readers.parse_base64,
+    ):  # fmt: skip
+        with contextlib.suppress(ValueError):
+            values.append(reader(text))
+    assert all(math.isfinite(value) for value in values if isinstance(value, float))
+    for name in config.SPECS:
+        with contextlib.suppress(ConfigError):
+            config.format_value(config.SPECS[name], config.parse_setting(name, text))
+    redact(text)
+    return bool(values)
+
+
+TYPED_SEEDS = b"'Yes' -1_000 1e+06 ALL 1.5GiB 1h30m PT1H30M 01:30:00 https://etcd:2379/ [fe80::1%eth0]:1 :9090".split()
+
+
+def settings(data: bytes) -> bool:
+    try:
+        texts = parse_settings_file(data)
+    except ValueError:
+        return False
+    try:
+        values = {name: config.parse_setting(name, text) for name, text in texts.items()}
+        checked = config.validated(config.Settings(**{"id": "n1", **values}))
+    except ConfigError:
+        return False
+    for name in texts:
+        config.format_setting(checked, name)
+    return True
+
+
+SETTINGS_SEEDS = [
+    b'id = 7\nmemory = "1G"\nreplicas = 3\nweight = 1.5\nread-quorum = "ALL"\nrequest_timeout = "1m"\n',
+    b'etcd = ["https://a:2379", "https://b"]\nhttp = ":9090"\njoin = "dns:a:7946, srv:_z._udp.b, [::1]:1,"\n',
+    b'advertise = "http=a:1,peer=a:2,gossip=a:3"\notlp-endpoint = "http://u:p@a:4318/v1?token=t"\n',
+    '# é\r\nlog-level = "warn"\r\netcd = "none"\r\n'.encode("utf-16"),
+]
+
+
+def key_file(data: bytes) -> bool:
+    try:
+        keyring = gossip_wire.Keyring.parse(readers.decode_text(data, errors="replace"))
+    except (readers.UnclearError, ConfigError):
+        return False
+    assert gossip_wire.Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()) == keyring
+    return True
+
+
+KEY = bytes(range(224, 256))
+KEY_SEEDS = [b"\xef\xbb\xbf# keys\r\n%b # new\n\n%b\n%b" % (base64.b64encode(KEY), b"_" * 22, b"A" * 21)]
+KEYRING = gossip_wire.Keyring((KEY,))
+ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED = 1, 2, 4, 8, 16
+
+
+def gossip(data: bytes) -> bool:
+    """The first byte says how to wrap the rest, so that changed bodies get past checksum, cipher and zlib."""
+    mode, body = int.from_bytes(data[:1]), data[1:]
+    envelope = gossip_wire.Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes)
+    body = zlib.compress(body) if mode & DEFLATE else body
+    packet = (
+        body if mode & UNSEALED else envelope._protected(mode & (STREAM | COMPRESSED) if mode & STREAM else 0, body)
+    )
+    try:
+        found = (envelope.open_stream if mode & STREAM else envelope.open)(packet).messages
+    except WireError:
+        return False
+    for message in found:  # Members pass on what they hear.
+        again = sender().seal_stream([gossip_wire.encode_message(message)], 1)
+        assert sender().open_stream(again).messages == (message,)
+    return True
+
+
+def sender() -> gossip_wire.Envelope:
+    return gossip_wire.Envelope("dev", "n1", None, bytes)
+
+
+def gossip_seeds() -> list[bytes]:
+    encoded = [
+        gossip_wire.encode_message(message)
+        for message in (
+            messages.Ping(1, "n2"), messages.Ack(1, RING_VERSION, 2, True), messages.PingRequest(1, MEMBER),
+            messages.Nack(1), messages.Alive(MEMBER, 1), messages.Suspect("n3", 1, 1, "n1"),
+            messages.Exit("n3", 1, "n1"), messages.Dead("n3", 1, 1, "n1"), messages.Left("n3", 1, 1),
+            messages.Sync((messages.SyncEntry(MEMBER, 1, "alive"),), True),
+        )
+    ]  # fmt: skip
+    datagram, stream = sender()._body(encoded[:-1], 1), sender()._body(encoded[-2:], 1)
+    bodies = {
+        0: datagram, ENCRYPTED: datagram, UNSEALED: sender().seal(encoded[:1], 1), STREAM: stream,
+        STREAM | COMPRESSED | DEFLATE: stream, STREAM | COMPRESSED | ENCRYPTED: zlib.compress(stream),
+    }  # fmt: skip
+    return [bytes([mode]) + body for mode, body in bodies.items()]
+
+
+HELLO = peer_wire.encode_hello(peer_wire.Hello(1, 1, "dev", 1 << 20, MEMBER))
+FRAMES = [
+    HELLO,
+    peer_wire.encode_request(1, peer_wire.Operation.MANY, RING_VERSION, 100, ((1, (b"key",)), (2, (b"k", bytes(17))))),
+    peer_wire.encode_reply(1, 0, (None, True, 1.5, {"a": -1})),
+    peer_wire.encode_goodbye("leaving"),
+]
+
+
+def frames_of(*pieces: bytes) -> list[type] | None:
+    decoder = peer_wire.FrameDecoder(1 << 20)
+    try:
+        return [type(frame) for piece in pieces for frame in decoder.feed(piece)]
+    except WireError:
+        return None
+
+
+def peer(data: bytes) -> bool:
+    """Read the input as a whole connection, and as the body of one frame, whose length is then always right."""
+    frames = frames_of(data)
+    assert frames == frames_of(data[:3], data[3:][: len(data) // 2], data[3:][len(data) // 2 :])
+    try:
+        frame = peer_wire.decode_frame(data)
+    except WireError:
+        return bool(frames)
+    if isinstance(frame, peer_wire.Hello):
+        assert peer_wire.decode_frame(peer_wire.encode_hello(frame)[peer_wire.LENGTH_BYTES :]) == frame
+    return True
+
+
+def ring_record(data: bytes) -> bool:
+    try:
+        record = decode_record(data)
+    except ValueError:
+        return False
+    assert len(record.version) == RING_VERSION_BYTES
+    assert all(record.owner_place(voter) for voter in record.voters)
+    str(record).encode()
+    return True
+
+
+def ring_seeds() -> list[bytes]:
+    places = [{"id": name, "weight": 1.0, "zone": "a", "since": 1} for name in ("n1", "n2")]
+    ring = {"replicas": 3, "virtual_nodes": 8, "hash_version": 1, "members": places}
+    settled = ring | {"created": 1, "number": 2, "step": "settled", "by": "n1", "why": "é", "newer": [[{}]]}
+    orders = {"drained": ["n3"], "flushes": [{"prefix": "a%2F", "version": "0" * 32, "ends": 9}]}
+    changing = settled | orders | {"step": "copy", "before": ring | {"lost": ["n2"]}}
+    return [json.dumps(record).encode() for record in (settled, changing)]
+
+
+def registration(data: bytes) -> bool:
+    try:
+        member, shape = decode_registration("n1", data)
+    except ValueError:
+        return False
+    assert decode_registration("n1", encode_registration(member, shape)) == (member, shape)
+    gossip_wire.encode_message(messages.Alive(member, 0))
+    return True
+
+
+class FuzzTarget(NamedTuple):
+    accepts: Callable[[bytes], bool]
+    seeds: list[bytes]
+    stretched_bytes: int
+    """Size of a stretched input: within the parser's own limit, which would refuse it unread."""
+
+    def stretched(self, data: bytes, rng: random.Random) -> bytes:
+        """Repeat a short piece, and sometimes drop the rest. Coverage alone never finds super-linear costs."""
+        start = rng.randrange(len(data) + 1)
+        piece = data[start : start + rng.choice((1, 1, 2, 2, 3, 4, 8, 32))] or b" "
+        repeated = piece * ((self.stretched_bytes - len(data)) // len(piece))
+        return data[:start] + repeated + rng.choice((data[start:], data[start:], b""))
+
+
+TARGETS = {
+    "http": FuzzTarget(http, HTTP_SEEDS, 32_000),
+    "batch": FuzzTarget(batch, BATCH_SEEDS, 256 << 10),
+    "readers": FuzzTarget(typed_value, TYPED_SEEDS, readers.LIST_CHARACTERS_MAX),
+    "settings": FuzzTarget(settings, SETTINGS_SEEDS, readers.LIST_CHARACTERS_MAX),
+    "key-file": FuzzTarget(key_file, KEY_SEEDS, 128 << 10),
+    "gossip": FuzzTarget(gossip, gossip_seeds(), gossip_wire.STREAM_BYTES_MAX - 64),
+    "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
+    "ring-record": FuzzTarget(ring_record, ring_seeds(), RING_RECORD_BYTES_MAX),
+    "registration": FuzzTarget(registration, [encode_registration(MEMBER, (3, 8))], VALUE_BYTES_MAX),
+}
