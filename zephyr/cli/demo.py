@@ -8,15 +8,16 @@ from functools import partial
 import click
 
 from zephyr.cli import client
+from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
 from zephyr.config import CLUSTER_DEFAULT, parse_setting
 
 
 @click.command()
-@click.option("-n", "--nodes", type=click.IntRange(1, 50), default=5, show_default=True, help="Number of nodes.")
+@click.option("-n", "--nodes", type=WholeNumber(1, 50), default=5, show_default=True, help="Number of nodes.")
 @click.option(
     "--base-port",
-    type=click.IntRange(1024, 65000),
+    type=WholeNumber(1024, 65000),
     default=8080,
     show_default=True,
     help="HTTP port of node n1. The other nodes use the next ports.",
@@ -31,7 +32,12 @@ from zephyr.config import CLUSTER_DEFAULT, parse_setting
     metavar="DURATION",
     help="Keep the cluster running for this long, after the tour if there is one, then exit.",
 )
-@click.option("--seed", type=int, help="Seed of the random keys, values and choices. Default: a new one each time.")
+@click.option(
+    "--seed",
+    type=whole_number,
+    metavar="SEED",
+    help="Seed of the random keys, values and choices. Default: a new one each time.",
+)
 @output_option
 def demo(
     *,
