@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import gc
 import os
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable
@@ -41,6 +42,11 @@ def figure(record_property: Callable[[str, object], None]) -> Callable[..., None
         record_property(FIGURE, f"{what}: {value:.2f} s" if unit == "s" else f"{what}: {value} {unit}".rstrip())
 
     return note
+
+
+def pytest_collection_finish() -> None:
+    """Spare each garbage collection the walk through all modules and tests, which stalls the test that causes it."""
+    gc.freeze()
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:

@@ -12,9 +12,12 @@ import runpy
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
+
+from waiting import WAIT_MAX_S
 
 from zephyr.etcd.embedded import die_with_parent
 from zephyr.process import launch
@@ -27,9 +30,9 @@ _forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime"])
 class ForkedProcess:
     """`zephyr` with some arguments. The interface is the part of `subprocess.Popen` that the tests use."""
 
-    def __init__(self, arguments: Sequence[str], environment: dict[str, str], log: Path) -> None:
+    def __init__(self, arguments: Sequence[str], environment: dict[str, str], out: Path, err: Path) -> None:
         # As a daemon, it is terminated when this process ends in good order. A killed one takes it along, too.
-        self._process = _forks.Process(target=_run, args=(tuple(arguments), environment, str(log)), daemon=True)
+        self._process = _forks.Process(target=_run, args=(tuple(arguments), environment, out, err), daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -64,13 +67,12 @@ class ForkedProcess:
         self.send_signal(signal.SIGTERM)
 
 
-def _run(arguments: tuple[str, ...], environment: dict[str, str], log: str) -> None:
+def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err: Path) -> None:
     """Run a command in the new process, as a shell would."""
     os.setsid()  # In a session of its own, Ctrl-C reaches only the process that holds this one.
     die_with_parent()
-    output = os.open(log, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
-    for stream in (1, 2):
-        os.dup2(output, stream)
+    for stream, path in ((1, out), (2, err)):
+        os.dup2(os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644), stream)
     os.environ.clear()
     os.environ.update(environment)
     sys.argv[1:] = arguments
@@ -81,4 +83,15 @@ def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path) 
     """Start a command as `zephyr.process.launch` does: `python -m zephyr` as a fork, and any other one as it is."""
     if tuple(command[:3]) != PROGRAM:
         return launch(command, environment, log)
-    return ForkedProcess(command[3:], environment, log)
+    return ForkedProcess(command[3:], environment, log, log)
+
+
+def run_zephyr(*arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run `zephyr` to its end as a fork, and return its exit code and output."""
+    with tempfile.TemporaryDirectory() as directory:
+        out, err = Path(directory, "out"), Path(directory, "err")
+        process = ForkedProcess(arguments, dict(os.environ), out, err)
+        try:
+            return subprocess.CompletedProcess(arguments, process.wait(WAIT_MAX_S), out.read_text(), err.read_text())
+        finally:
+            process.kill()

@@ -17,7 +17,8 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 import pytest
-import uvloop
+from steady_loops import SteadyAsyncio, SteadyUvloop
+from waiting import NEVER_S, WAIT_MAX_S
 
 from zephyr.api.conditions import is_met
 from zephyr.api.connection import Step
@@ -53,8 +54,10 @@ from zephyr.store.record import (
     record_version,
 )
 
-DEADLINE_S = 10.0
+DEADLINE_S = WAIT_MAX_S
 """Limit for every wait of these tests, far above the usual time."""
+PATIENT = HttpLimits(header_s=NEVER_S, body_progress_s=NEVER_S, stall_s=NEVER_S, linger_s=NEVER_S)
+"""No timer closes a connection while a test waits for something else to close it."""
 QUICK = HttpLimits(
     header_s=0.3, body_progress_s=0.3, body_s=0.9, idle_s=0.5, stall_s=0.5, answer_s=2.0, linger_s=0.5, close_s=0.3
 )
@@ -63,10 +66,10 @@ QUICK = HttpLimits(
 def on_both_loops(test: Callable[[], Awaitable[None]]) -> Callable[..., None]:
     """Run a test once on asyncio's own loop and once on uvloop."""
 
-    @pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+    @pytest.mark.parametrize("loop_factory", [SteadyAsyncio, SteadyUvloop], ids=["asyncio", "uvloop"])
     def run(loop_factory):
         with asyncio.Runner(loop_factory=loop_factory) as runner:
-            runner.run(asyncio.wait_for(test(), 60))
+            runner.run(asyncio.wait_for(test(), 2 * WAIT_MAX_S))
 
     run.__name__, run.__doc__ = test.__name__, test.__doc__
     return run
@@ -305,7 +308,7 @@ class Served:
 
 @contextlib.asynccontextmanager
 async def serving(
-    limits: HttpLimits | None = None, real_node: Node | None = None, clock: Callable[[], Instant] = now, **values: Any
+    limits: HttpLimits = PATIENT, real_node: Node | None = None, clock: Callable[[], Instant] = now, **values: Any
 ) -> AsyncIterator[Served]:
     node, metrics = FakeNode(), Metrics()
     config = replace(Settings(id="n1", http="127.0.0.1:0"), **values)

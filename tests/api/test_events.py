@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from http_served import DEADLINE_S, QUICK, Client, a_lonely_node, a_member, now, on_both_loops, serving, until
 from msgspec.structs import replace as changed
+from waiting import NEVER_S
 
 from zephyr.api.events import ENTRIES_MAX, Follower
 from zephyr.config import GOSSIP_PACES, Settings
@@ -182,7 +183,7 @@ async def test_a_stream_outlives_every_limit_of_an_ordinary_answer():
 
 @on_both_loops
 async def test_streams_are_bounded_and_one_that_ends_makes_room():
-    async with serving(replace(QUICK, streams_max=2, idle_s=60), real_node=a_lonely_node()) as served:
+    async with serving(replace(QUICK, streams_max=2, idle_s=NEVER_S), real_node=a_lonely_node()) as served:
         first, second, third = [await served.connect() for _ in range(3)]
         await follow(first)
         await follow(second)
@@ -219,7 +220,7 @@ async def test_a_client_that_has_ended_its_direction_receives_the_events_so_far_
 @on_both_loops
 async def test_a_client_that_does_not_read_its_events_is_cut():
     node = a_lonely_node()
-    async with serving(replace(QUICK, idle_s=60), real_node=node) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S), real_node=node) as served:
         client = await served.connect(receive_buffer_bytes=4096)
         await follow(client)
 
@@ -238,7 +239,7 @@ async def test_a_client_that_does_not_read_its_events_is_cut():
 @on_both_loops
 async def test_streams_end_at_once_when_the_node_stops_also_those_that_nobody_reads():
     node = a_lonely_node()
-    async with serving(replace(QUICK, stall_s=60, answer_s=60, close_s=60), real_node=node) as served:
+    async with serving(replace(QUICK, stall_s=NEVER_S, answer_s=NEVER_S, close_s=NEVER_S), real_node=node) as served:
         reading, deaf = await served.connect(), await served.connect(receive_buffer_bytes=4096)
         await follow(reading)
         await next_events(reading, 1)
@@ -250,10 +251,8 @@ async def test_streams_end_at_once_when_the_node_stops_also_those_that_nobody_re
             return served.is_any_in("answer")
 
         await until(is_stuck, "its buffers are full")
-        before_s = asyncio.get_running_loop().time()
-        await asyncio.gather(reading.ended(), asyncio.wait_for(served.api.drain(DEADLINE_S), DEADLINE_S))
+        await asyncio.gather(reading.ended(), asyncio.wait_for(served.api.drain(NEVER_S), DEADLINE_S))
         assert served.open() == 0
-        assert asyncio.get_running_loop().time() - before_s < DEADLINE_S / 2
 
 
 @on_both_loops

@@ -17,6 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from ipv6 import needs_ipv6
 from msgspec.structs import replace
+from waiting import NEVER_S
 
 from zephyr.api import gather, openapi
 from zephyr.config import Settings, format_address
@@ -42,6 +43,12 @@ def a_node(*rows: MemberView) -> Node:
     mine = a_row("n1", "127.0.0.1:1")
     node.view = replace(node.view, members=(mine, *rows), owners=tuple(row.member.id for row in (mine, *rows)))
     return node
+
+
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """Keep a busy machine from making peers late."""
+    monkeypatch.setattr(gather, "ANSWER_MAX_S", NEVER_S)
 
 
 class Peer:
@@ -195,7 +202,7 @@ async def test_of_too_many_members_some_are_left_out_and_named():
 
 @on_both_loops
 async def test_many_pages_cost_the_peers_no_more_than_one():
-    peer = Peer(*[answered(VIEWS), answered({})] * 50, silent_s=60)
+    peer = Peer(*[answered(VIEWS), answered({})] * 50, silent_s=NEVER_S)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(gather, "KEPT_S", DEADLINE_S)
         async with listening(peer), serving(real_node=a_node(a_row("n2", peer.address))) as served:
@@ -247,7 +254,7 @@ async def test_a_cancelled_request_does_not_cancel_the_answer_for_the_others():
 
 @on_both_loops
 async def test_a_node_that_stops_waits_for_no_peer():
-    peer = Peer(silent_s=60)
+    peer = Peer(silent_s=NEVER_S)
     async with listening(peer), serving(real_node=a_node(a_row("n2", peer.address))) as served:
         client = await served.connect()
         client.send(b"GET /debug/cluster HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -293,7 +300,16 @@ async def test_the_document_says_why_a_member_cannot_be_reached():
             assert (found["answered"], found["reason"]) == (False, reason)
 
 
-async def test_silent_and_dripping_peers_are_waited_for_once_and_not_for_long(monkeypatch):
+async def test_all_peers_are_asked_before_any_has_answered():
+    peers = [Peer(b"", silent_s=NEVER_S) for _ in range(20)]
+    async with listening(*peers):
+        rows = [a_row(f"m{number}", peer.address) for number, peer in enumerate(peers)]
+        async with serving(real_node=a_node(*rows)) as served:
+            (await served.connect()).send(b"GET /debug/cluster HTTP/1.1\r\nHost: h\r\n\r\n")
+            await until(lambda: all(peer.asked for peer in peers), "all are asked")
+
+
+async def test_silent_and_dripping_peers_are_given_up(monkeypatch):
     monkeypatch.setattr(gather, "ANSWER_MAX_S", SHORT_S)
 
     class Dripping(Peer):
@@ -304,14 +320,11 @@ async def test_silent_and_dripping_peers_are_waited_for_once_and_not_for_long(mo
                 await writer.drain()
                 await asyncio.sleep(0.01)
 
-    peers = [Peer(silent_s=60), Dripping(), *(Peer(silent_s=60) for _ in range(20))]
+    peers = [Peer(silent_s=NEVER_S), Dripping(), *(Peer(silent_s=NEVER_S) for _ in range(20))]
     async with listening(*peers):
         rows = [a_row(f"m{number}", peer.address) for number, peer in enumerate(peers)]
         async with serving(real_node=a_node(*rows)) as served:
-            began_s = asyncio.get_running_loop().time()
             document = await gathered(served)
-            took_s = asyncio.get_running_loop().time() - began_s
-    assert took_s < SHORT_S * len(peers) / 2, "all of them at once"
     nodes = {node["id"]: node for node in document["nodes"]}
     assert nodes["m0"]["reason"] == nodes["m1"]["reason"] == f"nothing came within {SHORT_S:g} s"
 

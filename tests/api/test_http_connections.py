@@ -15,14 +15,15 @@ from dataclasses import replace
 
 import pytest
 import structlog
-import uvloop
 from http_served import DEADLINE_S, QUICK, FakeNode, Served, now, on_both_loops, serving, stored, until
+from steady_loops import SteadyAsyncio, SteadyUvloop
+from waiting import NEVER_S
 
 from zephyr.api.http import CONTINUE, HttpApi, HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.metrics import Metrics
-from zephyr.model import Failure, Outcome
+from zephyr.model import Failure, Instant, Outcome
 
 
 @on_both_loops
@@ -60,7 +61,7 @@ async def test_connection_close_and_http_1_0_are_honoured():
 
 @on_both_loops
 async def test_a_client_that_ends_its_direction_still_gets_its_answers():
-    async with serving(HttpLimits(linger_s=60)) as served:
+    async with serving(HttpLimits(linger_s=NEVER_S)) as served:
         served.node.gate = asyncio.Event()
         client = await served.connect()
         client.send(
@@ -152,7 +153,8 @@ async def test_a_request_with_the_headers_of_an_earlier_write_waits_for_its_end(
 
 @on_both_loops
 async def test_a_cache_in_between_asks_each_time_unless_the_writer_allowed_otherwise():
-    async with serving() as served:
+    wall_ms = now().unix_ms
+    async with serving(clock=lambda: Instant(now().monotonic_s, wall_ms)) as served:
         client = await served.connect()
         for target, wish, expected in (
             ("/kv/a", "max-age=60", {"max-age=60"}), ("/kv/a?ttl=10", "max-age=60", {"max-age=9", "max-age=10"}),
@@ -223,7 +225,7 @@ async def test_a_header_block_that_begins_behind_a_body_is_measured_whole():
 
 @on_both_loops
 async def test_headers_that_began_behind_a_busy_request_are_cut_too():
-    async with serving(replace(QUICK, idle_s=60)) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S)) as served:
         served.node.gate = asyncio.Event()
         client = await served.connect()
         client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -265,14 +267,14 @@ async def test_slow_headers_are_answered_408_and_closed():
 
 @on_both_loops
 async def test_a_connection_that_says_nothing_is_closed_without_a_word():
-    async with serving(replace(QUICK, idle_s=60)) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S)) as served:
         assert await (await served.connect()).ended() == b""
         assert served.closed("slow-headers") == 1
 
 
 @on_both_loops
 async def test_headers_that_drip_are_cut_though_bytes_keep_coming():
-    async with serving(replace(QUICK, idle_s=60)) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S)) as served:
         client = await served.connect()
         assert await client.is_usable()
         client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\nX: ")
@@ -292,7 +294,7 @@ async def test_headers_that_drip_are_cut_though_bytes_keep_coming():
 
 @on_both_loops
 async def test_a_body_without_progress_is_answered_408_and_closed():
-    async with serving(replace(QUICK, body_s=60)) as served:
+    async with serving(replace(QUICK, body_s=NEVER_S)) as served:
         client = await served.connect()
         client.send(b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\nhello")
         answer = await client.answer()
@@ -355,7 +357,7 @@ async def test_a_refused_body_whose_small_rest_never_comes_is_let_go():
 
 @on_both_loops
 async def test_a_refused_body_whose_small_rest_comes_slowly_is_read_to_its_end():
-    async with serving(replace(QUICK, body_s=60)) as served:
+    async with serving(replace(QUICK, body_s=NEVER_S)) as served:
         client = await served.connect()
         client.send(b"PUT /kv/a?ttl=0 HTTP/1.1\r\nHost: h\r\nContent-Length: 10\r\n\r\n")
         assert (await client.answer()).status == 400
@@ -381,7 +383,7 @@ async def test_an_idle_connection_is_closed_and_a_busy_one_is_not():
 
 @on_both_loops
 async def test_a_client_that_does_not_read_its_answer_is_cut():
-    async with serving(replace(QUICK, idle_s=60, answer_s=60)) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S, answer_s=NEVER_S)) as served:
         stored(served, b"a", 16 << 20)
         client = await served.connect(receive_buffer_bytes=4096)
         client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -414,7 +416,7 @@ async def test_clients_that_vanish_within_their_answers_leave_no_memory_behind()
 
 @on_both_loops
 async def test_a_client_that_asks_on_and_on_without_reading_is_cut():
-    async with serving(replace(QUICK, idle_s=60, answer_s=60)) as served:
+    async with serving(replace(QUICK, idle_s=NEVER_S, answer_s=NEVER_S)) as served:
         stored(served, b"a", 50_000)
         client = await served.connect(receive_buffer_bytes=4096)
         client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n" * 500)
@@ -424,7 +426,7 @@ async def test_a_client_that_asks_on_and_on_without_reading_is_cut():
 
 @on_both_loops
 async def test_a_client_that_reads_slowly_but_steadily_gets_all_of_its_answer():
-    async with serving(replace(QUICK, answer_s=60)) as served:
+    async with serving(replace(QUICK, answer_s=NEVER_S)) as served:
         stored(served, b"a", 16 << 20)
         client = await served.connect(receive_buffer_bytes=65_536)
         client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\nConnection: close\r\n\r\n")
@@ -557,7 +559,7 @@ async def misbehave(address: tuple[str, int], rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", [1])
-@pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
+@pytest.mark.parametrize("loop_factory", [SteadyAsyncio, SteadyUvloop], ids=["asyncio", "uvloop"])
 def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
     async def run() -> None:
         rng = random.Random(seed)
@@ -715,12 +717,11 @@ async def test_a_stream_of_a_client_that_is_gone_does_not_begin():
 
 @on_both_loops
 async def test_the_idle_timeout_also_holds_after_a_first_request_that_was_answered_at_once():
-    async with serving(HttpLimits(idle_s=0.2)) as served:
+    async with serving(HttpLimits(idle_s=0.2, header_s=NEVER_S)) as served:
         for _ in range(2):  # The header block is remembered from its first request on.
             client = await served.connect()
             assert (await client.ask("GET", "/kv/a")).status == 404
-            async with asyncio.timeout(2):
-                assert await client.ended() == b""
+            assert await client.ended() == b""
 
 
 @on_both_loops

@@ -79,6 +79,13 @@ async def start():
         yield make
 
 
+@pytest.fixture(autouse=True)
+def patient(monkeypatch):
+    """Keep a busy machine from making requests time out."""
+    monkeypatch.setattr(driver, "REQUEST_MAX_S", WAIT_MAX_S)
+    monkeypatch.setattr(driver, "LOOK_MAX_S", WAIT_MAX_S)
+
+
 async def play(work, is_enough):
     """Let a load run or watch until there is enough, and stop it."""
     stop = asyncio.Event()

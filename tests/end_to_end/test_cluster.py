@@ -2,12 +2,11 @@
 
 import asyncio
 import random
-import subprocess
-import sys
 from urllib.parse import quote_from_bytes
 
 import aiohttp
 import pytest
+from forks import run_zephyr
 from waiting import NEVER, WAIT_MAX_S, promised, until
 
 
@@ -175,10 +174,8 @@ async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(sta
 
 async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     cluster = await start_cluster(1)
-    command = [sys.executable, "-m", "zephyr", "node", "--id", "n1", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"]
-    result = await asyncio.to_thread(
-        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False
-    )
+    command = ["node", "--id", "n1", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"]
+    result = run_zephyr(*command, *cluster.arguments)
     assert result.returncode == 1
     assert "another live process has the id n1" in result.stderr
     assert await cluster.is_ready(cluster.nodes[0])
@@ -187,10 +184,8 @@ async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
 async def test_a_taken_port_is_one_line_and_nothing_is_registered(start_cluster):
     cluster = await start_cluster(1)
     taken = cluster.nodes[0].http
-    command = [sys.executable, "-m", "zephyr", "node", "--id", "n9", "--http", taken, "--peer", "127.0.0.1:0"]
-    result = await asyncio.to_thread(
-        subprocess.run, [*command, *cluster.arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False
-    )
+    command = ["node", "--id", "n9", "--http", taken, "--peer", "127.0.0.1:0"]
+    result = run_zephyr(*command, *cluster.arguments)
     assert result.returncode != 0
     assert len(result.stderr.strip().splitlines()) == 1
     assert taken in result.stderr

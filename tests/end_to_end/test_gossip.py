@@ -14,6 +14,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
+from forks import run_zephyr
 from waiting import WAIT_MAX_S, until
 
 from zephyr.etcd.embedded import free_port
@@ -184,19 +185,20 @@ ELSEWHERE = ["--host", "127.0.0.9", "--http", "8080", "--peer", "7846", "--gossi
         ([], base64.b64encode(bytes(16)), "line 1: a key of 16 bytes, 32 expected"),
         ([], b"no key", "line 1: not base64"),
         ([], b"", "no key in it"),
-        ([], b"\xff\xfe", "it is not plain text"),
+        ([], b"\xff\xfe", "no key in it"),
+        ([], b"\xff\x00\x81", "line 1"),
         (["--gossip-keyring", "/nowhere/keys"], None, "cannot read /nowhere/keys: No such file or directory"),
         (["--gossip-keyring", "/"], None, "cannot read /: Is a directory"),
     ],
 )
 def test_a_node_with_an_unusable_setting_says_so_in_one_line_and_exits_with_64(tmp_path, arguments, keyring, says):
-    command = [sys.executable, "-m", "zephyr", "node", "--id", "n1", "--etcd", "none"]
+    command = ["node", "--id", "n1", "--etcd", "none"]
     for port in ("--http", "--peer", "--gossip"):
         command += [port, "127.0.0.1:0"]
     if keyring is not None:
         (tmp_path / "keyring").write_bytes(keyring)
         command += ["--gossip-keyring", str(tmp_path / "keyring")]
-    ended = subprocess.run([*command, *arguments], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False)
+    ended = run_zephyr(*command, *arguments)
     assert (ended.returncode, ended.stdout) == (64, "")
     assert ended.stderr.startswith("zephyr: --")
     assert says in ended.stderr

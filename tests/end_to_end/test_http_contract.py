@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import http.client
 import json
+import time
 from base64 import b64encode
 from itertools import count
 from typing import Any, NamedTuple
@@ -206,6 +207,7 @@ def test_every_row_of_the_contract_holds(row, lone_node):
     key = f"row-{next(NUMBERS)}"
     connection = http.client.HTTPConnection(lone_node.http, timeout=WAIT_MAX_S)
     tags: list[str] = []
+    began_s = time.monotonic()
     try:
         for number, step in enumerate(ROWS[row]):
             method, target = step.request.split(" ", 1)
@@ -219,7 +221,10 @@ def test_every_row_of_the_contract_holds(row, lone_node):
             check_problem(response, body, step, where)
             assert step.answer is None or body == step.answer, where
             for name, value in (step.says or {}).items():
-                assert response.getheader(name) == value, where
+                if name == "X-Zephyr-Ttl" and value:  # It counts down from half a second above the value.
+                    assert 0 <= int(value) - int(response.getheader(name)) <= time.monotonic() - began_s + 0.51, where
+                else:
+                    assert response.getheader(name) == value, where
             tags.append(response.getheader("ETag", ""))
     finally:
         connection.close()

@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import random
-import subprocess
-import sys
 import time
 from collections import Counter
 from collections.abc import Mapping
@@ -15,6 +13,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import pytest
+from forks import run_zephyr
 from waiting import NEVER, WAIT_MAX_S
 from yarl import URL
 
@@ -211,13 +210,8 @@ async def test_the_commands_ask_a_real_cluster(cluster):
     urls = ",".join(f"http://{node.http}" for node in cluster.nodes)
 
     async def zephyr(*arguments: str) -> tuple[int, str, str]:
-        process = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "zephyr", *arguments, "--url", urls, stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE, stderr=subprocess.PIPE,
-        )  # fmt: skip
-        out, err = await asyncio.wait_for(process.communicate(), WAIT_MAX_S)
-        assert process.returncode is not None
-        return process.returncode, out.decode(), err.decode()
+        done = await asyncio.to_thread(run_zephyr, *arguments, "--url", urls)
+        return done.returncode, done.stdout, done.stderr
 
     async def document(*arguments: str) -> Any:
         code, out, err = await zephyr(*arguments, "-o", "json")
@@ -236,7 +230,7 @@ async def test_the_commands_ask_a_real_cluster(cluster):
     assert (await zephyr("incr", "n"))[0] == 1, "x is no number"
     assert (await zephyr("get", "absent"))[0] == (await zephyr("ttl", "absent"))[0] == 3
     assert (await zephyr("put", "a/b", "v"))[0] == 0
-    assert await zephyr("scan", "--prefix", "a/") == (0, "a%2Fb\n", "")
+    assert await zephyr("scan", "--prefix", "a/") == (0, "a/b\n", "")
     explained = await document("explain", "a/b")
     assert [row["state"] for row in explained["replicas"]] == ["value"] * NODES
     members = await document("members")

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping
 import pytest
 import uvloop
 from transports import World
+from waiting import NEVER_S
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -16,7 +17,10 @@ def pytest_asyncio_loop_factories() -> Mapping[str, Callable[[], asyncio.Abstrac
 
 
 @pytest.fixture
-async def world():
+async def world(monkeypatch):
+    # A busy machine must not trip these timers. A test that needs one sets it again.
+    for timer in ("connection.HELLO_TIMEOUT_S", "connection.DRAIN_TIMEOUT_S", "link.CONNECT_TIMEOUT_S"):
+        monkeypatch.setattr(f"zephyr.peer.{timer}", NEVER_S)
     world = World()
     yield world
     await world.close()

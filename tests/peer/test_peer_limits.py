@@ -44,7 +44,6 @@ async def test_requests_queued_for_an_attempt_are_bounded(world, monkeypatch):
 
 async def test_a_peer_that_reads_no_more_costs_only_its_own_requests_and_is_cut(world, monkeypatch):
     pending_bytes_max = 4 << 20
-    monkeypatch.setattr("zephyr.peer.connection.DRAIN_TIMEOUT_S", 0.3)
     n1, n2, peer = await world.node("n1"), await world.node("n2"), await world.stranger()
     monkeypatch.setattr(n1.transport, "pending_bytes_max", pending_bytes_max)
     await n1.join(n2, peer)
@@ -56,6 +55,8 @@ async def test_a_peer_that_reads_no_more_costs_only_its_own_requests_and_is_cut(
         assert await n1.call("n2", Operation.READ, b"k") == (Status.OK, (None,))
     assert link.connection.transport.get_write_buffer_size() < WRITE_HIGH_BYTES + WRITE_CHUNK_BYTES + 2 * VALUE_MAX
     overloaded = len(n1.failures)
+    monkeypatch.setattr("zephyr.peer.connection.DRAIN_TIMEOUT_S", 0.3)
+    link.connection.pause_writing()  # The timer starts anew, now that the buffers are full.
     await world.changes.until(n1.disconnections)
     assert n1.disconnections()[0] == "it read nothing for 0.3 s"
     assert n1.transport.counters.connections["stalled"] == 1
@@ -98,7 +99,9 @@ async def test_a_caller_that_does_not_read_its_answers_is_not_read_from(world):
     assert n1.transport.counters.served["ok"] == 60
 
 
-async def test_requests_that_waited_too_long_behind_unread_answers_are_dropped(world):
+async def test_requests_that_waited_too_long_behind_unread_answers_are_dropped(world, monkeypatch):
+    now_s = monotonic_s()
+    monkeypatch.setattr("zephyr.peer.connection.monotonic_s", lambda: now_s)
     n1 = await world.node("n1")
     n1.records[b"big"] = bytes(VALUE_MAX)
     raw = await world.raw(n1, receive_buffer=1 << 14)
@@ -108,7 +111,8 @@ async def test_requests_that_waited_too_long_behind_unread_answers_are_dropped(w
     raw.writer.write(b"".join(request(number, b"big", allowance_ms=100) for number in range(200)) + last)
     await world.changes.until(lambda: n1.served)
     (served,) = n1.transport.connections
-    await polled(lambda: not (served.writable or monotonic_s() < served._arrived_s + 0.11))
+    await polled(lambda: not served.writable)
+    now_s += 0.11
     answered = len(n1.served)
     frames = await raw.frames(1 + answered + 1)
     assert frames[-1] == Reply(200, Status.OK, (None,))

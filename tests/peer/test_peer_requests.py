@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace as changed
 from transports import VALUE_MAX, VERSION, polled
+from waiting import WAIT_MAX_S
 
 from zephyr.clock import monotonic_s
 from zephyr.peer.connection import Connection, ServedConnection
@@ -62,10 +63,11 @@ async def test_answers_may_come_in_any_order(world):
 async def test_the_time_that_is_left_travels_with_the_request(world):
     n1, peer = await world.node("n1"), await world.stranger()
     await n1.join(peer)
-    n1.send("s1", Operation.READ, b"k", timeout_s=5)
+    due_s = monotonic_s() + WAIT_MAX_S
+    n1.send("s1", Operation.READ, b"k", timeout_s=WAIT_MAX_S)
     n1.send("s1", Operation.READ, b"k", timeout_s=float("inf"))
     await world.changes.until(lambda: len(peer.requests) == 2)
-    assert 4000 < peer.requests[0].allowance_ms <= 5000
+    assert int(1000 * (due_s - monotonic_s())) <= peer.requests[0].allowance_ms <= 1000 * WAIT_MAX_S
     assert peer.requests[1].allowance_ms == ALLOWANCE_MS_MAX
 
 
@@ -95,10 +97,12 @@ async def test_a_reply_to_a_call_that_is_over_is_dropped(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.tcp.SWEEP_INTERVAL_S", 0.01)
     n1, peer = await world.node("n1"), await world.stranger()
     await n1.join(peer)
-    n1.send("s1", Operation.READ, b"late", timeout_s=0.05)
+    n1.send("s1", Operation.READ, b"late")
     await world.changes.until(lambda: peer.requests)
     link = n1.transport._links["s1"]
-    await polled(lambda: not link._in_flight)
+    with monkeypatch.context() as later:
+        later.setattr("zephyr.peer.tcp.monotonic_s", lambda: monotonic_s() + WAIT_MAX_S)
+        await polled(lambda: not link._in_flight)
     peer.answer(peer.requests[0], None)
     n1.send("s1", Operation.READ, b"next")
     await world.changes.until(lambda: len(peer.requests) == 2)
