@@ -20,7 +20,7 @@ from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, run
 from zephyr.chaos.drivers.processes import START_MAX_S, until
 from zephyr.etcd.embedded import die_with_parent
 
-pytestmark = pytest.mark.networks
+pytestmark = [pytest.mark.networks, pytest.mark.thorough]
 
 README = Path(__file__).parents[2] / "README.md"
 

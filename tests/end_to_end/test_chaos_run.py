@@ -98,6 +98,7 @@ def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, f
     assert left_of(process, tmp_path) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("scenario", "stage"),
     [
@@ -130,6 +131,7 @@ def test_ctrl_c_while_the_cluster_starts_leaves_nothing_behind(start_run, tmp_pa
     assert left_of(process, tmp_path) == []
 
 
+@pytest.mark.thorough
 def test_logs_are_kept_of_what_did_not_converge(start_run, tmp_path):
     process = start_run("kill-one", "--limit", "2s")
     out, _ = process.communicate()

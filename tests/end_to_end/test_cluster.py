@@ -14,6 +14,7 @@ def path_of(key: bytes) -> str:
     return "/kv/" + quote_from_bytes(key, safe="")
 
 
+@pytest.mark.thorough
 async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(start_cluster):
     cluster = await start_cluster(5)
     rng = random.Random(1)
@@ -27,7 +28,7 @@ async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(
 
 
 async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(start_cluster, figure, under_load):
-    cluster = await start_cluster(5, "--lease-ttl", NEVER)  # So that no lease ends during the test.
+    cluster = await start_cluster(5, "--lease-ttl", NEVER, "--evict-after", "2s")
     victim, survivors = cluster.nodes[1], [node for node in cluster.nodes if node.id != "n2"]
     for number in range(200):
         await cluster.request(cluster.nodes[0], "PUT", f"/kv/load-{number}", b"%d" % number)
@@ -46,6 +47,7 @@ async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(sta
     await cluster.wait_rings(["n1", "n2", "n3", "n4", "n5"], WAIT_MAX_S)
 
 
+@pytest.mark.thorough
 async def test_a_minority_removes_killed_nodes_once_their_leases_have_ended(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "500ms")
     for node in cluster.nodes[1:]:

@@ -1,7 +1,7 @@
 """How soon all views agree again after each fault: real nodes and etcd, a test per row of docs/failure-testing.md.
 
 The promises are about defaults and long faults, and those tests are marked `chaos`; where less can show that it works,
-a short version runs with the others; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
+a short version is marked `thorough`; a wiped etcd is in test_cluster.py, too, and one that lost its leader in
 test_etcd_matrix.py. `make convergence` runs the long ones and prints their figures.
 """
 
@@ -48,7 +48,7 @@ def chaos(*values: object, timeout_s: float = 240) -> object:
 
 def short(*values: object) -> object:
     """Return the parameters of a short version, left out by `make convergence`."""
-    return pytest.param(*values, id="short")
+    return pytest.param(*values, id="short", marks=pytest.mark.thorough)
 
 
 @contextlib.asynccontextmanager
@@ -99,6 +99,7 @@ def assert_ring_held(watch: Watch, since_s: float, owners: Iterable[str], of: It
 # --- kill -9 ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 @pytest.mark.timeout(240 + 60 * REPETITIONS)
 async def test_a_killed_node_is_unroutable_at_once_and_out_of_every_ring_soon(start_cluster, figure):
     cluster = await start_cluster(NODES)
@@ -185,6 +186,7 @@ async def test_a_node_killed_while_etcd_is_down_keeps_its_place_until_etcd_is_ba
     assert {item: after[item] - before[item] for item in after} == dict.fromkeys(ids(others), 1)
 
 
+@pytest.mark.thorough
 async def test_a_node_that_joins_while_etcd_is_down_coordinates_and_owns_when_it_is_back(
     start_cluster, new_node, figure
 ):

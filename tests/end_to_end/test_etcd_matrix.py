@@ -79,6 +79,7 @@ async def has_event(cluster, number: int, kind: str) -> bool:
     return any(event["kind"] == kind for event in timeline["events"])
 
 
+@pytest.mark.thorough
 async def test_a_stopped_etcd_changes_no_ring_and_is_used_again_when_it_goes_on(start_cluster, figure):
     cluster = await start_cluster(3, "--lease-ttl", "20s")  # Longer than it is stopped.
 
@@ -96,6 +97,7 @@ async def test_a_stopped_etcd_changes_no_ring_and_is_used_again_when_it_goes_on(
     assert await ring_changes(cluster) == changes
 
 
+@pytest.mark.thorough
 async def test_an_etcd_stopped_for_longer_than_a_lease_changes_no_ring(start_cluster):
     cluster = await start_cluster(3, *TTL)
     changes = await ring_changes(cluster)
@@ -106,6 +108,7 @@ async def test_an_etcd_stopped_for_longer_than_a_lease_changes_no_ring(start_clu
     assert await ring_changes(cluster) == changes
 
 
+@pytest.mark.thorough
 async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figure):
     cluster = await start_cluster(3, *TTL)
     await etcdctl(cluster.etcd, "compaction", str(await revision_of(cluster.etcd)), "--physical")
@@ -117,6 +120,7 @@ async def test_a_compaction_during_the_watch_loses_no_change(start_cluster, figu
     await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
+@pytest.mark.thorough
 async def test_a_change_that_was_compacted_away_before_a_slow_watch_had_it_is_not_lost(start_cluster, figure):
     cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     slow, other, victim = cluster.nodes
@@ -152,6 +156,7 @@ async def revoke_lease_of(etcd: EmbeddedEtcd, node_id: str) -> None:
     await etcdctl(etcd, "lease", "revoke", f"{await lease_of(etcd, node_id):x}")
 
 
+@pytest.mark.thorough
 async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cluster, figure):
     cluster = await start_cluster(3, *TTL)
     lease = await lease_of(cluster.etcd, "n2")
@@ -197,6 +202,7 @@ async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster,
     await cluster.wait_rings(["n1", "n2"], WAIT_MAX_S)
 
 
+@pytest.mark.thorough
 async def test_the_number_of_replicas_changes_once_every_member_wants_it(start_cluster):
     cluster = await start_cluster(2)
     for node, replicas in zip(cluster.nodes, (3, 2), strict=True):
@@ -222,6 +228,7 @@ async def out_of_space(etcd: EmbeddedEtcd):
         await maintenance.Alarm(rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=member, alarm="NOSPACE"))
 
 
+@pytest.mark.thorough
 async def test_a_rolling_restart_while_etcd_is_out_of_space_changes_no_ring_and_loses_no_key(start_cluster):
     cluster = await start_cluster(3, *TTL)
     for number in range(100):
@@ -243,6 +250,7 @@ async def test_a_rolling_restart_while_etcd_is_out_of_space_changes_no_ring_and_
     await until(lambda: all_connected(cluster))
 
 
+@pytest.mark.thorough
 async def test_three_etcd_members_losing_their_leader_and_then_their_quorum(start_cluster, figure):
     members = [EmbeddedEtcd(name=f"e{number}") for number in range(3)]
     async with contextlib.AsyncExitStack() as stack:
@@ -363,6 +371,7 @@ async def test_an_etcd_that_is_killed_and_restarted_is_used_again_at_once(start_
     assert await serves(cluster)
 
 
+@pytest.mark.thorough
 async def test_a_wiped_data_directory_has_all_registered_again(start_cluster, figure):
     cluster = await start_cluster(3)
     changes = await ring_changes(cluster)

@@ -84,6 +84,7 @@ async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     assert deaths(cluster) == []
 
 
+@pytest.mark.thorough
 async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_cluster, figure):
     cluster = await start_cluster(5, "--log-format", "json", etcd=False)
     victim = cluster.nodes[1]
@@ -96,6 +97,7 @@ async def test_a_stopped_process_kills_nobody_and_is_back_when_it_goes_on(start_
     assert [pair for pair in deaths(cluster) if pair[1] != "n2"] == []
 
 
+@pytest.mark.thorough
 async def test_a_node_whose_event_loop_is_blocked_accuses_nobody(start_cluster):
     cluster = await start_cluster(4, "--log-format", "json", etcd=False)
     staller = cluster.nodes[0]

@@ -27,6 +27,7 @@ async def test_batches_and_pages_of_keys_work_where_values_are_small(start_clust
         assert sorted(found) == keys
 
 
+@pytest.mark.thorough
 async def test_the_largest_value_is_written_and_read_within_the_default_deadline(start_cluster):
     cluster = await start_cluster(3, "--value-max", "64MiB", "--memory", "512MiB")
     value = random.Random(1).randbytes(64 << 20)

@@ -170,6 +170,7 @@ async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_t
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)  # The first call works: there is no back-off to wait for.
 
 
+@pytest.mark.thorough
 async def test_a_stopped_etcd_ends_a_watch_beside_which_there_is_no_call(etcd, dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -274,7 +275,7 @@ async def test_an_unreadable_certificate_is_one_line():
         Dialogue("127.0.0.1:1", etcd_ca="/nowhere/ca.pem")
 
 
-@pytest.fixture(params=["simple", "jwt"])
+@pytest.fixture(params=["simple", pytest.param("jwt", marks=pytest.mark.thorough)])
 async def etcd_with_users(request, tmp_path):
     """An etcd with either kind of token and the user `root`; its authentication is still off."""
     key = tmp_path / "jwt.key"
