@@ -559,6 +559,7 @@ def atomic_runs(draw):
     return story
 
 
+@pytest.mark.thorough
 @settings(max_examples=500, deadline=None)
 @given(atomic_runs())
 def test_a_history_of_an_atomic_register_is_never_red(story):

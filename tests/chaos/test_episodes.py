@@ -265,6 +265,7 @@ def views(driver: SimulatedDriver) -> dict[str, tuple[str, tuple[str, ...]]]:
     return {node_id: (node.view.authority, node.view.owners) for node_id, node in nodes.items()}
 
 
+@pytest.mark.thorough
 def test_the_simulator_has_every_fault_of_the_network_and_heals_it():
     seen: dict[str, dict] = {}
 
@@ -297,6 +298,7 @@ def test_the_simulator_has_every_fault_of_the_network_and_heals_it():
     assert seen["cut"] == {"n1": ("etcd", ("n2", "n3")), "n2": ("both", ("n2", "n3")), "n3": ("both", ("n2", "n3"))}
 
 
+@pytest.mark.thorough
 def test_one_more_node_is_one_of_all():
     async def add(episode: Episode) -> None:
         assert await episode.driver.add() == "n4"

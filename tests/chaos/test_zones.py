@@ -49,6 +49,7 @@ def histories(draw):
     return writes, reads
 
 
+@pytest.mark.thorough
 @settings(max_examples=3000, deadline=None)
 @given(histories())
 @example(([INITIAL, ("a", 0.0, 1.0)], [("initial", 2.0, 3.0)]))

@@ -105,6 +105,7 @@ def test_owners_are_those_of_the_plain_definition(members, replicas, virtual_nod
     assert {slot: ring.owners(slot) for slot in expected} == expected
 
 
+@pytest.mark.thorough
 def test_owners_are_those_of_the_plain_definition_where_segments_are_narrow_and_runs_are_many():
     # 30 heavy members of two runs each, and a light one alone in its zone, which every walk has to find.
     members = [RingMember(f"node-{number}", 10.0, "a") for number in range(30)] + [RingMember("light", 0.1, "b")]
@@ -234,6 +235,7 @@ def test_a_join_moves_its_share_of_the_primaries_within_one_percentage_point(mem
 # --- balance and weights -------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_primaries_are_balanced_at_ten_members_over_100_sets_of_ids():
     largest = sorted(
         10 * max(primary for primary, _ in build_ring(numbered(10, of_set), 3, 1024).shares().values())

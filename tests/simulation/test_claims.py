@@ -36,6 +36,7 @@ def test_random_seeds_keep_the_claims():
     assert not unserved, "runs that served too little show nothing"
 
 
+@pytest.mark.thorough
 def test_a_seed_keeps_the_claims_and_gives_the_same_history_again_which_a_file_keeps(tmp_path):
     first, second = ClaimsRun(3), ClaimsRun(3)
     report = first.run()

@@ -108,7 +108,8 @@ def test_nodes_that_start_together_are_added_in_one_change(cluster):
     assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 1
 
 
-@pytest.mark.parametrize(("count", "left"), [(14, 8), pytest.param(24, 13, marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize(("count", "left"), [(14, 8), (24, 13)])
 def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left):
     cluster = Cluster(gossip_profile="local")
     ids = [f"m{number:03}" for number in range(count)]
@@ -235,6 +236,7 @@ def test_a_new_node_is_ready_when_it_is_in_the_ring_and_not_before(cluster):
     assert "n6" in cluster.node("n6").view.owners
 
 
+@pytest.mark.thorough
 def test_a_cluster_that_stopped_as_a_whole_is_back_when_its_nodes_are(cluster):
     for node_id in IDS:
         cluster.simulation.crash(node_id)
@@ -323,6 +325,7 @@ def test_of_two_nodes_the_other_serves_again_about_a_second_after_a_process_ende
 # --- without etcd -------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_without_etcd_the_first_node_of_an_ordered_start_becomes_ready_by_itself():
     cluster = Cluster(etcd=())
     cluster.simulation.start("n1")
@@ -344,6 +347,7 @@ def test_without_etcd_nodes_that_start_together_make_one_ring():
     assert len({cluster.node(node_id).view.version for node_id in IDS}) == 1
 
 
+@pytest.mark.thorough
 def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
     cluster = Cluster(etcd=())
     for node_id in IDS:
@@ -377,6 +381,7 @@ def test_a_drained_member_hands_its_data_over_and_goes_on_to_coordinate(cluster)
     assert cluster.row("n1", "n4").verdict == "agree"
 
 
+@pytest.mark.thorough
 def test_a_drained_member_stays_out_when_it_restarts_until_an_operator_ends_that(cluster):
     cluster.drain("n4")
     cluster.wait(5)
@@ -403,6 +408,7 @@ def test_without_etcd_a_member_is_drained_too():
     assert cluster.read_all("n4") == []
 
 
+@pytest.mark.thorough
 def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
     for node_id in IDS[1:]:
         cluster.drain(node_id)
@@ -414,6 +420,7 @@ def test_the_last_member_that_owns_data_cannot_be_drained(cluster):
     assert cluster.ring_of_all() == ["n1"]
 
 
+@pytest.mark.thorough
 def test_a_drained_member_owns_data_again_when_nobody_else_is_left(cluster):
     cluster.write_all(b"new")
     cluster.drain("n5")
@@ -427,6 +434,7 @@ def test_a_drained_member_owns_data_again_when_nobody_else_is_left(cluster):
     assert cluster.ring_of_all() == ["n1"], "the order counts again"
 
 
+@pytest.mark.thorough
 def test_a_member_that_leaves_hands_its_data_to_a_drained_one_when_nobody_else_is_left(cluster):
     cluster.write_all(b"new")
     for node_id in IDS[1:]:
@@ -439,6 +447,7 @@ def test_a_member_that_leaves_hands_its_data_to_a_drained_one_when_nobody_else_i
     assert cluster.read_all("n2") == []
 
 
+@pytest.mark.thorough
 def test_the_last_owner_may_die_while_the_others_are_being_drained(cluster):
     cluster.write_all(b"new")
     for node_id in IDS[1:]:
@@ -451,6 +460,7 @@ def test_the_last_owner_may_die_while_the_others_are_being_drained(cluster):
     assert cluster.read_all("n2") == []
 
 
+@pytest.mark.thorough
 def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
     cluster.cut_from_etcd("n1", "n2")
     cluster.wait(SETTINGS.lease_ttl)
@@ -459,6 +469,7 @@ def test_a_new_node_joins_although_the_first_members_cannot_propose_it(cluster):
     assert cluster.node("n3").view.owners == (*IDS, "n6")
 
 
+@pytest.mark.thorough
 def test_a_change_ends_although_no_member_hears_all_others(cluster):
     for one, other in (("n1", "n2"), ("n3", "n4")):
         cluster.simulation.cuts[one, other] = cluster.simulation.cuts[other, one] = True
@@ -468,6 +479,7 @@ def test_a_change_ends_although_no_member_hears_all_others(cluster):
     assert {cluster.node(node_id).record.step for node_id in IDS[:4]} == {"settled"}
 
 
+@pytest.mark.thorough
 def test_a_node_that_restarts_is_ready_soon_although_one_member_does_not_hear_it(cluster):
     cluster.simulation.cuts["n1", "n2"] = cluster.simulation.cuts["n2", "n1"] = True
     cluster.simulation.crash("n1")

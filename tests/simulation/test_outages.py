@@ -45,6 +45,7 @@ def test_a_wiped_etcd_that_only_one_member_reaches_changes_no_ring(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_removed_members_that_are_the_first_to_reach_a_wiped_etcd_serve_nothing_old(cluster):
     cluster.keys = [b"key-%d" % number for number in range(100)]
     cluster.write_all(b"old")
@@ -66,6 +67,7 @@ def test_removed_members_that_are_the_first_to_reach_a_wiped_etcd_serve_nothing_
     assert values(cluster, "n4") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd(cluster):
     cluster.etcd_fails()
     cluster.wait(5)
@@ -103,6 +105,7 @@ def test_an_etcd_that_refuses_to_write_changes_nothing_and_a_restarted_member_ke
 # --- etcd cannot be reached ---------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_when_nobody_reaches_etcd_the_ring_stands_and_no_request_fails(cluster):
     cluster.etcd_fails()
     for number in range(60):
@@ -118,6 +121,7 @@ def test_when_nobody_reaches_etcd_the_ring_stands_and_no_request_fails(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("period_s", [1.0, 3.0, 6.0])
 def test_an_etcd_that_comes_and_goes_changes_no_ring(cluster, period_s):
     for _ in range(20):
@@ -129,6 +133,7 @@ def test_an_etcd_that_comes_and_goes_changes_no_ring(cluster, period_s):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_node_that_joins_while_etcd_is_away_coordinates_and_owns_data_when_it_is_back(cluster):
     cluster.etcd_fails()
     cluster.wait(10)
@@ -159,6 +164,7 @@ def test_a_member_that_dies_while_etcd_is_away_keeps_its_place_until_etcd_is_bac
     assert set(map(tuple, cluster.rings().values())) == {("n1", "n2", "n3", "n5")}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_orderly", [True, False])
 def test_a_rolling_restart_without_etcd_and_seeds_loses_nothing(is_orderly):
     cluster = Cluster()
@@ -184,6 +190,7 @@ def test_a_rolling_restart_without_etcd_and_seeds_loses_nothing(is_orderly):
         assert cluster.read_all(node_id) == []
 
 
+@pytest.mark.thorough
 def test_nodes_that_start_without_etcd_make_no_cluster_of_their_own():
     cluster = Cluster()
     cluster.etcd_fails()
@@ -198,6 +205,7 @@ def test_nodes_that_start_without_etcd_make_no_cluster_of_their_own():
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
 
 
+@pytest.mark.thorough
 def test_a_node_that_starts_without_etcd_takes_the_ring_from_its_peers_however_late_it_reaches_them(cluster):
     cluster.simulation.crash("n3")
     cluster.etcd_fails()
@@ -214,6 +222,7 @@ def test_a_node_that_starts_without_etcd_takes_the_ring_from_its_peers_however_l
 # --- the network is cut -------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_a_minority_without_etcd_refuses_strict_requests_and_marks_others(cluster):
     cluster.write_all(b"value")
     cluster.split("n4", "n5")
@@ -232,6 +241,7 @@ def test_a_minority_without_etcd_refuses_strict_requests_and_marks_others(cluste
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
 
 
+@pytest.mark.thorough
 def test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again(cluster):
     for node_id in IDS:
         for other in IDS:
@@ -244,6 +254,7 @@ def test_a_node_that_was_alone_removes_nobody_when_it_hears_the_others_again(clu
     assert set(cluster.authorities().values()) == {"both"}
 
 
+@pytest.mark.thorough
 def test_of_two_halves_that_both_reach_etcd_one_wins_and_the_other_joins_again(cluster):
     cluster.simulation.crash("n5")
     cluster.wait(SETTINGS.evict_after + 3)
@@ -260,6 +271,7 @@ def test_of_two_halves_that_both_reach_etcd_one_wins_and_the_other_joins_again(c
     assert cluster.ask("n1", ReadRequest(b"key")).record is not None
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_members_that_were_removed_while_they_lived_bring_their_copies_along(seed):
     cluster = Cluster(seed)
@@ -284,6 +296,7 @@ def test_members_that_were_removed_while_they_lived_bring_their_copies_along(see
     assert cluster.read_all("n5") == []
 
 
+@pytest.mark.thorough
 def test_a_node_that_reaches_etcd_and_hears_nobody_is_not_ready(cluster):
     cluster.split("n3")
     cluster.wait(8)
@@ -296,6 +309,7 @@ def test_a_node_that_reaches_etcd_and_hears_nobody_is_not_ready(cluster):
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
 
 
+@pytest.mark.thorough
 def test_blocked_udp_at_all_changes_no_ring_and_the_dead_leave_it(cluster):
     cluster.simulation.udp_blocked = dict.fromkeys(IDS, True)
     cluster.wait(60)

@@ -252,6 +252,7 @@ def test_updates_go_on_after_the_first_owner_is_gone(cluster):
     assert record_value(outcome.record) == b"2"
 
 
+@pytest.mark.thorough
 def test_the_minority_of_a_split_changes_nothing(cluster):
     cluster.ask("n1", UpdateRequest(b"hits", "increment", step=1))
     cluster.cut("n4", "n1", "n2", "n3")
@@ -309,6 +310,7 @@ def test_a_listing_has_every_key_once_and_no_deleted_one(cluster):
     assert scanned(cluster, b"nothing", 100) == []
 
 
+@pytest.mark.thorough
 def test_a_listing_with_too_few_replicas_is_refused_rather_than_short(cluster):
     cluster.ask("n1", WriteRequest(b"key", b"v"))
     cluster.cut("n1", "n2", "n3", "n4")
@@ -317,6 +319,7 @@ def test_a_listing_with_too_few_replicas_is_refused_rather_than_short(cluster):
     assert cluster.simulation.surveys[page].failure is Failure.UNAVAILABLE
 
 
+@pytest.mark.thorough
 def test_an_explanation_shows_the_state_of_each_replica(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     owners = cluster.owners(key)
@@ -346,6 +349,7 @@ def let_two_nodes_make_updates(cluster: Cluster) -> None:
         routes.first_of = lambda _owners, own=node_id: own
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(5))
 def test_no_step_of_a_counter_is_lost_or_counted_twice_by_two_first_owners(seed):
     cluster = Cluster(seed)
@@ -361,6 +365,7 @@ def test_no_step_of_a_counter_is_lost_or_counted_twice_by_two_first_owners(seed)
     assert failures[None] > 20, "each of the two nodes ends many updates of the other one"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("kind", ["increment", "expire"])
 def test_an_update_and_a_deletion_at_the_same_moment_both_count(cluster, kind):
     rng = cluster.simulation.rng
@@ -375,6 +380,7 @@ def test_an_update_and_a_deletion_at_the_same_moment_both_count(cluster, kind):
         assert value is None or (kind == "increment" and record_value(value) == b"1"), "the deletion was undone"
 
 
+@pytest.mark.thorough
 def test_one_of_many_creations_wins_at_two_first_owners(cluster):
     let_two_nodes_make_updates(cluster)
     winners = Counter()

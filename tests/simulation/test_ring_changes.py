@@ -52,6 +52,7 @@ def test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request(see
     assert held == 3 * len(cluster.keys), "departed slots are dropped"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_five_of_ten_nodes_that_stop_at_once_hand_over_what_they_hold(seed):
     cluster = Cluster(seed)
@@ -107,6 +108,7 @@ def grown(cluster: Cluster) -> list[str]:
     return joining
 
 
+@pytest.mark.thorough
 def test_reads_and_writes_go_on_while_new_members_copy_for_long():
     cluster = Cluster()
     joining = grown(cluster)
@@ -121,6 +123,7 @@ def test_reads_and_writes_go_on_while_new_members_copy_for_long():
     assert values(cluster, "n2") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_a_change_waits_for_members_that_died_in_it_and_joined_again():
     cluster = Cluster()
     joining = grown(cluster)
@@ -145,6 +148,7 @@ def test_a_change_waits_for_members_that_died_in_it_and_joined_again():
     assert values(cluster, "n2") == {b"old"}
 
 
+@pytest.mark.thorough
 def test_former_members_that_are_cut_off_while_data_is_copied_serve_nothing_old():
     """Those with etcd end the change and write. Nobody on the other side may confirm the ring that it still has."""
     cluster = Cluster()
@@ -159,6 +163,7 @@ def test_former_members_that_are_cut_off_while_data_is_copied_serve_nothing_old(
     assert values(cluster, "n1") == set()
 
 
+@pytest.mark.thorough
 def test_former_owners_serve_at_once_when_all_new_members_die_while_they_copy():
     cluster = Cluster()
     joining = grown(cluster)
@@ -173,6 +178,7 @@ def test_former_owners_serve_at_once_when_all_new_members_die_while_they_copy():
     assert all(cluster.node(node_id).catch_up.is_done for node_id in IDS[:3])
 
 
+@pytest.mark.thorough
 def test_the_last_two_owners_compare_their_copies_before_the_change_is_settled():
     """One of them missed a write, and the node that could have told it died. No other node replaces the dead one."""
     cluster = Cluster()
@@ -192,6 +198,7 @@ def test_the_last_two_owners_compare_their_copies_before_the_change_is_settled()
     assert {record_value(item) for item in stored} == {b"new"}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("before", "after"), [(3, 1), (5, 2)])
 def test_fewer_replicas_keep_the_writes_that_the_remaining_owners_missed(before, after):
     cluster = Cluster(replicas=before).started()
@@ -217,6 +224,7 @@ def test_fewer_replicas_keep_the_writes_that_the_remaining_owners_missed(before,
     assert values(cluster, "n1") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_another_number_of_virtual_nodes_loses_no_key(cluster):
     cluster.keys = [b"key-%d" % number for number in range(300)]
     cluster.write_all(b"value")
@@ -231,6 +239,7 @@ def test_another_number_of_virtual_nodes_loses_no_key(cluster):
     assert cluster.read_all("n1") == []
 
 
+@pytest.mark.thorough
 def test_dead_members_that_an_operator_drains_leave_the_ring(cluster):
     for node_id in ("n3", "n4", "n5"):
         cluster.simulation.crash(node_id)
@@ -241,6 +250,7 @@ def test_dead_members_that_an_operator_drains_leave_the_ring(cluster):
     assert cluster.node("n1").record.ids == ("n1", "n2")
 
 
+@pytest.mark.thorough
 def test_a_write_whose_calls_leave_after_the_ring_changed_reaches_the_new_owners():
     cluster = Cluster()
     grown(cluster)
@@ -260,6 +270,7 @@ def test_a_write_whose_calls_leave_after_the_ring_changed_reaches_the_new_owners
     assert values(cluster, "n2") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_an_outage_of_etcd_while_data_is_copied_fails_no_request_and_the_change_goes_on_afterwards(cluster):
     cluster.keys = [b"key-%d" % number for number in range(100)]
     cluster.write_all(b"value")
@@ -293,6 +304,7 @@ def test_one_copy_of_each_key_is_enough_for_joins_and_leaves_to_lose_nothing():
     assert cluster.read_all("n3") == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_killed", [False, True])
 def test_two_members_that_end_before_their_data_is_copied_stop_no_request(cluster, is_killed):
     cluster.keys = [b"key-%d" % number for number in range(200)]
@@ -313,6 +325,7 @@ def test_two_members_that_end_before_their_data_is_copied_stop_no_request(cluste
     assert cluster.read_all("n1") == []
 
 
+@pytest.mark.thorough
 def test_new_members_get_the_writes_that_come_after_they_copied_a_slot():
     cluster = Cluster()
     grown(cluster)
@@ -327,6 +340,7 @@ def test_new_members_get_the_writes_that_come_after_they_copied_a_slot():
     assert values(cluster, "n2") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_members_that_learn_late_of_a_step_read_what_the_others_write():
     cluster = Cluster()
     joining = grown(cluster)
@@ -349,6 +363,7 @@ def test_members_that_learn_late_of_a_step_read_what_the_others_write():
     assert values(cluster, "n1") == {b"new"}
 
 
+@pytest.mark.thorough
 def test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy(cluster):
     cluster.keys = [b"key-%d" % number for number in range(100)]
     cluster.write_all(b"value")
@@ -363,6 +378,7 @@ def test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy(c
     assert cluster.read_all("n4") == []
 
 
+@pytest.mark.thorough
 def test_new_members_that_all_die_while_they_copy_fail_no_request():
     cluster = Cluster()
     joining = grown(cluster)
@@ -375,6 +391,7 @@ def test_new_members_that_all_die_while_they_copy_fail_no_request():
     assert cluster.read_all("n2") == []
 
 
+@pytest.mark.thorough
 def test_a_member_that_refuses_every_write_does_not_hold_up_a_change(cluster):
     cluster.simulation.clock_offsets_ms["n5"] = -800
     cluster.wait(3)
@@ -387,6 +404,7 @@ def test_a_member_that_refuses_every_write_does_not_hold_up_a_change(cluster):
     assert (record.step, record.ids) == ("settled", (*IDS, "n6"))
 
 
+@pytest.mark.thorough
 def test_no_counter_fails_or_loses_a_step_while_the_ring_changes(cluster):
     asked, rng = [], random.Random(1)
     cluster.simulation.start("n6")

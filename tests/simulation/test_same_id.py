@@ -90,6 +90,7 @@ def test_a_newcomer_with_a_taken_id_is_never_an_owner(world):
     assert "owner" not in states
 
 
+@pytest.mark.thorough
 def test_a_successor_at_another_address_takes_the_place_of_a_process_that_ended(world):
     world.crash("n3")
     other = world.start_other()
@@ -99,6 +100,7 @@ def test_a_successor_at_another_address_takes_the_place_of_a_process_that_ended(
     assert world.all_call(OTHER)
 
 
+@pytest.mark.thorough
 def test_a_process_that_was_paused_while_a_successor_took_its_place_stops_when_it_goes_on(world):
     world.stop("n3")
     world.wait(SETTLED_S)

@@ -44,6 +44,7 @@ def outcome(simulation: Simulation, node_id: str, request: ReadRequest | WriteRe
     return simulation.outcomes[result]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_a_value_written_through_any_node_is_read_through_every_node(replicas):
     simulation = cluster(replicas=replicas)
@@ -54,6 +55,7 @@ def test_a_value_written_through_any_node_is_read_through_every_node(replicas):
             assert outcome(simulation, reader, ReadRequest(key)).record.endswith(writer.encode())
 
 
+@pytest.mark.thorough
 def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
     simulation = cluster(evict_after=4.0)
     killed_s = simulation.now_s
@@ -65,6 +67,7 @@ def test_a_killed_node_leaves_every_ring_when_a_majority_has_evicted_it():
     assert_equal_rings(simulation, ["n1", "n3", "n4", "n5"])
 
 
+@pytest.mark.thorough
 def test_without_a_majority_a_killed_node_leaves_when_its_lease_ends_and_not_before():
     simulation = cluster(evict_after=1.0)
     killed_s = simulation.now_s
@@ -83,6 +86,7 @@ def split(simulation: Simulation, minority: list[str]) -> None:
                 simulation.cuts[one, other] = simulation.cuts[other, one] = True
 
 
+@pytest.mark.thorough
 def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     simulation = cluster(evict_after=2.0)
     before = simulation.nodes["n1"].node.ring_change_count
@@ -95,6 +99,7 @@ def test_a_split_with_etcd_on_both_sides_is_no_duel_of_evictions():
     assert simulation.nodes["n1"].node.ring_change_count - before <= 4, "each leaves once and returns once"
 
 
+@pytest.mark.thorough
 def test_with_three_replicas_one_killed_node_fails_no_request():
     simulation = cluster()
     keys = [b"key-%d" % number for number in range(50)]
@@ -106,6 +111,7 @@ def test_with_three_replicas_one_killed_node_fails_no_request():
         assert outcome(simulation, "n3", WriteRequest(key, b"w")).failure is None
 
 
+@pytest.mark.thorough
 def test_a_restarted_node_takes_its_id_over_and_keeps_its_place():
     simulation = cluster()
     before = simulation.nodes["n1"].node.view.version
@@ -124,6 +130,7 @@ def test_a_calm_cluster_publishes_no_new_view():
     assert all(item.node.view is views[node_id] for node_id, item in simulation.nodes.items())
 
 
+@pytest.mark.thorough
 def test_an_etcd_outage_changes_no_ring_and_fails_no_request():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
@@ -180,6 +187,7 @@ def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
     assert {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()} == changes
 
 
+@pytest.mark.thorough
 def test_a_member_that_is_dead_is_not_waited_for_after_a_wipe():
     simulation = cluster()
     simulation.crash("n5")

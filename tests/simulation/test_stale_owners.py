@@ -8,6 +8,7 @@ from zephyr.model import Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 
+@pytest.mark.thorough
 def test_a_node_that_was_paused_serves_nothing_before_its_ring_is_confirmed():
     cluster = Cluster().started()
     cluster.write_all(b"old")
@@ -24,6 +25,7 @@ def test_a_node_that_was_paused_serves_nothing_before_its_ring_is_confirmed():
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
 
 
+@pytest.mark.thorough
 def test_a_node_that_was_paused_compares_with_etcd_before_it_trusts_its_lease():
     cluster = Cluster(lease_ttl=17.0).started()
     cluster.write_all(b"old")
@@ -56,6 +58,7 @@ def remove_while_cut_off(cluster: Cluster) -> None:
     cluster.write_all(b"new")
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old(seed):
     cluster = Cluster(seed).started()
@@ -65,6 +68,7 @@ def test_a_node_that_was_removed_while_it_was_cut_off_serves_nothing_old(seed):
     assert cluster.rings() == dict.fromkeys(IDS, IDS)
 
 
+@pytest.mark.thorough
 def test_a_long_lease_confirms_no_node_that_is_cut_off():
     cluster = Cluster(lease_ttl=25.0).started()
     remove_while_cut_off(cluster)
@@ -87,6 +91,7 @@ def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
     assert node.record.step == "settled"
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_at_once(seed):
     ids = [*IDS, "n6", "n7", "n8"]
@@ -124,6 +129,7 @@ def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
         assert (held is not None) == ("n6" in newcomer.ring.owners(slot))
 
 
+@pytest.mark.thorough
 def test_a_write_that_waited_until_its_node_was_an_owner_again_goes_to_the_owners_of_the_new_ring(cluster):
     node = cluster.node("n3")
     node.exchange.ask = lambda _node_id: None

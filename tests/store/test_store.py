@@ -63,7 +63,7 @@ def get(store: Store, key: bytes, at_ms: int) -> bytes | None:
 
 
 @pytest.mark.parametrize("policy", ["sieve", "lru"])
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 12))])
 def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
     """The model keeps the highest version ever seen of each key, and never forgets.
 
