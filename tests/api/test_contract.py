@@ -4,7 +4,7 @@ import json
 import re
 from datetime import UTC, datetime
 from email.utils import format_datetime
-from urllib.parse import quote_from_bytes
+from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
 from hypothesis import given
@@ -134,6 +134,13 @@ def test_every_key_survives_its_spellings(key):
     assert parse_key(path_of(key)) == parse_key(everything_encoded) == key
     assert parse_key(b"/kv/" + contract.key_text(key).encode()) == key
     json.dumps(contract.key_text(key))
+
+
+def test_percent_decoding_agrees_with_the_standard_library():
+    pieces = [bytes([byte]) for byte in range(256) if byte != ord("%")] + [b"%%%02x" % byte for byte in range(256)]
+    for neighbour in (b"", b"=", b"=41", b"%3D", b"41", b"\r\n", b" \n", b"_"):
+        for text in (b"%25" + neighbour + piece + neighbour for piece in pieces):
+            assert parse_key(text, prefix=b"") == unquote_to_bytes(text)
 
 
 @given(st.binary(max_size=200))

@@ -16,7 +16,7 @@ import json
 from base64 import b64encode
 from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from typing import Any, NamedTuple, TypeAlias
+from typing import Any, TypeAlias
 
 import msgspec
 
@@ -63,7 +63,7 @@ _Operation: TypeAlias = tuple[int, ReadRequest | WriteRequest]
 """The place of an operation in the batch, and its request."""
 
 
-class _Number(NamedTuple):
+class _Number(msgspec.Struct, gc=False):
     """A JSON number as it was written, so that a numeric key loses no digit."""
 
     text: str

@@ -23,13 +23,13 @@ from __future__ import annotations
 import functools
 import json
 import re
-from binascii import hexlify
+from binascii import a2b_qp, hexlify
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
-from urllib.parse import quote_from_bytes, unquote_to_bytes
+from urllib.parse import quote_from_bytes
 from wsgiref.handlers import format_date_time
 
 from zephyr import readers
@@ -126,7 +126,7 @@ def parse_key(path: bytes, prefix: bytes = KV_PREFIX) -> bytes:
     Raises `RefusedError`: 404 for an empty key, 400 for a malformed `%`, 414 for more than `KEY_BYTES_MAX` bytes.
     """
     key = path[len(prefix) :]
-    if len(key) > 3 * KEY_BYTES_MAX:  # Decoding takes eighty times the size of the text.
+    if len(key) > 3 * KEY_BYTES_MAX:  # Too long in any spelling, so it is not worth decoding.
         raise RefusedError(errors.KEY_TOO_LONG, f"the key has more than {KEY_BYTES_MAX} bytes")
     return checked_key(percent_decoded(key, errors.BAD_KEY, "the key"))
 
@@ -643,4 +643,5 @@ def percent_decoded(text: bytes, problem: Problem, what: str) -> bytes:
         return text
     if _PERCENT_MALFORMED.search(text):
         raise RefusedError(problem, f"{what} holds a % that two hexadecimal digits do not follow")
-    return unquote_to_bytes(text)
+    # Quoted-printable has the same escapes with `=`, and a decoder in C. A batch may hold a million escapes.
+    return a2b_qp(text.replace(b"=", b"=3D").replace(b"%", b"="))
