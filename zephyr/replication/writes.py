@@ -6,6 +6,9 @@
    therefore really is the last. The write of an update is not repeated, because it depends on the earlier record.
 4. Owners that did not acknowledge have *missed* the write, and get a hint (`zephyr.replication.hints`).
 
+No round begins after the deadline. The client may have given up and written again by then, for example while this
+process was paused.
+
 In a sloppy write, another live node may keep the record for a missed owner, which counts as the owner's
 acknowledgement.
 
@@ -234,8 +237,11 @@ class Write(Machine):
     def proceed(self, running: Running, now: Instant) -> tuple[list[Effect], Outcome | None]:
         """Send the record to its owners, once in each round, and write it here when this node's turn has come."""
         shared, key = running.shared, running.request.key
+        is_overdue = now.monotonic_s >= running.deadline_s
         while True:
             if not self.is_sent:
+                if is_overdue:
+                    return [], refused("the deadline passed before the write was sent")
                 record = self.record or pack_write(shared, self.content, new_version(running, self.owners, now), now)
                 is_value_here = self.content.value is not None and shared.id in self.owners
                 if is_value_here and shared.replica.store.is_too_large(key, record):
@@ -243,6 +249,8 @@ class Write(Machine):
                 self.begin(record, shared.routes.unreachable)
             if shared.id in self._open:
                 self._write_here(running, now)
+            if is_overdue and self._overtaken_by:
+                return [], self.timed_out()
             overtaken_by = self.overtaken()
             if overtaken_by is None:
                 break
