@@ -173,7 +173,7 @@ class Node:
             coordinator=self.coordinator,
             now=now,
         )
-        self.survey = Survey(settings, self.coordinator.replica)
+        self.survey = Survey(settings, self.coordinator.replica, self.exchange.ask)
         self.begin_read = self.coordinator.begin_read
         self.begin_write = self.coordinator.begin_write
         self.begin_update = self.coordinator.begin_update
@@ -368,7 +368,7 @@ class Node:
         if event.call_id >= HINTS_CALL_ID_MIN:
             self.hints.on_answered(event, self.ring, now)
         elif event.call_id >= SURVEY_CALL_ID_MIN:
-            return self.survey.on_answered(event)
+            return self.survey.on_answered(event, now)
         elif event.call_id >= TRANSFER_CALL_ID_MIN:  # Each of them ignores the calls of the other.
             self.comparisons.on_answered(event, now)
             self.catch_up.on_answered(event, now)
@@ -596,11 +596,11 @@ class Node:
 
     def begin_scan(self, request: ScanRequest, now: Instant) -> Pending:
         """List a page of keys for a client. The result is a `CompleteSurvey`."""
-        return self.survey.begin_scan(request, self._routable, now)
+        return self.survey.begin_scan(request, lambda node_id: node_id in self._routable, now)
 
     def begin_explain(self, key: bytes, now: Instant) -> Pending:
         """Ask all members for their state of a key. The result is a `CompleteSurvey`."""
-        return self.survey.begin_explain(key, self._living, now)
+        return self.survey.begin_explain(key, lambda node_id: node_id in self._living, now)
 
     def begin_flush(self, request: FlushRequest, now: Instant) -> Outcome | Pending:
         """Remove all keys with a prefix. The request ends when no owner can answer with one of them."""
@@ -634,8 +634,8 @@ class Node:
             Operation.PULL: lambda arguments, _version, _now: self.catch_up.serve(arguments),
             Operation.FETCH: lambda keys, _version, _now: self.catch_up.transfers.serve_fetch(keys),
             Operation.COMPARE: lambda arguments, _version, now: self.comparisons.serve(arguments, now),
-            Operation.LIST: lambda arguments, _version, now: self.survey.serve_list(arguments, now),
-            Operation.EXPLAIN: lambda arguments, _version, now: self.survey.serve_explain(arguments, now),
+            Operation.LIST: self.survey.serve_list,
+            Operation.EXPLAIN: self.survey.serve_explain,
             Operation.KEEP: lambda arguments, _version, now: self.coordinator.replica.serve_keep(arguments, now),
             Operation.UPDATE: self._serve_update,
             Operation.RING: self._serve_ring,

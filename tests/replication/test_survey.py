@@ -24,15 +24,15 @@ def build() -> Survey:
         eviction="sieve", slot_of=key_slot,
     )  # fmt: skip
     ring = build_ring(tuple(RingMember(node_id) for node_id in IDS), 3, 64)
-    return Survey(settings, Replica(settings, ring, store, HybridLogicalClock("n1"), lambda _slot: True))
+    return Survey(settings, Replica(settings, ring, store, HybridLogicalClock("n1"), lambda _slot: True), [].append)
 
 
 def begin_explain(survey: Survey):
-    return survey.begin_explain(b"key", IDS, NOW)
+    return survey.begin_explain(b"key", IDS.get, NOW)
 
 
 def begin_scan(survey: Survey):
-    return survey.begin_scan(ScanRequest(b"", 10, ScanCursor(0, b"")), IDS, NOW)
+    return survey.begin_scan(ScanRequest(b"", 10, ScanCursor(0, b"")), IDS.get, NOW)
 
 
 def test_explanations_and_listings_beyond_the_bound_are_refused_and_ask_nobody():
@@ -45,7 +45,7 @@ def test_explanations_and_listings_beyond_the_bound_are_refused_and_ask_nobody()
         assert isinstance(refused, CompleteSurvey)
         assert refused.result.failure is Failure.OVERLOADED
     for call in calls[:2]:
-        survey.on_answered(PeerAnswered(call.call_id))
+        survey.on_answered(PeerAnswered(call.call_id), NOW)
     assert len(begin_explain(survey).effects) == 2, "one has ended"
     assert len(survey.poll(Instant(NOW.monotonic_s + TIMEOUT_S, NOW.unix_ms))) >= SURVEYS_MAX // 2
 
@@ -55,14 +55,14 @@ def test_an_answer_of_another_form_counts_as_no_answer(begin):
     def result(payload) -> object:
         survey = build()
         first, second = begin(survey).effects
-        assert survey.on_answered(PeerAnswered(first.call_id)) == []
-        [completed] = survey.on_answered(PeerAnswered(second.call_id, Status.OK, payload))
+        assert survey.on_answered(PeerAnswered(first.call_id), NOW) == []
+        [completed] = survey.on_answered(PeerAnswered(second.call_id, Status.OK, payload), NOW)
         return completed.result
 
-    other = Survey(Settings(id="n3"), build()._replica)
+    other = Survey(Settings(id="n3"), build()._replica, [].append)
     call = begin(other).effects[0]
     serve = other.serve_list if call.operation == Operation.LIST else other.serve_explain
-    _, good = serve(call.arguments, NOW)
+    _, good = serve(call.arguments, call.ring_version, NOW)
     assert result(good) != result(())
     for index in range(len(good)):
         assert result((*good[:index], None, *good[index + 1 :])) == result(()), index

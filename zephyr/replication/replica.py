@@ -145,6 +145,14 @@ class Replica:
         """Return whether this node owns a slot. While the ring changes, either ring counts."""
         return self._id in self.ring.owners(slot) or (self.second is not None and self._id in self.second.owners(slot))
 
+    def rings(self) -> tuple[AnyRing, ...]:
+        """Return the ring in use and, while the ring changes, the other one."""
+        return (self.ring,) if self.second is None else (self.ring, self.second)
+
+    def member_ids(self) -> list[NodeId]:
+        """Return the members of `rings`."""
+        return sorted({member.id for ring in self.rings() for member in ring.members})
+
     def read_need(self, text: str, owners: Owners) -> int:
         """Return how many of a slot's owners must answer a read. `text` is that of `Settings.quorum`.
 
@@ -203,8 +211,7 @@ class Replica:
         target, key, record = checked(arguments, tuple[NodeId, Key, bytes])
         if not record_is_valid(record):
             return Status.BAD_REQUEST, ("not a record",)
-        members = self.ring.members if self.second is None else (*self.ring.members, *self.second.members)
-        if target == self._id or not any(member.id == target for member in members):
+        if target == self._id or target not in self.member_ids():
             return Status.BAD_REQUEST, ("no other member of the ring",)
         if not self.clock.observe(record_version(record), now.unix_ms):
             self.refused_stamp_count += 1

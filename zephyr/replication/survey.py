@@ -10,6 +10,10 @@ Each slot of the page needs answers from as many owners in sync as a quorum read
 slot with fewer answers. A key that exists during the whole listing is therefore never left out. The newest version of a
 key decides whether it is listed.
 
+A reply does not name the slots that it covers: they follow from the ring. So a member lists keys only for a caller with
+the same ring, and only while that ring is confirmed. If refusals leave too few answers, or the ring changes meanwhile,
+the survey asks again until its deadline.
+
     LIST request   (first slot, key to go on after or empty, end slot, prefix, limit of keys)
     reply          (triples of key, version, whether it is a tombstone; the slot and the key after which it goes on;
                     the slots that are not in sync at this member)
@@ -20,7 +24,7 @@ key decides whether it is listed.
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,18 +39,20 @@ from zephyr.config import SLOTS, Settings
 from zephyr.events import CONTROL_CALL_ID_MIN, CompleteSurvey, Effect, PeerAnswered, SendPeer
 from zephyr.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.model import (
+    NO_RING,
     Explanation,
     Failure,
     Instant,
     NodeId,
     ReplicaState,
+    RingVersion,
     ScanCursor,
     ScanPage,
     ScanRequest,
     Version,
 )
 from zephyr.peer.wire import Key, Operation, Slot, Status, checked
-from zephyr.replication.replica import Replica
+from zephyr.replication.replica import Answer, Replica
 from zephyr.replication.requests import Pending
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_version
@@ -57,6 +63,8 @@ SURVEYS_MAX = 64
 """Limit of open surveys at one node. Any further one is refused as overload."""
 TIMEOUT_S = 1.0
 """Timeout of a survey, unless the client sets its own. The result names the members that did not answer."""
+ASK_AGAIN_S = 0.05
+"""Pause before a survey asks again after refusals. A new ring record reaches all members within milliseconds."""
 LOOKED_MAX = 5000
 """Limit of examined entries in a page, which then ends with the current slot. Few of them may match a prefix."""
 
@@ -82,20 +90,31 @@ class _Survey:
     arguments: tuple[Any, ...]
     conclude: Callable[[dict[NodeId, Any]], ScanPage | Explanation]
     """Makes the result from the answers."""
+    is_reachable: Callable[[NodeId], bool]
+    ring_version: RingVersion = NO_RING
+    """Version of the ring by which the members were asked."""
+    is_refused: bool = False
+    """Whether a member had another ring, or an unconfirmed one."""
+    due_s: float = inf
+    """Monotonic second of the next round, or the deadline."""
     answers: dict[NodeId, Any] = field(default_factory=dict)
     waiting: dict[int, NodeId] = field(default_factory=dict)
     """Id of each call without an answer -> member."""
 
-    def take(self, node_id: NodeId, payload: tuple[Any, ...]) -> None:
-        """Keep the answer of a member, unless it has another form."""
-        with suppress(ValidationError):
-            self.answers[node_id] = checked((node_id, *payload), _FORMS[self.operation])
+    def take(self, node_id: NodeId, status: int | None, payload: tuple[Any, ...]) -> None:
+        """Keep the answer of a member, unless it is a refusal or has another form."""
+        self.is_refused = self.is_refused or status in (Status.OTHER_RING, Status.UNCONFIRMED)
+        if status == Status.OK:
+            with suppress(ValidationError):
+                self.answers[node_id] = checked((node_id, *payload), _FORMS[self.operation])
 
 
 class Survey:
     """The open surveys of one node, and its answers to surveys of others."""
 
-    def __init__(self, settings: Settings, replica: Replica) -> None:
+    def __init__(self, settings: Settings, replica: Replica, ask_for_ring: Callable[[NodeId], None]) -> None:
+        """Create the table. `ask_for_ring` fetches the ring record of a peer, if it is newer."""
+        self._ask_for_ring = ask_for_ring
         self._settings = settings
         self._id = settings.id
         self._replica = replica
@@ -103,61 +122,77 @@ class Survey:
         self._surveys: dict[int, _Survey] = {}
 
     def deadline(self) -> float:
-        """Return the monotonic second at which the next survey ends without the members that did not answer."""
-        return min((survey.deadline_s for survey in self._surveys.values()), default=inf)
+        """Return the monotonic second at which `poll` has work."""
+        return min((survey.due_s for survey in self._surveys.values()), default=inf)
 
     # --- questions ------------------------------------------------------------------------------------
 
-    def begin_scan(self, request: ScanRequest, routable: Container[NodeId], now: Instant) -> Pending:
+    def begin_scan(self, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Pending:
         """Ask each reachable member of the ring for its part of a page."""
         cursor = request.cursor
         end_slot = min(cursor.slot + LIST_PAGE_SLOTS_MAX, SLOTS)
         arguments = (cursor.slot, cursor.after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
         deadline_s = now.monotonic_s + (request.timeout_s or self._settings.request_timeout)
-        survey = _Survey(next(self._ids), deadline_s, Operation.LIST, arguments, partial(self._page, request))
-        return self._ask(survey, routable, now)
+        conclude = partial(self._page, request)
+        return self._begin(_Survey(next(self._ids), deadline_s, Operation.LIST, arguments, conclude, is_routable), now)
 
-    def begin_explain(self, key: bytes, living: Container[NodeId], now: Instant) -> Pending:
+    def begin_explain(self, key: bytes, is_living: Callable[[NodeId], bool], now: Instant) -> Pending:
         """Ask each member of the ring for its state of a key."""
         conclude = partial(self._explanation, key)
-        survey = _Survey(next(self._ids), now.monotonic_s + TIMEOUT_S, Operation.EXPLAIN, (key,), conclude)
-        return self._ask(survey, living, now)
+        survey = _Survey(next(self._ids), now.monotonic_s + TIMEOUT_S, Operation.EXPLAIN, (key,), conclude, is_living)
+        return self._begin(survey, now)
 
-    def _ask(self, survey: _Survey, reachable: Container[NodeId], now: Instant) -> Pending:
+    def _begin(self, survey: _Survey, now: Instant) -> Pending:
         if len(self._surveys) >= SURVEYS_MAX:
             detail = f"{SURVEYS_MAX} listings and explanations are under way"
             refusal = replace(survey.conclude({}), failure=Failure.OVERLOADED, detail=detail)
             return Pending(survey.request_id, [CompleteSurvey(survey.request_id, refusal)])
+        self._surveys[survey.request_id] = survey
+        return Pending(survey.request_id, self._ask(survey, now))
+
+    def _ask(self, survey: _Survey, now: Instant) -> list[Effect]:
+        """Ask all members by the current ring, and forget the answers of an earlier round."""
+        version = survey.ring_version = self._replica.version
+        survey.answers, survey.waiting, survey.is_refused, survey.due_s = {}, {}, False, survey.deadline_s
         effects: list[Effect] = []
-        for node_id in [member.id for member in self._replica.ring.members if member.id in reachable]:
+        for node_id in filter(survey.is_reachable, self._replica.member_ids()):
             if node_id == self._id:
                 serve = self.serve_list if survey.operation is Operation.LIST else self.serve_explain
-                survey.take(node_id, serve(survey.arguments, now)[1])
+                survey.take(node_id, *serve(survey.arguments, version, now))
                 continue
             call_id = next(self._ids)
             survey.waiting[call_id] = node_id
-            effects.append(SendPeer(node_id, call_id, survey.operation, survey.arguments, survey.deadline_s))
-        self._surveys[survey.request_id] = survey
-        return Pending(survey.request_id, effects if survey.waiting else self._complete(survey))
+            effects.append(SendPeer(node_id, call_id, survey.operation, survey.arguments, survey.deadline_s, version))
+        return effects if survey.waiting else self._conclude(survey, now)
 
-    def on_answered(self, event: PeerAnswered) -> list[Effect]:
+    def on_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
         """Handle the answer of a member, or a member without an answer."""
         for survey in self._surveys.values():
             if event.call_id in survey.waiting:
                 node_id = survey.waiting.pop(event.call_id)
-                if event.status == Status.OK:
-                    survey.take(node_id, event.payload)
-                return [] if survey.waiting else self._complete(survey)
+                survey.take(node_id, event.status, event.payload)
+                if event.status == Status.OTHER_RING:
+                    self._ask_for_ring(node_id)
+                return [] if survey.waiting else self._conclude(survey, now)
         return []
 
     def poll(self, now: Instant) -> list[Effect]:
-        """End the surveys whose deadline has passed."""
-        over = [survey for survey in self._surveys.values() if survey.deadline_s <= now.monotonic_s]
-        return [effect for survey in over for effect in self._complete(survey)]
+        """End the surveys whose deadline has passed. Repeat those that were refused, or asked by a former ring."""
+        effects: list[Effect] = []
+        for survey in list(self._surveys.values()):
+            if now.monotonic_s >= survey.deadline_s:
+                effects += self._conclude(survey, now)
+            elif now.monotonic_s >= survey.due_s or survey.ring_version != self._replica.version:
+                effects += self._ask(survey, now)
+        return effects
 
-    def _complete(self, survey: _Survey) -> list[Effect]:
+    def _conclude(self, survey: _Survey, now: Instant) -> list[Effect]:
+        result = survey.conclude(survey.answers if survey.ring_version == self._replica.version else {})
+        if result.failure is not None and survey.is_refused and now.monotonic_s + ASK_AGAIN_S < survey.deadline_s:
+            survey.due_s = now.monotonic_s + ASK_AGAIN_S
+            return []
         del self._surveys[survey.request_id]
-        return [CompleteSurvey(survey.request_id, survey.conclude(survey.answers))]
+        return [CompleteSurvey(survey.request_id, result)]
 
     # --- results --------------------------------------------------------------------------------------
 
@@ -185,7 +220,7 @@ class Survey:
         """Return the place up to which enough owners in sync have answered for each slot."""
         ring = self._replica.ring
         out_of_sync = {node_id: slots for node_id, _, _, _, slots in answers.values()}
-        if len(answers) == len(ring.members) and not any(out_of_sync.values()):
+        if len(answers) == len(self._replica.member_ids()) and not any(out_of_sync.values()):
             return end
         for slot in range(start.slot, min(end.slot + 1, SLOTS)):
             owners = ring.owners(slot)
@@ -208,12 +243,16 @@ class Survey:
 
     # --- answers to peers -----------------------------------------------------------------------------
 
-    def serve_list(self, arguments: tuple[Any, ...], now: Instant) -> tuple[int, tuple[Any, ...]]:
+    def serve_list(self, arguments: tuple[Any, ...], version: RingVersion, now: Instant) -> Answer:
         """Answer a peer with this node's part of a page, as (status, payload). Raises ValidationError."""
         first, after_key, end, prefix, limit = checked(arguments, _LIST_ARGUMENTS)
         if not first < end <= first + LIST_PAGE_SLOTS_MAX:
             raise ValidationError("slots")
         replica, unix_ms = self._replica, self._replica.clock.now_unix_ms(now.unix_ms)
+        if version != replica.version:
+            return replica.other_ring(version)
+        if now.monotonic_s >= replica.confirmed_until_s:
+            return Status.UNCONFIRMED, ()
         entries: list[_Listed] = []
         out_of_sync: list[int] = []
         looked = size_bytes = 0
@@ -240,7 +279,7 @@ class Survey:
                     size_bytes += len(key) + VERSION_BYTES
         return Status.OK, (tuple(entries), end, b"", tuple(out_of_sync))
 
-    def serve_explain(self, arguments: tuple[Any, ...], now: Instant) -> tuple[int, tuple[Any, ...]]:
+    def serve_explain(self, arguments: tuple[Any, ...], _version: RingVersion, now: Instant) -> Answer:
         """Answer a peer with this node's state of a key, as (status, payload). Raises ValidationError."""
         (key,) = checked(arguments, _EXPLAIN_ARGUMENTS)
         replica, slot = self._replica, key_slot(key)

@@ -1,0 +1,51 @@
+"""Scans on whole nodes in virtual time: a successful page omits no key, whatever the ring does meanwhile."""
+
+import pytest
+from simulated_cluster import Cluster
+
+from zephyr.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
+from zephyr.ring.slots import key_slot
+
+FIRST_PAGE = ScanRequest(b"", 20, ScanCursor(0, b""))
+KEYS = [b"key-%d" % number for number in range(1500)]
+
+
+def omitted(page: ScanPage, keys: list[bytes]) -> set[bytes]:
+    """Return the keys that lie before the cursor of a page, and are not in it."""
+    return {key for key in keys if page.failure is None and (key_slot(key), key) <= page.cursor} - set(page.keys)
+
+
+def scan(cluster: Cluster, node_id: str) -> ScanPage:
+    asked = cluster.simulation.submit(node_id, FIRST_PAGE)
+    while asked not in cluster.simulation.surveys:
+        cluster.wait(0.01)
+    return cluster.simulation.surveys[asked]
+
+
+@pytest.mark.parametrize("without_etcd", [(), ("n1",)])
+def test_scans_neither_fail_nor_omit_keys_while_five_nodes_grow_to_ten(cluster, without_etcd):
+    cluster.keys = sorted(KEYS, key=key_slot)[:100]
+    cluster.write_all(b"value")
+    cluster.cut_from_etcd(*without_etcd)
+    for number in range(6, 11):
+        cluster.simulation.start(f"n{number}")
+    pages = []
+    while (len(cluster.node("n1").record.ids), cluster.node("n1").record.step) != (10, "settled"):
+        pages.append(scan(cluster, "n1"))
+        cluster.wait(0.02)
+        assert cluster.simulation.now_s < 30, "the change ends"
+    assert [len(omitted(page, cluster.keys)) for page in pages] == [0] * len(pages)
+    assert [page.detail for page in pages if page.failure] == []
+
+
+def test_members_that_were_removed_while_cut_off_list_nothing(cluster):
+    cluster.split("n4", "n5")
+    cluster.cut_from_etcd("n4", "n5")
+    cluster.wait(30)
+    assert cluster.rings()["n1"] == ["n1", "n2", "n3"]
+    ring = cluster.node("n4").ring
+    key = next(key for key in KEYS if {"n4", "n5"} <= set(ring.owners(key_slot(key))))
+    assert cluster.ask("n1", WriteRequest(key, b"value")).failure is None
+    asked = cluster.simulation.submit("n4", ScanRequest(b"", 10, ScanCursor(key_slot(key), b"")))
+    cluster.wait(3)
+    assert cluster.simulation.surveys[asked].failure is not None
