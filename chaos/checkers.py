@@ -45,7 +45,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from zephyr.chaos.history import HINT_COUNTS, Death, Fault, History, Holding, Operation
 from zephyr.chaos.zones import conflicts
 from zephyr.model import NodeId, Version
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_BYTES, version_unix_ms
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_unix_ms
 
 SERVED_LEAST = 100
 """Acknowledged operations that a run needs to show anything."""
@@ -59,7 +59,6 @@ DEATH_EXCUSED_S = 30.0
 """Time after a fault in which a death is excused if the fault touched the dead member or the observer."""
 SAMPLE_GAP_MAX_S = 1.0
 """Longest gap between two samples of a node before its state counts as unknown."""
-VERSION_MAX: Version = b"\xff" * VERSION_BYTES
 
 Colour: TypeAlias = Literal["green", "red", "unknown"]
 

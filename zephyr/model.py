@@ -291,7 +291,7 @@ class FlushRequest(Struct):
     prefix: bytes
     version: Version
     """Version of a deletion that owners have just acknowledged. They refuse versions far ahead of their clocks. A mark
-    with such a version would remove later writes."""
+    with such a version would remove later writes. The node raises it to the clocks of all owners."""
     timeout_s: float
 
 

@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.events import (
+    CompleteRequest,
     DatagramReceived,
     DrainRequested,
     Effect,
@@ -61,13 +62,14 @@ from zephyr.events import (
     TimerFired,
 )
 from zephyr.gossip.swim import Swim
-from zephyr.limits import memory_shares
+from zephyr.limits import FLUSHES_MAX, memory_shares
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.record import ClusterShape, Place, RingRecord, version_of
 from zephyr.model import (
     ClusterView,
+    Failure,
     FlushRequest,
     Instant,
     Member,
@@ -86,6 +88,8 @@ from zephyr.replication.catch_up import CatchUp
 from zephyr.replication.compare import Comparisons
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.departed import DepartedSlots
+from zephyr.replication.flush_versions import CALL_ID_MIN as FLUSH_CALL_ID_MIN
+from zephyr.replication.flush_versions import FlushVersions
 from zephyr.replication.hints import CALL_ID_MIN as HINTS_CALL_ID_MIN
 from zephyr.replication.requests import Pending
 from zephyr.replication.survey import CALL_ID_MIN as SURVEY_CALL_ID_MIN
@@ -174,6 +178,7 @@ class Node:
             now=now,
         )
         self.survey = Survey(settings, self.coordinator.replica, self.exchange.ask)
+        self._flushes = FlushVersions(settings.id, self.coordinator.replica, self.cluster.proposer.orders.has_exited)
         self.begin_read = self.coordinator.begin_read
         self.begin_write = self.coordinator.begin_write
         self.begin_update = self.coordinator.begin_update
@@ -252,6 +257,8 @@ class Node:
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the failure if keys cannot be removed by prefix from here. None if they can."""
+        if len(self._flushes) >= FLUSHES_MAX:
+            return Outcome(Failure.OVERLOADED, f"{FLUSHES_MAX} flushes are under way at this node")
         return self.cluster.flush_objection(prefix, now)
 
     @property
@@ -285,6 +292,7 @@ class Node:
             self.coordinator.deadline(),
             self.hints.deadline(),
             self.survey.deadline(),
+            self._flushes.deadline(),
             self._expire_at_s,
             inf if self._stopped else self._stop_at_s if self.swim.is_leaving else self._goodbye_s,
         )
@@ -300,6 +308,7 @@ class Node:
         if self.etcd is not None:
             effects += self.etcd.announce(self.swim.member, now, self.swim.duplicates.silent_lives)
             effects += self.etcd.poll(now)
+        effects += self._order_flushes(now)
         effects += self._reconcile(now)
         effects += self._build(now)
         effects += self._confirm(now)
@@ -372,6 +381,8 @@ class Node:
         elif event.call_id >= TRANSFER_CALL_ID_MIN:  # Each of them ignores the calls of the other.
             self.comparisons.on_answered(event, now)
             self.catch_up.on_answered(event, now)
+        elif event.call_id >= FLUSH_CALL_ID_MIN:
+            self._flushes.on_answered(event, now)
         else:
             return self._learn(self.exchange.on_answered(event), now)
         return []
@@ -532,6 +543,18 @@ class Node:
         self.swim.ring_version = view.version
         return [PublishView(view)]
 
+    def _order_flushes(self, now: Instant) -> list[Effect]:
+        """Pass the flushes that have their final version on to the ring record."""
+        final, effects = self._flushes.poll(now)
+        for request_id, request in final.items():
+            objection = self.cluster.flush_objection(request.prefix, now)
+            if objection is not None:
+                effects.append(CompleteRequest(request_id, objection))
+            else:
+                self.cluster.proposer.orders.flush(request_id, request, now)
+                self.cluster.proposer.hurry()
+        return effects
+
     def _flush(self, record: RingRecord, now: Instant) -> None:
         """Hide the entries that the flush marks of a new record remove, and give later writes higher versions.
 
@@ -604,11 +627,7 @@ class Node:
 
     def begin_flush(self, request: FlushRequest, now: Instant) -> Outcome | Pending:
         """Remove all keys with a prefix. The request ends when no owner can answer with one of them."""
-        objection = self.cluster.flush_objection(request.prefix, now)
-        if objection is not None:
-            return objection
-        self.cluster.proposer.hurry()
-        return Pending(self.cluster.proposer.orders.flush(request, now), [])
+        return self.flush_objection(request.prefix, now) or Pending(self._flushes.begin(request, now), [])
 
     def serve_peer(
         self, operation: int, arguments: tuple[Any, ...], version: RingVersion, now: Instant

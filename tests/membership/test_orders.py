@@ -70,7 +70,7 @@ class Flushing:
     def __init__(self) -> None:
         self.gossip, before = Gossip(*IDS[1:]), ring(*IDS)
         self.orders = PendingOrders(SETTINGS, Etcd(before), self.gossip)
-        self.orders.flush(FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
+        self.orders.flush(1, FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
         self.before = before
         self.record = self.orders.next_record(before, at(0))
 
@@ -144,7 +144,7 @@ def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others
     orders = PendingOrders(SETTINGS, Etcd(record), gossip)
     for number in range(FLUSHES_MAX):
         assert orders.has_room_for(b"a/%d/" % number, record.orders, at(0))
-        orders.flush(FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
+        orders.flush(number, FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
         record = orders._etcd.record = orders.next_record(record, at(0))
         gossip.ring_version = record.version
         orders.poll(record, at(0))

@@ -6,6 +6,7 @@ import pytest
 from simulated_cluster import IDS, KEYS, Cluster
 
 from zephyr.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
+from zephyr.ring.slots import key_slot
 
 
 def flush(cluster: Cluster, node_id: str, prefix: bytes = b"key-", timeout_s: float = 20.0) -> tuple[str, int]:
@@ -119,3 +120,54 @@ def test_without_etcd_a_flush_is_known_to_every_member():
     assert ended(cluster, flush(cluster, "n3")).failure is None
     for node_id in IDS:
         assert cluster.read_all(node_id) == KEYS
+
+
+def write_ahead_then_flush(cluster: Cluster, ahead_ms: int, between=lambda: None) -> tuple[bytes, float]:
+    """Write through n2, whose clock is ahead, and flush at once through n1, which has not seen that version.
+
+    Return the key, and the duration of the flush.
+    """
+    simulation, ring = cluster.simulation, cluster.node("n1").ring
+    simulation.clock_offsets_ms["n2"] = ahead_ms
+    key = next(key for key in KEYS if "n1" not in ring.owners(key_slot(key)))
+    assert ended(cluster, simulation.submit("n2", WriteRequest(key, b"old"))).failure is None
+    between()
+    began_s = simulation.now_s
+    stamp = ended(cluster, simulation.submit("n1", WriteRequest(b"key-\0", None)))
+    assert ended(cluster, simulation.submit("n1", FlushRequest(b"key-", stamp.version, 20.0))).failure is None
+    return key, simulation.now_s - began_s
+
+
+@pytest.mark.parametrize("ahead_ms", [100, 450])
+def test_a_flush_removes_a_write_from_a_clock_that_is_ahead_without_waiting_for_it(cluster, ahead_ms):
+    key, took_s = write_ahead_then_flush(cluster, ahead_ms)
+    assert took_s < 0.15
+    assert ended(cluster, cluster.simulation.submit("n1", ReadRequest(key, "all"))).record is None
+    cluster.write_all(b"new")
+    assert cluster.read_all("n3") == [], "writes after the flush stay"
+
+
+def test_a_flush_removes_a_write_from_a_clock_that_was_ahead_on_a_node_that_was_killed(cluster):
+    key, took_s = write_ahead_then_flush(cluster, 450, lambda: cluster.simulation.crash("n2"))
+    assert took_s < 0.45, "it waits only until gossip knows of the exit"
+    assert cluster.ask("n1", ReadRequest(key)).record is None
+
+
+def test_a_flush_removes_a_write_that_only_a_silent_owner_has(cluster):
+    simulation, ring = cluster.simulation, cluster.node("n1").ring
+    key = next(key for key in KEYS if "n2" in ring.owners(key_slot(key)))
+    simulation.clock_offsets_ms["n2"] = 200
+    cluster.ask("n2", WriteRequest(key, b"lets n2 trust its clock"))
+    cluster.split("n2")
+    assert ended(cluster, simulation.submit("n2", WriteRequest(key, b"old", quorum="1"))).failure is None
+    stamp = ended(cluster, simulation.submit("n1", WriteRequest(b"key-\0", None)))
+    simulation.at(simulation.now_s + 1, cluster.heal)
+    assert ended(cluster, simulation.submit("n1", FlushRequest(b"key-", stamp.version, 20.0))).failure is None
+    assert cluster.ask("n1", ReadRequest(key, "all")).record is None
+
+
+def test_a_clock_far_ahead_does_not_make_a_flush_remove_later_writes(cluster):
+    cluster.simulation.clock_offsets_ms["n2"] = 60_000
+    assert ended(cluster, flush(cluster, "n1")).failure is None
+    cluster.write_all(b"new")
+    assert cluster.read_all("n3") == []

@@ -18,14 +18,12 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
-from zephyr.events import CONTROL_CALL_ID_MIN, CompleteRequest, Effect
+from zephyr.events import CompleteRequest, Effect
 from zephyr.gossip.swim import Swim
 from zephyr.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.membership.record import Orders, RingRecord
 from zephyr.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
 
-REQUEST_ID_MIN = CONTROL_CALL_ID_MIN
-"""First id of a flush. The requests of clients and the surveys have other ids."""
 ASK_FIRST_S = 0.02
 ASK_MAX_S = 0.5
 """First and longest pause between two questions to all members which record they use. The pause doubles each time."""
@@ -56,7 +54,6 @@ class PendingOrders:
         """Members -> whether to drain them, or to end that. Only orders that the record does not show yet."""
         self._flushes: dict[int, _Flush] = {}
         """Flushes by request id."""
-        self._last_id = REQUEST_ID_MIN
         self._ask_s, self._pause_s = -inf, ASK_FIRST_S
 
     def __bool__(self) -> bool:
@@ -71,15 +68,13 @@ class PendingOrders:
         """Drain a member, or end that."""
         self._drains[node_id] = is_drained
 
-    def flush(self, request: FlushRequest, now: Instant) -> int:
-        """Remove all keys with a prefix. Return the id of the `CompleteRequest` that will report the result."""
+    def flush(self, request_id: int, request: FlushRequest, now: Instant) -> None:
+        """Remove all keys with a prefix. A `CompleteRequest` with this id will report the result."""
         ends_unix_ms = now.unix_ms + round(self._settings.tombstone_grace * 1000)
-        self._last_id += 1
-        self._flushes[self._last_id] = _Flush(
+        self._flushes[request_id] = _Flush(
             FlushMark(request.prefix, request.version, ends_unix_ms), now.monotonic_s + request.timeout_s
         )
         self._ask_s, self._pause_s = -inf, ASK_FIRST_S
-        return self._last_id
 
     def has_room_for(self, prefix: bytes, orders: Orders, now: Instant) -> bool:
         """Return whether the record has room for one more flush mark."""
@@ -141,6 +136,11 @@ class PendingOrders:
             effects += self._swim.ping_all(now) if is_taken else []
         return effects
 
+    def has_exited(self, node_id: NodeId) -> bool:
+        """Return whether a member's process is known to have exited, so that it holds no data."""
+        member = self._swim.table.members.get(node_id)
+        return member is not None and member.live_index < 0 and (member.state == "left" or bool(member.exit_observers))
+
     def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _Flush, now: Instant) -> bool:
         """Return whether a member may still answer by an older record."""
         if node_id == self._settings.id:
@@ -148,8 +148,7 @@ class PendingOrders:
         member = self._swim.table.members.get(node_id)
         if member is not None and member.live_index >= 0:
             return member.ring_version != record.version
-        has_ended = member is not None and (member.state == "left" or bool(member.exit_observers))
-        if has_ended or self._etcd is None:
+        if self.has_exited(node_id) or self._etcd is None:
             return False
         return now.monotonic_s < flush.taken_s + confirmed_for_s(self._settings)
 

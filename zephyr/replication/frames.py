@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any
 
-from zephyr.events import SendPeer
+from zephyr.events import CONTROL_CALL_ID_MIN, SendPeer
 from zephyr.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
 from zephyr.model import Instant, NodeId, RingVersion
 from zephyr.peer.wire import Operation, Status
@@ -73,14 +73,18 @@ class Frames:
         self._under_way = alive
         frames: list[Frame] = []
         open_frames: dict[tuple[NodeId, RingVersion, float], Frame] = {}
+        control: list[SendPeer] = []
         for call in calls:
+            if call.call_id >= CONTROL_CALL_ID_MIN:  # Its answer is not for the coordinator, which unpacks the frames.
+                control.append(call)
+                continue
             shared = call.node_id, call.ring_version, call.deadline_s // SHARED_DEADLINE_S
             frame = open_frames.get(shared)
             if frame is None or not frame.add(call):
                 frame = open_frames[shared] = Frame(call.node_id, call.ring_version, now.monotonic_s)
                 frames.append(frame)
                 frame.add(call)
-        return [frame.calls[0] if len(frame.calls) == 1 else self._send(frame, next_id()) for frame in frames]
+        return control + [frame.calls[0] if len(frame.calls) == 1 else self._send(frame, next_id()) for frame in frames]
 
     def alone(self, call: SendPeer, call_id: int, now: Instant) -> SendPeer:
         """Return a frame for a call whose answer had no room beside the others."""

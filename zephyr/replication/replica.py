@@ -31,6 +31,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import (
     VERSION_BYTES,
+    VERSION_MAX,
     HybridLogicalClock,
     record_is_tombstone,
     record_is_valid,
@@ -175,6 +176,8 @@ class Replica:
             version = arguments[1]
             if len(arguments) != 2 or type(version) is not bytes or len(version) != VERSION_BYTES:
                 return Status.BAD_REQUEST, ("not a version",)
+            if version == VERSION_MAX:  # A flush asks for the clock (`zephyr.replication.flush_versions`).
+                return Status.CLOCK_SKEW, (self.clock.now_unix_ms(now.unix_ms),)
             if not self.clock.observe(version, now.unix_ms):
                 return Status.CLOCK_SKEW, (now.unix_ms,)
             self._promised(key, now)

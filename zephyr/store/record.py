@@ -46,6 +46,8 @@ CLOCK_DRIFT_MAX_MS: Final = 500
 """A version further ahead than this is refused, so that one wrong clock cannot block keys for all other nodes."""
 VERSION_ZERO: Version = bytes(VERSION_BYTES)
 """Older than every real version."""
+VERSION_MAX: Version = b"\xff" * VERSION_BYTES
+"""Newer than every real version."""
 
 
 _CLOCK: Final = struct.Struct(">Q")
@@ -63,6 +65,11 @@ def version_unix_ms(version: Version) -> int:
     """Return the wall-clock part of a version, in unix ms."""
     clock: int = _CLOCK.unpack_from(version)[0]
     return clock >> 16
+
+
+def version_after(unix_ms: int) -> Version:
+    """Return the lowest version above all versions of that millisecond."""
+    return _CLOCK.pack((unix_ms + 1) << 16).ljust(VERSION_BYTES, b"\0")
 
 
 def version_is_of_update(version: Version) -> bool:
