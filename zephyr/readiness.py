@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from math import inf
 
-from zephyr.config import SLOTS, Settings
+from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.events import Effect
 from zephyr.gossip.swim import Swim
 from zephyr.membership.cluster import Cluster
@@ -159,6 +159,8 @@ def _awaits_place(node_id: NodeId, view: ClusterView) -> bool:
 
 
 def _why_no_place(peer: str, view: ClusterView) -> str:
+    if len(view.owners) >= MEMBERS_MAX:
+        return f"waiting for a place in the ring, which has reached its limit of {MEMBERS_MAX} members"
     if any(row.in_ring and row.gossip in ("alive", "suspect") for row in view.members):
         return f"waiting for a place in the ring: its members add this node when they can connect to it at {peer}"
     return (

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 from math import inf
 
-from zephyr.config import HASH_VERSION, Settings
+from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.events import Effect, Note, Stop
 from zephyr.gossip.swim import Swim
@@ -363,6 +363,8 @@ class Cluster:
         reason = rule.sentence.replace("{gossip}", gossip)
         reason = reason.replace("{evict_after}", f"{self.settings.evict_after:g} s")
         reason = reason.replace("{absent_max}", f"{absent_max_s(self.settings):g} s")
+        if rule.proposal == "add" and self.record is not None and len(self.record.places) >= MEMBERS_MAX:
+            reason = f"alive; the ring has reached its limit of {MEMBERS_MAX} members, so it joins when one leaves"
         is_cut = rule.routed and not is_self and not connected.get(node_id, True)
         if is_cut:
             verdict = "unreachable" if verdict == "agree" else verdict

@@ -33,7 +33,7 @@ from math import inf
 
 from msgspec.structs import replace
 
-from zephyr.config import Settings
+from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.events import Effect
 from zephyr.gossip.swim import Swim
@@ -213,7 +213,7 @@ class Proposer:
             return None
         if not self._is_my_turn(present, now):
             return None
-        places, own = [_new_place(member) for member in present.values()], self._settings.id
+        places, own = _first_places(present), self._settings.id
         if record is not None:
             return record.next(
                 own, "every member had left; the present nodes make a new ring", put=places, shape=self._own_shape
@@ -231,7 +231,7 @@ class Proposer:
         self._deserted_s = min(self._deserted_s, now.monotonic_s)
         if self._before(self._deserted_s + absent_max_s(self._settings), now) or not self._is_my_turn(present, now):
             return None
-        places = [_new_place(member) for member in present.values()]
+        places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"
         gone = (*record.ids, *_leaving(record))
         return record.next(self._settings.id, why, put=places, lost=gone, shape=self._own_shape)
@@ -305,6 +305,7 @@ class Proposer:
         nobody can reach would take the quorum from its keys.
         """
         newcomers = [item for item, proposal in proposals.items() if proposal == "add" and item in present]
+        newcomers = newcomers[: MEMBERS_MAX - len(record.places)]
         self._newcomers_s = {item: self._newcomers_s.get(item, now.monotonic_s) for item in newcomers}
         if not newcomers:
             self._addition_asked_s = -inf
@@ -404,6 +405,11 @@ class Proposer:
 
 def _new_place(member: Member) -> Place:
     return Place(member.id, member.weight, member.zone, 0)
+
+
+def _first_places(present: Mapping[NodeId, Member]) -> list[Place]:
+    """Return the places of a new ring, for as many nodes as a ring can have."""
+    return [_new_place(member) for member in present.values()][:MEMBERS_MAX]
 
 
 def _leaving(record: RingRecord) -> list[NodeId]:
