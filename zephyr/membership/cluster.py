@@ -85,6 +85,7 @@ class Cluster:
         """Use a record if it is newer than the known one."""
         if record is None or record.version <= version_of(self.record):
             return []
+        is_new_shape = self.record is None or self.record.shape != record.shape
         self.record, self._due_s = record, -inf
         if record.shape.hash_version != HASH_VERSION:
             reason = (
@@ -92,7 +93,24 @@ class Cluster:
                 f"{HASH_VERSION}: run the same release on all nodes"
             )
             return [_note(now, "settings-differ", self.settings.id, "ring", reason), Stop(1, reason)]
-        return [_note(now, "ring-record", "", "ring", str(record))]
+        notes = self._compare_settings(record, now) if is_new_shape else []
+        return [_note(now, "ring-record", "", "ring", str(record)), *notes]
+
+    def _compare_settings(self, record: RingRecord, now: Instant) -> list[Effect]:
+        """Report that the ring overrides this node's settings. Members learn each other's only through etcd."""
+        own, ring = self.settings, record.shape
+        if not record.places or (own.replicas, own.virtual_nodes) == (ring.replicas, ring.virtual_nodes):
+            return []
+        advice = (
+            "it changes when every member has the new values"
+            if self.etcd is not None
+            else "with --etcd none it never changes: stop all nodes, which empties the cache, and start them again"
+        )
+        detail = (
+            f"--replicas {own.replicas} and --virtual-nodes {own.virtual_nodes} are not in effect, because the ring "
+            f"has {ring.replicas} and {ring.virtual_nodes}; {advice}"
+        )
+        return [_note(now, "settings-differ", own.id, "ring", detail)]
 
     def reconcile(
         self, connected: dict[NodeId, bool], now: Instant, *, is_asking: bool
