@@ -167,6 +167,7 @@ class Node:
         self.coordinator = Coordinator(
             settings, self.ring, self.store, self.clock, self.catch_up.is_in_sync, phi=self._phi_of
         )
+        self.coordinator.replica.no_ring_detail = self.cluster.no_ring_detail
         self.hints = self.coordinator.hints
         self.ready = Readiness(
             settings,

@@ -103,7 +103,7 @@ class Readiness:
     def missing(self, view: ClusterView) -> str:
         """Return the first unmet condition. Empty if the node is ready."""
         if not view.owners:
-            return self._why_no_ring(view)
+            return f"no ring is known yet: {self._cluster.why_no_ring()}"
         if self._cluster.is_isolated:
             return f"none of the other members can be heard: {_ADVICE}"
         if self._coordinator.skew.is_off:
@@ -118,11 +118,6 @@ class Readiness:
         if not self._catch_up.is_done:
             return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
-
-    def _why_no_ring(self, view: ClusterView) -> str:
-        if view.etcd.state == "unreachable":
-            return f"no ring is known yet: etcd cannot be reached: {view.etcd.reason}; retrying"
-        return "no ring is known yet: waiting a moment for other nodes that start now"
 
     def _slots_served(self) -> int:
         """Return how many of the sampled slots have enough reachable owners for the default quorums."""

@@ -194,6 +194,17 @@ class Cluster:
         is_served = any(self._gossip_state(item.id, item) in ("alive", "suspect") for item in staying)
         return drained if is_served else frozenset()
 
+    def no_ring_detail(self) -> str:
+        """Return the reason to refuse a request while the ring has no members."""
+        return f"this node knows no ring yet: {self.why_no_ring()}"
+
+    def why_no_ring(self) -> str:
+        """Return what a node without a ring waits for."""
+        status = self.etcd.status() if self.etcd is not None else None
+        if status is None or status.state != "unreachable":
+            return "waiting a moment for other nodes that start now"
+        return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
+
     def _can_propose(self) -> bool:
         return self.etcd is None or (self.etcd.reachable and self.etcd.listed)
 
@@ -332,7 +343,7 @@ class Cluster:
     def drain_objection(self, node_id: NodeId, *, is_drained: bool) -> str:
         """Return the reason why this node cannot propose to drain a member, or to end that; empty if it can."""
         if self.record is None or not self.record.places:
-            return "this node knows no ring yet"
+            return self.no_ring_detail()
         drained = self.record.orders.drained
         if is_drained and not any(item != node_id and item not in drained for item in self.record.ids):
             return f"{node_id} is the only member that owns data: add another node first"
@@ -343,7 +354,7 @@ class Cluster:
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the reason why a flush cannot start at this node; None if it can."""
         if self.record is None or not self.record.places:
-            return Outcome(Failure.UNAVAILABLE, "this node knows no ring yet")
+            return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
         if not self._can_propose():
             return Outcome(Failure.UNAVAILABLE, "etcd cannot be reached from here")
         if not self.proposer.orders.has_room_for(prefix, self.record.orders, now):

@@ -69,6 +69,8 @@ class Replica:
         self._promises = Promises()
         self.version = NO_RING
         """Version of the ring in use."""
+        self.no_ring_detail: Callable[[], str] = lambda: "this node knows no ring yet"
+        """Returns the reason for a refusal while the ring has no members. The node sets one that names the cause."""
         self.confirmed_until_s = inf
         """Monotonic seconds until which this node may act as an owner (`zephyr.membership.ownership`)."""
         self.is_behind = False

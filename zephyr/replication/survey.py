@@ -202,7 +202,7 @@ class Survey:
         end = min(end, self._counted_end(cursor, end, answers))
         if end <= cursor:
             has_ring = bool(self._replica.ring.members)
-            detail = "too few replicas of some keys answered" if has_ring else "this node knows no ring yet"
+            detail = "too few replicas of some keys answered" if has_ring else self._replica.no_ring_detail()
             return ScanPage(Failure.UNAVAILABLE, detail)
         newest: dict[tuple[int, bytes], tuple[Version, bool]] = {}
         for _, entries, _, _, _ in answers.values():
