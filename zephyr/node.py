@@ -203,7 +203,11 @@ class Node:
         self._received_records: list[RingRecord] = []
         """Records that peers have sent since the last event."""
         self.view, _, _ = self.cluster.reconcile(self._connected, now, is_asking=True)
-        self._handlers: dict[type, Callable[[Any, Instant], list[Effect]]] = {
+        self._handlers = self._table_of_handlers()
+        self._services = self._table_of_services()
+
+    def _table_of_handlers(self) -> dict[type, Callable[[Any, Instant], list[Effect]]]:
+        handlers: dict[type, Callable[[Any, Instant], list[Effect]]] = {
             Started: self._on_started,
             TimerFired: lambda _event, now: self.swim.poll(now),
             LeaveRequested: self._on_leave_requested,
@@ -213,13 +217,12 @@ class Node:
             PeerDisconnected: self._on_peer_disconnected,
             PeerAnswered: self._on_peer_answered,
         }
-        self._handlers |= dict.fromkeys(
+        handlers |= dict.fromkeys(
             (DatagramReceived, StreamReceived, StreamReplied, StreamFailed, SeedsResolved, LoopLagged, PeerRefused),
             self.swim.handle,
         )
-        self._services = self._table_of_services()
         if self.etcd is not None:
-            self._handlers |= {
+            handlers |= {
                 EtcdSnapshotRead: self.etcd.on_snapshot,
                 EtcdKeysChecked: self.etcd.on_checked,
                 EtcdWatched: self.etcd.on_watched,
@@ -230,6 +233,7 @@ class Node:
                 EtcdTransactionDone: self.etcd.on_transacted,
                 EtcdCallFailed: self.etcd.on_failed,
             }
+        return handlers
 
     # --- state for other modules --------------------------------------------------------------------
 

@@ -248,22 +248,26 @@ class Survey:
         first, after_key, end, prefix, limit = checked(arguments, _LIST_ARGUMENTS)
         if not first < end <= first + LIST_PAGE_SLOTS_MAX:
             raise ValidationError("slots")
-        replica, unix_ms = self._replica, self._replica.clock.now_unix_ms(now.unix_ms)
+        replica = self._replica
         if version != replica.version:
             return replica.other_ring(version)
         if now.monotonic_s >= replica.confirmed_until_s:
             return Status.UNCONFIRMED, ()
+        return self._list(range(first, end), after_key, prefix, limit, replica.clock.now_unix_ms(now.unix_ms))
+
+    def _list(self, slots: range, after_key: bytes, prefix: bytes, limit: int, unix_ms: int) -> Answer:
+        replica = self._replica
         entries: list[_Listed] = []
         out_of_sync: list[int] = []
         looked = size_bytes = 0
-        for slot in range(first, end):
+        for slot in slots:
             if self._id not in replica.ring.owners(slot):
                 continue
             if not replica.is_in_sync(slot):
                 out_of_sync.append(slot)
             if looked >= LOOKED_MAX:
                 return Status.OK, (tuple(entries), slot, b"", tuple(out_of_sync))
-            after = after_key if slot == first else b""
+            after = after_key if slot == slots.start else b""
             keys = replica.store.keys(slot)
             looked += len(keys)
             room = limit - len(entries)
@@ -277,7 +281,7 @@ class Survey:
                 if record and not 0 < record_expires_unix_ms(record) <= unix_ms:
                     entries.append((key, record_version(record), record_is_tombstone(record)))
                     size_bytes += len(key) + VERSION_BYTES
-        return Status.OK, (tuple(entries), end, b"", tuple(out_of_sync))
+        return Status.OK, (tuple(entries), slots.stop, b"", tuple(out_of_sync))
 
     def serve_explain(self, arguments: tuple[Any, ...], _version: RingVersion, now: Instant) -> Answer:
         """Answer a peer with this node's state of a key, as (status, payload). Raises ValidationError."""
