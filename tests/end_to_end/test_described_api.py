@@ -68,7 +68,7 @@ def has_other_spelling(query) -> bool:
     for name, value in query.items():
         for text in map(str, value if isinstance(value, list) else [value]):
             with contextlib.suppress(KeyError, ValueError):
-                if (name == "ttl" and readers.is_word(text, "none", "never")) or CANONICAL[name](text) != text:
+                if (name == "ttl" and readers.is_word(text, *readers.NO_TTL_WORDS)) or CANONICAL[name](text) != text:
                     return True
     return False
 

@@ -81,7 +81,6 @@ PARAMETERS: dict[str, tuple[str, ...]] = {
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
 MAY_BE_EMPTY = ("prefix", "cursor")
-NO_TTL_WORDS = ("none", "never")
 QUERY_BYTES_MAX = 8 << 10
 """Limit of a query for keys, because parsed queries are cached. The longest prefix and cursor fit, fully encoded."""
 UNIX_MS_MAX = 10**15 - 1
@@ -252,6 +251,7 @@ def parse_count(name: str, text: str, most: int) -> int:
     return _whole_number(name, text, 1, most, f"between 1 and {most}")
 
 
+@functools.lru_cache(maxsize=256)  # The operations of a batch repeat their TTL.
 def parse_ttl_ms(text: str) -> int:
     """Read a TTL in whole ms, at least 1. Raises `RefusedError` (400) unless it is above 0 and at most `TTL_MS_MAX`."""
     return max(1, round(_duration_s("ttl", text, TTL_MS_MAX / 1000, "ten years") * 1000))
@@ -259,7 +259,7 @@ def parse_ttl_ms(text: str) -> int:
 
 def parse_optional_ttl_ms(text: str) -> int | None:
     """Read a TTL, or `none` for a value that never expires. Raises `RefusedError` (400)."""
-    return None if readers.is_word(text, *NO_TTL_WORDS) else parse_ttl_ms(text)
+    return None if readers.is_word(text, *readers.NO_TTL_WORDS) else parse_ttl_ms(text)
 
 
 def parse_timeout_s(text: str) -> float:
