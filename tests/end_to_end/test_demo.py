@@ -161,6 +161,7 @@ def test_ctrl_c_while_etcd_starts_begins_no_tour(start_demo, base_port, fake_etc
     assert (process.returncode, out, err.strip()) == (130, "", "Starting etcd ...\nStopping ...")
 
 
+@pytest.mark.thorough
 def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
     screen, terminal = pty.openpty()
     with os.fdopen(screen, "rb", buffering=0) as shown, os.fdopen(terminal, "wb") as stdout:
