@@ -666,7 +666,7 @@ def test_an_etag_may_end_with_the_line_break_of_its_header(node, capfdbinary):
 
 def test_a_closed_stream_is_an_error_only_for_a_command_that_needs_it(node):
     def run_in_shell(line):
-        shell = ["sh", "-c", f"{sys.executable} -m zephyr {line}"]
+        shell = ["sh", "-c", f'"$0" -m zephyr {line}', sys.executable]
         done = subprocess.run(shell, capture_output=True, text=True, check=False)
         return done.returncode, done.stderr
 
