@@ -119,6 +119,7 @@ def test_a_member_that_fails_to_start_logs_why():
         block_until(lambda: all(words in machine.log.text() for words in ("import of uvloop", "member-exited")))
 
 
+@pytest.mark.thorough
 def test_the_supervisor_restarts_members_and_exits_while_the_log_pipe_is_full():
     with node("--processes", "2", is_log_full=True) as machine:
         block_until(lambda: len(children(machine)) == 2)

@@ -143,3 +143,26 @@ async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing,
     finally:
         await learner.stop(None)
     assert refused
+
+
+async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, closing):
+    for name, encoding in zip(files, ("utf-8-sig", "utf-16", "utf-8"), strict=True):
+        copy = tmp_path / f"{name}.txt"
+        copy.write_text((tmp_path / name).read_text() + "# für etcd\n", encoding, newline="\r\n")
+        files[name] = str(copy)
+    client = closing(Client(tls_etcd.endpoint, **files))
+    await until(client.is_served)
+    assert client.expiries.keys() == {"etcd-ca", "etcd-cert"}
+
+
+@pytest.mark.parametrize(("host", "advice"), [("127.0.0.1", "--etcd-ca"), ("localhost", "another host")])
+async def test_a_refused_certificate_of_etcd_is_explained(files, tls_etcd, closing, host, advice):
+    if advice == "--etcd-ca":
+        del files["etcd_ca"]
+    client = closing(Client(tls_etcd.endpoint.replace("127.0.0.1", host), **files))
+
+    async def is_explained():
+        client.execute(ReadSnapshot())
+        return advice in (await client.events.get()).reason
+
+    await until(is_explained)

@@ -101,6 +101,9 @@ version."""
 _EXPLANATIONS = {
     "database space exceeded": "out of space, refuses writes: compact and defragment etcd, then disarm its alarm",
     "user name is empty": "authentication is enabled: set --etcd-user and --etcd-password",
+    "certificate has expired": "its certificate, or that of its authority, has expired",
+    "CERTIFICATE_VERIFY_FAILED": "its certificate cannot be verified: set --etcd-ca to the authority that signed it",
+    "Hostname Verification Check failed": "its certificate is for another host than the one in --etcd",
 }
 """Advice for errors with unclear messages."""
 _CHANNEL_OPTIONS = (
@@ -415,7 +418,7 @@ def _token_refusal(reason: str) -> grpc.aio.AioRpcError:
 
 def _reason(endpoint: str, error: grpc.aio.AioRpcError) -> str:
     """Return the reason of a failure in one short line, for people."""
-    code, details = error.code(), (error.details() or "").strip()
+    code, details = error.code(), (error.details() or "").strip().removesuffix(": OK")
     for words, explanation in _EXPLANATIONS.items():
         if words in details:
             return f"{endpoint}: {explanation}"
