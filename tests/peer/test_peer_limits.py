@@ -124,14 +124,16 @@ async def test_a_node_that_was_paused_begins_no_write_whose_caller_may_have_give
     raw = await world.raw(n1)
     caller = Member("s1", "h:1", "h:1", "h:1", 1)
     raw.writer.write(encode_hello(Hello(PROTOCOL_MIN, PROTOCOL_MAX, "dev", frame_bytes_max(VALUE_MAX), caller)))
-    n1.paused_s = 3.0
+    await raw.frames(1)
     writes = [
         encode_request(call_id, Operation.WRITE, VERSION, allowance_ms, (b"%d" % allowance_ms, b"value"))
-        for call_id, allowance_ms in enumerate((2000, 4000))
+        for call_id, allowance_ms in enumerate((2000, 400_000))
     ]
     raw.writer.write(b"".join(writes))
-    assert (await raw.frames(2))[1].call_id == 1
-    assert n1.records == {b"4000": b"value"}
+    n1.pauses.tick(monotonic_s() - 3)
+    n1.pauses.tick(monotonic_s())  # After a pause, timers run before the loop reads.
+    await world.changes.until(lambda: n1.served)
+    assert n1.records == {b"400000": b"value"}
     assert n1.transport.counters.served["expired"] == 1
 
 

@@ -17,6 +17,7 @@ from zephyr.config import Settings, parse_address
 from zephyr.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
 from zephyr.limits import frame_bytes_max
 from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
+from zephyr.pauses import Pauses
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.peer.wire import (
@@ -80,7 +81,7 @@ class Node:
         self.refusals: list[tuple[NodeId, int]] = []
         self.call_id = 0
         self.in_call = False
-        self.paused_s = 0.0
+        self.pauses = Pauses()
         self.transport = self._transport()
 
     def _transport(self) -> PeerTransport:
@@ -91,7 +92,7 @@ class Node:
             replied=self._replied,
             failed=self._failed,
             dispatch=self._dispatch,
-            paused_s=lambda: self.paused_s,
+            pauses=self.pauses,
         )
         return PeerTransport(self.settings, host, random.Random(7))
 

@@ -305,6 +305,10 @@ class Link:
         unsent = self._unsent
         if connection is not self.connection or not connection.greeted or not connection.open:
             return
+        now_s = monotonic_s()
+        # A frame states the time that was left when it was queued, so the peer could not tell that it is overdue.
+        for call_id in [call_id for call_id in unsent if self._in_flight.get(call_id, now_s) < now_s]:
+            self._forget(call_id)
         if unsent and connection.writable and self._unsent_bytes <= WRITE_CHUNK_BYTES:
             connection.write(b"".join(unsent.values()))
             unsent.clear()
