@@ -91,6 +91,7 @@ async def test_a_client_that_sends_ten_mebibytes_before_it_reads_gets_its_answer
         (b"no http\r\n\r\n", b"HTTP/1.1 400 "),
         (b"GET /kv/a HTTP/1.1\r\nHost: h\r\nX: ", b"HTTP/1.1 431 "),
         (b"CONNECT h:1 HTTP/1.1\r\nHost: h\r\n\r\n", b"HTTP/1.1 404 "),
+        (b"CONNECT h:x HTTP/1.1\r\nHost: h\r\n\r\n", b"HTTP/1.1 404 "),
     ]
     async with serving() as served:
         for head, expected in heads:

@@ -183,6 +183,7 @@ async def test_a_refused_request_leaves_the_connection_usable():
         ("GET", "/cluster/explain", 404, "unknown-page"),
         ("GET", "/cluster/explain/", 404, "unknown-page"),
         ("OPTIONS", "*", 404, "unknown-page"),
+        ("GET", "*", 404, "unknown-page"),
         ("GET", "/readyz/", 404, "unknown-page"),
         ("GET", "/%6civez", 404, "unknown-page"),
         ("GET", "/kv/%", 400, "malformed-key"),
