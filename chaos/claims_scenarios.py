@@ -7,6 +7,9 @@ only one kind. In some runs, hints expire so early that most are lost, the nodes
 entries, or copying takes seconds, as with much data. Then all faults end, and every node gets in sync again. The
 clients read everything through every node, and a survey records what each node holds. `checkers` judges the history.
 
+With even seeds, one more client scans and flushes (`bulk_client`). Each flush is a new ring record, so the odd seeds
+cover long times without one.
+
 An acknowledged write survives the loss of one replica until the other replicas have copied it. So a node is killed only
 while all nodes are in sync. Pauses and cuts come at any time. A node that is evicted meanwhile loses its data, and the
 checkers count that.
@@ -24,7 +27,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from zephyr.chaos.checkers import Report, check
+from zephyr.chaos.bulk_client import BulkClient
+from zephyr.chaos.checkers import Facts, Report, Verdict, check
 from zephyr.chaos.cluster_scenarios import log_digest
 from zephyr.chaos.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.history import Run
@@ -148,6 +152,7 @@ class ClaimsRun(FaultyCluster):
         self.keys = [b"plain-%d" % number for number in range(PLAIN_KEYS)]
         self.keys += [b"deleted-%d" % number for number in range(DELETED_KEYS)]
         self.keys += [b"fleeting-%d" % number for number in range(FLEETING_KEYS)]
+        self._bulk = BulkClient(self.simulation) if seed % 2 == 0 else None
         self._written = 0
         self._value_bytes = VALUE_LARGE_BYTES if run.evicts else 0
         self._losses: list[float] = []
@@ -167,6 +172,8 @@ class ClaimsRun(FaultyCluster):
             simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
         for number in range(PROCESSES):
             simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
+        if self._bulk is not None:
+            self._bulk.start(WARM_S, FAULTS_END_S + CALM_S)
         if self.kinds:
             simulation.at(WARM_S + 1, self._next_fault)
         if self.kills:
@@ -180,7 +187,22 @@ class ClaimsRun(FaultyCluster):
         self._read_back()
         simulation.take_stock(self.keys)
         simulation.history.sort()
-        return check(simulation.history)
+        report = check(simulation.history)
+        report.verdicts += self._bulk_verdicts()
+        return report
+
+    def _bulk_verdicts(self) -> list[Verdict]:
+        if self._bulk is None:
+            return []
+        facts = Facts(self.simulation.history)
+
+        def keeps_data(from_s: float, until_s: float) -> bool:
+            return not facts.run.evicts and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
+
+        def has_one_ring(from_s: float, until_s: float) -> bool:
+            return not any(began_s <= until_s and from_s <= ended_s for began_s, ended_s in facts.divided)
+
+        return self._bulk.verdicts(keeps_data=keeps_data, has_one_ring=has_one_ring)
 
     def _wait_until_in_sync(self) -> None:
         simulation = self.simulation

@@ -8,7 +8,8 @@ again. These conditions must hold:
 - the ring of a node is never empty again;
 - a value that is read was written before;
 - `HEAL_MAX_S` after the last fault, all nodes are registered, and their rings are equal and contain all nodes;
-- after that, each node can read a value that was written through any node.
+- after that, each node can read a value that was written through any node;
+- scans and flushes run all the time, and after the faults they omit and leave no key (`bulk_client`).
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import hashlib
 import traceback
 from collections.abc import Callable
 
+from zephyr.chaos.bulk_client import BulkClient
 from zephyr.chaos.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.simulator import Simulation
 from zephyr.model import NO_RING, NodeId, Outcome, ReadRequest, RingVersion, WriteRequest
@@ -26,6 +28,8 @@ FAULTS_S = 60.0
 """Time for which faults are injected."""
 SETTLE_S = 30.0
 """Time after that for rounds of probes to find that UDP works again. Nodes with a bad local health probe slowly."""
+BULK_AFTER_S = 3.0
+"""Time for which scans and flushes are judged, once the rings are equal."""
 SAMPLE_S = 0.5
 """Time between two comparisons of the nodes' rings."""
 
@@ -56,6 +60,7 @@ class RandomRun(FaultyCluster):
         for step in range(int(FAULTS_S * 4)):
             simulation.at(2 + step / 4, self._client)
         simulation.at(SAMPLE_S, self._sample)
+        BulkClient(simulation).start(5, FAULTS_S)
         simulation.run_until(FAULTS_S + 1)
         self._heal()
         simulation.run_until(FAULTS_S + 1 + HEAL_MAX_S)
@@ -64,6 +69,7 @@ class RandomRun(FaultyCluster):
         self._check_authority()
         self._check_service()
         self._check_reads()
+        self._check_scans_and_flushes()
 
     def _fault(self) -> None:
         faults: list[Callable[[], None]] = [
@@ -120,6 +126,15 @@ class RandomRun(FaultyCluster):
                 outcome = read if isinstance(read, Outcome) else simulation.outcomes[read]
                 assert outcome.record is not None, f"read through {reader}: {outcome}"
                 assert outcome.record.endswith(value), f"read through {reader} another value"
+
+    def _check_scans_and_flushes(self) -> None:
+        simulation, bulk = self.simulation, BulkClient(self.simulation)
+        bulk.start(simulation.now_s, simulation.now_s + BULK_AFTER_S)
+        simulation.run_until(simulation.now_s + BULK_AFTER_S)
+        verdicts = bulk.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
+        assert any(verdict.judged for verdict in verdicts), "no scan was completed"
+        for verdict in verdicts:
+            assert not verdict.violations, verdict.violations[0].text
 
     def _check_reads(self) -> None:
         for key, request in self.reads:

@@ -243,11 +243,6 @@ class RecordedSimulation(Simulation):
         counts = (*node.hints.counts.values(), node.hints.pending)
         self.history.add(Sample(node.settings.id, self.now_s, node.view.version.hex(), node.view.owners, counts))
 
-    def is_running(self, node_id: NodeId) -> bool:
-        """Return whether a node runs and is not paused."""
-        simulated = self.nodes.get(node_id)
-        return simulated is not None and not simulated.stopped and self.now_s >= simulated.resumes_s
-
     def is_in_sync(self, node_ids: list[NodeId]) -> bool:
         """Return whether all these nodes run, use the same ring and are in sync. If so, record the recovery."""
         if not all(map(self.is_running, node_ids)):

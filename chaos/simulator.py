@@ -228,6 +228,11 @@ class Simulation:
         for after_s, action in waiting:
             self.at(self.now_s + after_s, action)
 
+    def is_running(self, node_id: NodeId) -> bool:
+        """Return whether a node runs and is not paused."""
+        simulated = self.nodes.get(node_id)
+        return simulated is not None and not simulated.stopped and self.now_s >= simulated.resumes_s
+
     def _is_paused(self, simulated: SimulatedNode, action: Callable[[], None], after_s: float = 0.0) -> bool:
         """Return whether a node is paused. If so, schedule the action for its end, in the order of arrival."""
         if self.now_s >= simulated.resumes_s:
