@@ -137,6 +137,14 @@ async def test_a_node_that_was_paused_begins_no_write_whose_caller_may_have_give
     assert n1.transport.counters.served["expired"] == 1
 
 
+async def test_a_request_that_was_queued_before_its_sender_was_paused_is_not_sent_late(world, monkeypatch):
+    n1, n2 = await world.node("n1"), await world.node("n2")
+    await n1.join(n2)
+    n1.send("n2", Operation.WRITE, b"key", b"old", timeout_s=10)
+    monkeypatch.setattr("zephyr.peer.link.monotonic_s", lambda: monotonic_s() + 11)
+    assert await n1.call("n2", Operation.READ, b"key") == (Status.OK, (None,))
+
+
 async def test_many_requests_of_one_caller_are_served_in_slices(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.connection.SERVED_SLICE", 10)
     n1, n2, n3 = [await world.node(node_id) for node_id in ("n1", "n2", "n3")]
