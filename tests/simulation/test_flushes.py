@@ -23,7 +23,7 @@ def ended(cluster: Cluster, begun: tuple[str, int]) -> Outcome:
     return cluster.simulation.outcomes[begun]
 
 
-@pytest.mark.parametrize("by", ["n1", "n5"])
+@pytest.mark.parametrize("by", ["n1", pytest.param("n5", marks=pytest.mark.thorough)])
 def test_flushed_keys_are_gone_at_every_replica_when_the_flush_is_answered(cluster, by):
     cluster.write_all(b"old")
     other = cluster.ask("n1", WriteRequest(b"other", b"stays"))
@@ -52,8 +52,8 @@ def reads_after(cluster: Cluster, duration_s: float) -> list[Outcome]:
 
 @pytest.mark.parametrize(
     "seed",
-    # With the first three, the test finds a flush that does not wait for silent members.
-    [0, 3, 7, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(20) if seed not in (0, 3, 7))],
+    # With 0, 3 and 7, the test finds a flush that does not wait for silent members.
+    [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 20))],
 )
 def test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back(seed):
     """Two of the five may own a quorum of a key. They lose etcd with the others, or only when the flush begins."""
@@ -138,7 +138,7 @@ def write_ahead_then_flush(cluster: Cluster, ahead_ms: int, between=lambda: None
     return key, simulation.now_s - began_s
 
 
-@pytest.mark.parametrize("ahead_ms", [100, 450])
+@pytest.mark.parametrize("ahead_ms", [100, pytest.param(450, marks=pytest.mark.thorough)])
 def test_a_flush_removes_a_write_from_a_clock_that_is_ahead_without_waiting_for_it(cluster, ahead_ms):
     key, took_s = write_ahead_then_flush(cluster, ahead_ms)
     assert took_s < 0.15

@@ -7,14 +7,12 @@ from simulated_cluster import IDS, Cluster
 
 from zephyr.model import ReadRequest, WriteRequest
 
-with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
 
-
-@with_and_without_etcd
-@pytest.mark.parametrize("founders", [2, 5])
+@pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
+@pytest.mark.parametrize("founders", [2, pytest.param(5, marks=pytest.mark.thorough)])
 def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settings, founders):
     for module in ("ring.ring", "membership.proposals", "membership.cluster", "readiness"):
-        monkeypatch.setattr(f"zephyr.{module}.MEMBERS_MAX", 3, raising=False)
+        monkeypatch.setattr(f"zephyr.{module}.MEMBERS_MAX", 3)
     cluster = Cluster(**settings)
     for group in (IDS[:founders], IDS[founders:]):
         for node_id in group:
