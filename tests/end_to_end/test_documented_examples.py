@@ -33,12 +33,13 @@ SHELL_EXAMPLES = [
     ("docs/http.md", "Flushing by prefix"),
     ("docs/http.md", "Cluster health"),
     ("docs/operations.md", "Previewing a change"),
+    ("docs/cli.md", "Keys in the shell"),
     ("docs/web-application.md", "Preventing a cache stampede"),
 ]
 SHELL = f"""
 set -euo pipefail
 curl() {{ command curl --silent --show-error --fail-with-body "$@"; }}
-zephyr() {{ {sys.executable} -m zephyr "$@"; }}
+zephyr() {{ "{sys.executable}" -m zephyr "$@"; }}
 """
 
 
