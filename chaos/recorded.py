@@ -30,7 +30,8 @@ from zephyr.chaos.history import (
 from zephyr.chaos.simulator import EPOCH_UNIX_MS, SimulatedNode, Simulation
 from zephyr.config import Settings
 from zephyr.events import CompleteRequest, Effect, Note, PublishView, Stop
-from zephyr.model import Failure, NodeId, Outcome, ReadRequest, WriteRequest
+from zephyr.membership.record import RingRecord
+from zephyr.model import NO_RING, Failure, NodeId, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_tombstone, record_value, record_version
 
@@ -80,6 +81,7 @@ class RecordedSimulation(Simulation):
         """Nodes that do not run -> the fault that ended them, and its time."""
         self._leaving_s: dict[str, float] = {}
         """Address of each life that was asked to leave -> time of that."""
+        self._digests: dict[object, str] = {}
         self.at(SAMPLE_S, self._sample_all)
 
     # --- faults -------------------------------------------------------------------------------------------
@@ -241,7 +243,15 @@ class RecordedSimulation(Simulation):
     def _sample(self, simulated: SimulatedNode) -> None:
         node = simulated.node
         counts = (*node.hints.counts.values(), node.hints.pending)
-        self.history.add(Sample(node.settings.id, self.now_s, node.view.version.hex(), node.view.owners, counts))
+        self.history.add(Sample(node.settings.id, self.now_s, self._digest(node.record), node.view.owners, counts))
+
+    def _digest(self, record: RingRecord | None) -> str:
+        """Return the digest of a ring. A record that only adds a flush keeps that of the record before it."""
+        if record is None:
+            return NO_RING.hex()
+        ring = record.created_unix_ms, record.places, record.shape, record.step, record.former
+        first = self._digests.setdefault(ring, record.version.hex())
+        return first if record.orders.flushes else record.version.hex()
 
     def is_in_sync(self, node_ids: list[NodeId]) -> bool:
         """Return whether all these nodes run, use the same ring and are in sync. If so, record the recovery."""
