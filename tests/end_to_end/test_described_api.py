@@ -30,6 +30,8 @@ from zephyr import readers
 from zephyr.api.openapi import document
 from zephyr.config import Settings
 
+pytestmark = pytest.mark.thorough
+
 EXAMPLES = 10
 """Random requests to each operation; those at the bounds, up to 150, come on top of them."""
 CHECKS = [
@@ -81,7 +83,6 @@ def session(lone_node) -> Iterator[requests.Session]:
         yield session
 
 
-@pytest.mark.thorough
 @DESCRIBED.exclude(path="/debug/events", method="GET").parametrize()  # It has no end.
 @settings(max_examples=EXAMPLES, deadline=None, suppress_health_check=list(HealthCheck))
 def test_every_answer_is_one_that_the_document_describes(case, lone_node, session):
