@@ -6,6 +6,7 @@ own, with their own memory, sockets and signals.
 
 from __future__ import annotations
 
+import atexit
 import multiprocessing
 import os
 import runpy
@@ -76,7 +77,10 @@ def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err
     os.environ.clear()
     os.environ.update(environment)
     sys.argv[1:] = arguments
-    runpy.run_module("zephyr", run_name="__main__")
+    try:
+        runpy.run_module("zephyr", run_name="__main__")
+    finally:
+        atexit._run_exitfuncs()  # multiprocessing skips them, and one of them writes the rest of the log.
 
 
 def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path) -> Any:

@@ -16,6 +16,7 @@ from collections import deque
 from pathlib import Path
 
 import pytest
+from waiting import WAIT_MAX_S
 
 from zephyr import __version__
 from zephyr.address_settings import DEFAULT_PORTS
@@ -162,10 +163,10 @@ def test_binary_values_pass_through_pipes_in_both_directions(node):
     node.will_answer(201)
     node.will_answer(200, value)
     command = [sys.executable, "-m", "zephyr"]
-    stored = subprocess.run([*command, "put", "key"], input=value, capture_output=True, timeout=30, check=False)
+    stored = subprocess.run([*command, "put", "key"], input=value, capture_output=True, timeout=WAIT_MAX_S, check=False)
     assert (stored.returncode, stored.stdout, stored.stderr) == (0, b"", b"")
     assert node.requests[0][2] == value
-    read = subprocess.run([*command, "get", "key"], capture_output=True, timeout=30, check=False)
+    read = subprocess.run([*command, "get", "key"], capture_output=True, timeout=WAIT_MAX_S, check=False)
     assert (read.returncode, read.stdout, read.stderr) == (0, value, b"")
 
 
@@ -175,14 +176,14 @@ def test_a_reader_that_goes_early_is_no_traceback(node):
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
         process.stdout.close()
         assert process.stderr.read() == b""
-        assert process.wait(timeout=30) == 1
+        assert process.wait(timeout=WAIT_MAX_S) == 1
 
 
 def test_a_full_disk_is_one_line(node):
     node.will_answer(200, b"x" * (1 << 20))
     command = [sys.executable, "-m", "zephyr", "get", "key"]
     with Path("/dev/full").open("wb") as full:
-        result = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=30, check=False)
+        result = subprocess.run(command, stdout=full, stderr=subprocess.PIPE, timeout=WAIT_MAX_S, check=False)
     assert (result.returncode, result.stderr) == (1, b"zephyr: the disk is full: the output is not complete\n")
 
 
@@ -237,7 +238,7 @@ def test_put_sends_value_type_ttl_and_quorum(node, capfdbinary):
 def test_put_reads_stdin_when_there_is_no_value(arguments, node):
     node.will_answer(201)
     command = [sys.executable, "-m", "zephyr", *arguments]
-    subprocess.run(command, input=b"\x00\xff", capture_output=True, timeout=30, check=True)
+    subprocess.run(command, input=b"\x00\xff", capture_output=True, timeout=WAIT_MAX_S, check=True)
     assert node.requests[0][2] == b"\x00\xff"
 
 
@@ -725,7 +726,9 @@ def test_reading_a_value_imports_nothing_a_node_needs(node):
         "slow = {'aiohttp', 'asyncio', 'rich', 'grpc', 'uvloop', 'zephyr.node', 'zephyr.runtime'} & set(sys.modules)\n"
         "sys.exit(', '.join(sorted(slow)) or None)"
     )
-    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=30, check=False)
+    result = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=WAIT_MAX_S, check=False
+    )
     assert (result.returncode, result.stdout, result.stderr) == (0, "value", "")
 
 
@@ -880,7 +883,7 @@ def test_ctrl_c_ends_following_without_a_complaint():
         )
         command = [sys.executable, "-c", as_in_a_terminal, "events", "-f", "--url", url]
         with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
-            server.settimeout(30)
+            server.settimeout(WAIT_MAX_S)
             connection, _ = server.accept()
             with connection:
                 connection.recv(65536)
@@ -889,7 +892,7 @@ def test_ctrl_c_ends_following_without_a_complaint():
                 assert process.stdout.readline().startswith(b"time")
                 assert process.stdout.readline().decode() == EVENT_LINE + "\n", "at once, though more is to come"
                 process.send_signal(signal.SIGINT)
-                assert process.wait(timeout=30) == 0
+                assert process.wait(timeout=WAIT_MAX_S) == 0
                 assert process.stderr.read() == b""
 
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 from name_server import name_server
-from waiting import until
+from waiting import WAIT_MAX_S, until
 
 from zephyr.gossip import dns
 from zephyr.gossip.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
@@ -163,7 +163,7 @@ async def test_a_silent_server_is_waited_for_no_longer_than_the_bound(monkeypatc
             "seed slow.test:7946: no answer about slow.test within 0.05 s",
             "seed srv:_slow._udp.test: no answer about _slow._udp.test within 0.05 s",
         )
-        assert server.queries
+        await until(lambda: server.queries)
 
 
 async def test_no_resolver_is_kept_between_lookups():
@@ -182,7 +182,7 @@ async def test_closing_ends_the_lookups_under_way():
         server.is_silent = True
         resolver = Resolver(server.make_resolver)
         lookup = asyncio.create_task(resolver.addresses("slow.test"))
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(WAIT_MAX_S):
             while not server.queries:  # noqa: ASYNC110  # no callback announces it
                 await asyncio.sleep(0.001)
             await resolver.close()
