@@ -96,6 +96,7 @@ def children(process):
     return [int(pid) for pid in Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()]
 
 
+@pytest.mark.thorough
 def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
     with node("--processes", "2", "--shutdown-delay", "1s") as machine:
         block_until(lambda: machine.log.text().count("version=") == 2)
@@ -107,6 +108,7 @@ def test_a_sigterm_to_every_process_as_systemd_sends_it_drains_all_members():
         assert machine.wait(WAIT_MAX_S) == 0
 
 
+@pytest.mark.thorough
 def test_the_exit_of_an_inherited_child_is_ignored():
     with node("--processes", "2", program=after("os.fork() or os._exit(2)")) as machine:
         block_until(lambda: machine.poll() is not None or get(machine.http, "/healthz")[0] == 200)

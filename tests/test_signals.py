@@ -23,6 +23,7 @@ def test_repeated_sigterms_do_not_abort_the_drain():
         assert process.log.text().count("drain_timeout_s") == 1
 
 
+@pytest.mark.thorough
 def test_sigint_aborts_the_drain():
     with node("--shutdown-delay", "60s", "--drain-timeout", "100s") as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)

@@ -47,6 +47,7 @@ def test_a_killed_node_is_known_at_once_and_out_after_the_grace():
         assert item.requests == pytest.approx(10 * (1 + times.equal_s + times.back_s), abs=4)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", ["pause-one", "disconnect-one"])
 def test_a_silent_node_is_out_when_its_lease_is_over_at_the_latest(name):
     report = play(SCENARIOS[name])
@@ -78,6 +79,7 @@ def test_a_wiped_etcd_is_whole_again_only_when_every_node_has_seen_it():
     assert sum(b"/members/" in key for key in driver.simulation.etcd.pairs) == NODES
 
 
+@pytest.mark.thorough
 def test_the_same_seed_is_the_same_run_to_the_byte():
     logs = []
     for seed in (1, 1, 2):
@@ -87,6 +89,7 @@ def test_the_same_seed_is_the_same_run_to_the_byte():
     assert logs[0] == logs[1] != logs[2]
 
 
+@pytest.mark.thorough
 def test_a_fault_lasts_as_long_as_requested():
     seen = []
 
@@ -112,6 +115,7 @@ def test_a_condition_that_misses_the_limit_is_named_and_ends_the_run():
     assert report.document()["repetitions"][0]["out_s"] is None
 
 
+@pytest.mark.thorough
 def test_a_cluster_that_is_not_mended_is_not_whole():
     async def forget(episode: Episode) -> None:
         await episode.inject(episode.driver.kill(episode.victim))
@@ -139,6 +143,7 @@ def test_equal_rings_are_not_enough_where_a_node_is_not_ready():
     assert [item.missed for item in report.repetitions] == [["back and in sync"]]
 
 
+@pytest.mark.thorough
 def test_failed_requests_are_counted_and_listed():
     async def kill_most(episode: Episode) -> None:
         victims = [episode.victim, *episode.survivors[:1]]
@@ -216,6 +221,7 @@ def test_a_fault_that_cannot_be_made_ends_the_run_and_closes_the_cluster():
     assert closed == [True]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("at_s", [0.2, 3.0, 5.9])
 def test_a_signal_closes_the_cluster_before_the_run_ends(at_s):
     """Seconds from the fault on: it is out of the rings after five and a half."""

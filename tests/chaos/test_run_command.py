@@ -156,6 +156,7 @@ def test_the_list_shows_which_drivers_support_each_scenario(run_command):
     assert document["scenarios"][2]["drivers_as_root"] == ["process"]
 
 
+@pytest.mark.thorough
 def test_a_terminal_has_a_line_a_node_that_changes_in_its_place():
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "rb", buffering=0) as screen:

@@ -113,6 +113,7 @@ async def test_thirty_seconds_without_etcd_fail_no_request_and_change_no_ring(st
     assert await ring_changes(cluster) == before
 
 
+@pytest.mark.thorough
 async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster, under_load):
     cluster = await start_cluster(5)
     before = await ring_changes(cluster)

@@ -8,7 +8,7 @@ import random
 import pytest
 
 
-@pytest.mark.parametrize("value_max", ["1KiB", "64KiB"])
+@pytest.mark.parametrize("value_max", ["1KiB", pytest.param("64KiB", marks=pytest.mark.thorough)])
 async def test_batches_and_pages_of_keys_work_where_values_are_small(start_cluster, value_max):
     cluster = await start_cluster(3, "--value-max", value_max)
     value = base64.b64encode(bytes(700 if value_max == "1KiB" else 1500)).decode()

@@ -12,7 +12,7 @@ from zephyr.chaos.report import percentile, tables, wilson
 from zephyr.chaos.simulate import PLANS, cases, replay_command
 
 PLAN_SEEDS = (
-    pytest.param(4, marks=pytest.mark.timeout(400)),
+    pytest.param(4, marks=[pytest.mark.thorough, pytest.mark.timeout(400)]),
     pytest.param(1000, marks=[pytest.mark.chaos, pytest.mark.timeout(1800)]),
 )
 """Pure computation; the bounds are for a run that hangs, on any machine."""
@@ -121,6 +121,7 @@ def test_all_join_through_seeds_that_are_names():
     assert all(len(node.host.connections) == 9 for node in world.running())
 
 
+@pytest.mark.thorough
 def test_idle_nodes_send_two_packets_a_period_however_many_they_are():
     few, many = (values(f"idle,nodes={nodes}")["packets_node_period"] for nodes in (10, 100))
     assert few == pytest.approx(2.0, rel=0.1)
@@ -139,6 +140,7 @@ def test_every_connection_is_kept_up_to_a_size_and_a_few_beyond():
     assert len({tuple(sorted(node.links)) for node in large.running()}) > 60, "each chooses for itself"
 
 
+@pytest.mark.thorough
 def test_the_chosen_connections_follow_the_live_members():
     world = GossipWorld(1)
     nodes = world.converged_start(72)
@@ -174,6 +176,7 @@ def test_lifeguard_spares_a_member_that_plain_swim_loses():
     assert values(f"{cell},lifeguard=False,connections=False")["false_deaths"] > 0
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("text", ["plan,seed=3", "crash,nodes=20", "partition,nodes=8,refusing=True"])
 def test_the_same_seed_gives_the_same_run_to_the_byte(text):
     first, second = (run_case(parse_case(text), "lines") for _ in range(2))
@@ -227,6 +230,7 @@ def test_percentiles_are_values_that_occurred():
     assert percentile([], 0.5) == float("inf")
 
 
+@pytest.mark.thorough
 def test_tables_show_failures_and_compare_the_arms_of_lifeguard():
     runs = [run_case(case) for case in cases("lifeguard", 1, [5], "lan")[:3]]
     first, second, third = tables(runs)

@@ -58,6 +58,7 @@ def test_a_dead_member_is_sent_nothing_and_leaves_the_ring(cluster):
     assert set(map(tuple, cluster.rings().values())) == {("n1", "n3", "n4", "n5")}
 
 
+@pytest.mark.thorough
 def test_a_member_that_leaves_without_reaching_etcd_is_removed_at_once(cluster):
     cluster.cut_from_etcd("n2")
     cluster.wait(3)
@@ -66,6 +67,7 @@ def test_a_member_that_leaves_without_reaching_etcd_is_removed_at_once(cluster):
     assert cluster.rings()["n1"] == ["n1", "n3", "n4", "n5"]
 
 
+@pytest.mark.thorough
 def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
     cluster.simulation.leave("n2")
     cluster.wait(SETTINGS.shutdown_delay - 3.5)
@@ -77,6 +79,7 @@ def test_a_leaving_node_serves_until_its_shutdown_delay_is_over(cluster):
     assert cluster.simulation.nodes["n2"].stopped == "left the cluster"
 
 
+@pytest.mark.thorough
 def test_a_node_that_hears_nobody_does_not_remove_the_next_life_of_a_member_that_left(cluster):
     cluster.simulation.leave("n2")
     cluster.wait(0.5)
@@ -89,6 +92,7 @@ def test_a_node_that_hears_nobody_does_not_remove_the_next_life_of_a_member_that
     assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 2, "n2 left and joined again"
 
 
+@pytest.mark.thorough
 def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     assert cluster.node("n1").eviction_objection("n3") == ""
     assert cluster.node("n1").eviction_objection("n7") == "n7 is not in the ring"
@@ -99,6 +103,7 @@ def test_an_operator_removes_a_member_and_it_joins_again(cluster):
     assert record.place("n3").since > record.place("n1").since, "it has a new place"
 
 
+@pytest.mark.thorough
 def test_nodes_that_start_together_are_added_in_one_change(cluster):
     for node_id in ("n6", "n7", "n8"):
         cluster.simulation.start(node_id)
@@ -150,6 +155,7 @@ def test_a_member_that_cannot_register_keeps_its_place(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_node_cut_from_etcd_alone_learns_from_its_peers_that_a_member_was_removed(cluster):
     cluster.cut_from_etcd("n3")
     cluster.wait(10)
@@ -168,6 +174,7 @@ def test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended(clus
     assert cluster.ask("n1", WriteRequest(b"key", b"value")).failure is None
 
 
+@pytest.mark.thorough
 def test_a_removed_member_is_forgotten_in_time():
     cluster = Cluster(dead_memory=30.0).started()
     cluster.simulation.crash("n2")
@@ -181,6 +188,7 @@ def test_a_removed_member_is_forgotten_in_time():
 # --- the life of a cluster ----------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_a_restart_is_no_change_of_the_ring(cluster):
     cluster.keys = [b"key-%d" % number for number in range(100)]
     cluster.write_all(b"value")
@@ -210,6 +218,7 @@ def hear_only_each_other(cluster: Cluster, *ids: str) -> None:
     simulation._send_packet, simulation._open_stream = send_packet_within, open_stream_within
 
 
+@pytest.mark.thorough
 def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
     cluster = Cluster()
     for node_id in IDS[:3]:
@@ -229,6 +238,7 @@ def test_a_restarted_node_that_gets_no_place_in_the_ring_is_not_ready():
     assert cluster.node("n1").readiness() == ()
 
 
+@pytest.mark.thorough
 def test_a_new_node_is_ready_when_it_is_in_the_ring_and_not_before(cluster):
     cluster.simulation.start("n6")
     while cluster.node("n6").readiness():
@@ -248,6 +258,7 @@ def test_a_cluster_that_stopped_as_a_whole_is_back_when_its_nodes_are(cluster):
     assert all(cluster.node(node_id).readiness() == () for node_id in IDS)
 
 
+@pytest.mark.thorough
 def test_a_node_that_restarts_keeps_members_that_are_cut_off_from_etcd(cluster):
     cluster.simulation.settings = replace(cluster.simulation.settings, join=())
     cluster.cut_from_etcd(*IDS[1:])
@@ -258,6 +269,7 @@ def test_a_node_that_restarts_keeps_members_that_are_cut_off_from_etcd(cluster):
     assert cluster.ring_of_all() == IDS
 
 
+@pytest.mark.thorough
 def test_members_that_do_not_come_back_after_a_stop_are_removed(cluster):
     for node_id in IDS:
         cluster.simulation.crash(node_id)
@@ -270,6 +282,7 @@ def test_members_that_do_not_come_back_after_a_stop_are_removed(cluster):
     assert cluster.rings() == dict.fromkeys(IDS[:2], IDS[:2])
 
 
+@pytest.mark.thorough
 def test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left(cluster):
     for node_id in IDS:
         cluster.simulation.crash(node_id)
@@ -283,6 +296,7 @@ def test_nodes_with_new_names_take_over_a_ring_of_which_nobody_is_left(cluster):
     assert cluster.node("m2").readiness() == ()
 
 
+@pytest.mark.thorough
 def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
     for node_id in IDS:
         cluster.simulation.leave(node_id)
@@ -295,6 +309,7 @@ def test_a_cluster_restarts_at_once_after_all_its_members_left(cluster):
     assert cluster.rings()["m1"] == ["m1"]
 
 
+@pytest.mark.thorough
 def test_replicas_change_when_every_member_wants_so(cluster):
     cluster.simulation.settings = replace(cluster.simulation.settings, replicas=2)
     for node_id in IDS:
@@ -395,6 +410,7 @@ def test_a_drained_member_stays_out_when_it_restarts_until_an_operator_ends_that
     assert cluster.ring_of_all() == IDS
 
 
+@pytest.mark.thorough
 def test_without_etcd_a_member_is_drained_too():
     cluster = Cluster(etcd=())
     for node_id in IDS:

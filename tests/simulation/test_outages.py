@@ -32,6 +32,7 @@ def test_a_wiped_etcd_gets_the_ring_back(cluster, is_away):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_wiped_etcd_that_only_one_member_reaches_changes_no_ring(cluster):
     cluster.etcd_fails()
     cluster.wait(20)
@@ -323,6 +324,7 @@ def test_blocked_udp_at_all_changes_no_ring_and_the_dead_leave_it(cluster):
     assert set(cluster.authorities().values()) == {"both"}
 
 
+@pytest.mark.thorough
 def test_blocked_udp_at_one_node_changes_no_ring(cluster):
     cluster.simulation.udp_blocked = {"n2": True}
     cluster.wait(60)
@@ -330,6 +332,7 @@ def test_blocked_udp_at_one_node_changes_no_ring(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_an_outage_of_etcd_where_udp_is_blocked_stops_nobody(cluster):
     cluster.simulation.udp_blocked = dict.fromkeys(IDS, True)
     cluster.wait(60)

@@ -102,6 +102,7 @@ def test_an_owner_that_missed_a_write_gets_it_when_it_is_back(cluster):
     assert (cluster.hints("delivered"), cluster.hints("pending")) == (1, 0)
 
 
+@pytest.mark.thorough
 def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     alive, *gone = owners = cluster.owners(key)
@@ -126,6 +127,7 @@ def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(clus
     assert cluster.hints("pending") == 0
 
 
+@pytest.mark.thorough
 def test_hints_for_a_dead_owner_go_to_the_node_that_takes_its_place(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     dead = cluster.owners(key)[0]
@@ -299,6 +301,7 @@ def scanned(cluster: Cluster, prefix: bytes, limit: int) -> list[bytes]:
     return keys
 
 
+@pytest.mark.thorough
 def test_a_listing_has_every_key_once_and_no_deleted_one(cluster):
     names = [b"user:%d" % number for number in range(60)] + [b"other:%d" % number for number in range(20)]
     for name in names:

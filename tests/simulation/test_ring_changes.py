@@ -32,6 +32,7 @@ def copies(cluster: Cluster, key: bytes) -> int:
     return sum(cluster.node(owner).store.peek(slot, key, 0) is not None for owner in owners)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", SEEDS)
 def test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request(seed):
     cluster = Cluster(seed)
@@ -71,6 +72,7 @@ def test_five_of_ten_nodes_that_stop_at_once_hand_over_what_they_hold(seed):
     assert {copies(cluster, key) for key in cluster.keys} == {3}
 
 
+@pytest.mark.thorough
 def test_a_newcomer_that_dies_while_it_copies_ends_the_change_and_costs_nothing(cluster):
     cluster.keys = [b"key-%d" % number for number in range(300)]
     cluster.write_all(b"value")

@@ -51,6 +51,7 @@ def world(request) -> World:
     return World(*IDS, etcd=request.param)
 
 
+@pytest.mark.thorough
 def test_the_node_that_was_there_first_stays_however_often_the_other_one_starts(world):
     changes = {host: item.node.ring_change_count for host, item in world.nodes.items()}
     for pause_s in (HEARD_S, HEARD_S, 0.01, 0.1, 3.0, SETTLED_S):
@@ -125,6 +126,7 @@ def test_a_lone_node_stays_when_the_other_node_with_its_id_has_no_other_seed(etc
     assert not world.nodes["n3"].node.readiness()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("ids", [IDS, ["n3"]], ids=["five", "alone"])
 def test_the_first_node_stays_when_its_lease_ended_and_the_other_one_is_registered(ids):
     world = World(*ids, etcd=True)

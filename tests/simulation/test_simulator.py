@@ -122,6 +122,7 @@ def test_a_restarted_node_takes_its_id_over_and_keeps_its_place():
     assert simulation.nodes["n1"].node.view.version == before
 
 
+@pytest.mark.thorough
 def test_a_calm_cluster_publishes_no_new_view():
     simulation = cluster()
     simulation.run_until(simulation.now_s + 5)
@@ -150,6 +151,7 @@ def test_an_etcd_outage_changes_no_ring_and_fails_no_request():
     assert simulation.nodes["n1"].node.view.etcd.state == "connected"
 
 
+@pytest.mark.thorough
 def test_a_wiped_etcd_changes_no_ring_and_has_all_members_back_within_five_seconds():
     simulation = cluster()
     changes = [item.node.ring_change_count for item in simulation.nodes.values()]
@@ -173,6 +175,7 @@ def test_a_wipe_that_the_watch_cannot_see_is_found_by_the_check():
     assert_equal_rings(simulation, IDS)
 
 
+@pytest.mark.thorough
 def test_when_all_leases_end_while_etcd_is_cut_off_no_ring_changes():
     simulation = cluster()
     changes = {node_id: item.node.ring_change_count for node_id, item in simulation.nodes.items()}
@@ -212,6 +215,7 @@ def test_without_etcd_at_the_start_a_node_says_so_and_is_not_ready():
     assert not simulation.nodes["n1"].node.readiness()
 
 
+@pytest.mark.thorough
 def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     simulation = cluster()
     simulation._handle(simulation.nodes["n3"], LeaveRequested(0))
@@ -221,6 +225,7 @@ def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
         assert owners(simulation, node_id) == ["n1", "n2", "n4", "n5"]
 
 
+@pytest.mark.thorough
 def test_a_request_through_a_node_with_an_older_ring_waits_for_the_newer_one():
     simulation = cluster(replicas=1)
     simulation.nodes["n1"].etcd_line_s = simulation.now_s + 2.6  # Its watch is late, and it does not compare.
@@ -268,6 +273,7 @@ def test_random_seeds_hold():
     assert not failures, "\n".join(failures[:10])
 
 
+@pytest.mark.thorough
 def test_a_seed_holds_and_gives_the_same_log_to_the_byte():
     first, second = RandomRun(3, 5), RandomRun(3, 5)
     first.run()
