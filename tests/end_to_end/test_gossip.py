@@ -188,7 +188,7 @@ ELSEWHERE = ["--host", "127.0.0.9", "--http", "8080", "--peer", "7846", "--gossi
         ([], b"no key", "line 1: not base64"),
         ([], b"", "no key in it"),
         ([], b"\xff\xfe", "no key in it"),
-        ([], b"\xff\x00\x81", "line 1"),
+        ([], b"\xff\x00\x81", "it is not text in a known encoding"),
         (["--gossip-keyring", "/nowhere/keys"], None, "cannot read /nowhere/keys: No such file or directory"),
         (["--gossip-keyring", "/"], None, "cannot read /: Is a directory"),
     ],
