@@ -71,7 +71,8 @@ def test_the_answer_to_a_batch_of_reads_fits_into_a_frame_that_a_peer_reads(repl
 
 
 def test_a_page_of_the_longest_keys_fits_into_a_frame_that_a_peer_reads(replica):
-    status, payload = Survey(SETTINGS, replica, ask_for_ring=lambda *_: None).serve_list((0, b"", 2048, b"", 1000), NOW)
+    survey = Survey(SETTINGS, replica, ask_for_ring=lambda *_: None)
+    status, payload = survey.serve_list((0, b"", 2048, b"", 1000), replica.version, NOW)
     assert status == Status.OK
     assert len(payload[0]) > 100
     assert len(encode_reply(1, status, payload)) <= SMALLEST
