@@ -36,6 +36,7 @@ from zephyr.redact import redact
 CONTRACT = Contract(config.Settings(id="n1"))
 MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")
 RING_VERSION = bytes(RING_VERSION_BYTES)
+SETTING_OF_KIND = {spec.kind: name for name, spec in config.SPECS.items()}
 
 
 def batch(data: bytes) -> bool:
@@ -68,7 +69,7 @@ def typed_value(data: bytes) -> bool:
         with contextlib.suppress(ValueError):
             values.append(reader(text))
     assert all(math.isfinite(value) for value in values if isinstance(value, float))
-    for name in config.SPECS:
+    for name in SETTING_OF_KIND.values():
         with contextlib.suppress(ConfigError):
             config.format_value(config.SPECS[name], config.parse_setting(name, text))
     redact(text)
@@ -216,6 +217,10 @@ def registration(data: bytes) -> bool:
     return True
 
 
+COSTLY_PIECES = (b'\\"', b"%41", b"[", b'{"a":', b"\x91", b"0", b" ", b"\n", b"/", b"a.", b"a,")
+"""Escapes, nesting and separators. They add no coverage inside C code, so a minimised corpus loses them."""
+
+
 class FuzzTarget(NamedTuple):
     accepts: Callable[[bytes], bool]
     seeds: list[bytes]
@@ -224,8 +229,11 @@ class FuzzTarget(NamedTuple):
 
     def stretched(self, data: bytes, rng: random.Random) -> bytes:
         """Repeat a short piece, and sometimes drop the rest. Coverage alone never finds super-linear costs."""
+        data = rng.choice((data, rng.choice(self.seeds)))
         start = rng.randrange(len(data) + 1)
-        piece = data[start : start + rng.choice((1, 1, 2, 2, 3, 4, 8, 32))] or b" "
+        piece = data[start : start + rng.choice((1, 1, 2, 2, 3, 4, 8, 32))]
+        if not piece or rng.random() < 0.5:
+            piece = rng.choice(COSTLY_PIECES)
         repeated = piece * ((self.stretched_bytes - len(data)) // len(piece))
         return data[:start] + repeated + rng.choice((data[start:], data[start:], b""))
 
