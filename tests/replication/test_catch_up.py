@@ -159,6 +159,7 @@ def test_a_restarted_node_has_everything_again():
     assert_complete(cluster)
 
 
+@pytest.mark.thorough
 def test_one_after_the_other_may_die_and_nothing_is_lost():
     cluster = filled("n1", "n2", "n3", "n4", "n5", "n6")
     for victim, rest in (("n1", "23456"), ("n4", "2356"), ("n6", "235")):
@@ -267,6 +268,7 @@ def expiring(cluster: Cluster, key: bytes, second: float, *, missed_by: str) -> 
 
 
 @pytest.mark.parametrize("is_expired", [True, False])
+@pytest.mark.thorough
 def test_a_value_that_expired_does_not_come_back_from_an_owner_that_missed_it(is_expired):
     cluster = Cluster("n1", "n2", "n3", "n4")
     keys = [key for key in KEYS if cluster.owners(key)[0] != "n1"]
@@ -476,6 +478,7 @@ def test_a_node_that_restarts_during_a_ring_change_also_fetches_its_slots_of_bef
     assert [key for key in owned if again.value(key) is None] == []
 
 
+@pytest.mark.thorough
 def test_slots_that_only_newcomers_own_are_fetched_from_earlier_owners_after_any_refetch():
     old = ("n1", "n2", "n3", "n4", "n5", "n6")
     cluster = filled(*old, replicas=2)

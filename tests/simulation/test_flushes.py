@@ -74,6 +74,7 @@ def test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back(seed):
     assert [cluster.node(node_id).store.items for node_id in IDS] == [0] * 5, "nothing comes back later"
 
 
+@pytest.mark.thorough
 def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster):
     cluster.split("n5")
     cluster.cut_from_etcd("n5")
@@ -98,6 +99,7 @@ def test_a_flush_is_refused_while_etcd_is_away_and_unknown_when_it_goes_away_mea
     assert cluster.read_all("n1") == []
 
 
+@pytest.mark.thorough
 def test_a_flush_during_a_change_of_the_ring_is_answered_and_holds(cluster):
     cluster.write_all(b"old")
     cluster.simulation.start("n6")

@@ -9,7 +9,8 @@ from zephyr.model import ReadRequest, WriteRequest
 
 
 @pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
-@pytest.mark.parametrize("founders", [2, pytest.param(5, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("founders", [2, 5])
+@pytest.mark.thorough
 def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settings, founders):
     for module in ("ring.ring", "membership.proposals", "membership.cluster", "readiness"):
         monkeypatch.setattr(f"zephyr.{module}.MEMBERS_MAX", 3)

@@ -22,7 +22,8 @@ def scan(cluster: Cluster, node_id: str) -> ScanPage:
     return cluster.simulation.surveys[asked]
 
 
-@pytest.mark.parametrize("without_etcd", [pytest.param((), marks=pytest.mark.thorough), ("n1",)])
+@pytest.mark.thorough
+@pytest.mark.parametrize("without_etcd", [(), ("n1",)])
 def test_scans_neither_fail_nor_omit_keys_while_five_nodes_grow_to_ten(cluster, without_etcd):
     cluster.keys = sorted(KEYS, key=key_slot)[:100]
     cluster.write_all(b"value")
