@@ -21,18 +21,23 @@ from zephyr.clock import monotonic_s
 
 PAUSE_MIN_S = 0.25
 """A longer time between two calls of `Pauses.tick` is a pause."""
+CATCH_UP_MAX_S = 5.0
+"""Data that is read this long after a pause is not charged with it. A busy socket may never be empty, and all short
+pauses of its life would add up."""
 
 
 class Pauses:
     """The total length of the pauses of this process. It counts from the first `tick` on."""
 
-    __slots__ = ("_awake_s", "_total_s", "polled_s")
+    __slots__ = ("_awake_s", "_total_s", "caught_up_s", "polled_s")
 
     def __init__(self) -> None:
         self._awake_s = inf
         self._total_s = 0.0
         self.polled_s = 0.0
         """The reading from before the loop last polled all sockets."""
+        self.caught_up_s = 0.0
+        """The reading of `CATCH_UP_MAX_S` ago."""
 
     def tick(self, now_s: float) -> None:
         """Note that the loop turns."""
@@ -46,10 +51,14 @@ class Pauses:
             self._awake_s = now_s
             loop = asyncio.get_running_loop()
             loop.call_soon(loop.call_soon, self._on_polled, self._total_s)  # The loop polls between the two callbacks.
+            loop.call_later(CATCH_UP_MAX_S, self._on_caught_up, self._total_s)
         return self._total_s
 
     def _on_polled(self, total_s: float) -> None:
         self.polled_s = total_s
+
+    def _on_caught_up(self, total_s: float) -> None:
+        self.caught_up_s = total_s
 
 
 class Backlog:
@@ -73,7 +82,7 @@ class Backlog:
     @property
     def reading_s(self) -> float:
         """The reading of `Pauses` from before the data that is read now can have arrived."""
-        return self._pauses.polled_s if self.held_s is None else self.held_s
+        return self._pauses.polled_s if self.held_s is None else max(self.held_s, self._pauses.caught_up_s)
 
     def update(self, *, is_unfinished: bool = False) -> None:
         """Note a read. `is_unfinished`: it ended inside a message, or the loop no longer polls this socket."""

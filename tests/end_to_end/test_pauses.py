@@ -26,6 +26,7 @@ class Wire:
         self._socket = stack.enter_context(socket.create_connection(parse_address(node.http), WAIT_MAX_S))
         self._file = stack.enter_context(self._socket.makefile("rb"))
         self.send = self._socket.sendall
+        self.rest = self._file.read
 
     def response(self) -> tuple[int, bytes]:
         status = int(self._file.readline().split()[1])
@@ -44,7 +45,7 @@ def connect():
 
 def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_node, connect):
     repeated, pipeline, halved, patient, idle = kept = [connect(lone_node) for _ in range(5)]
-    unused = connect(lone_node)
+    unused, endless = connect(lone_node), connect(lone_node)
     put = request("PUT", "/kv/key", b"old")
     for wire in kept:
         block_until(lambda wire=wire: wire.ask("PUT", "/kv/key", b"new")[0] == 204)
@@ -53,7 +54,8 @@ def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_no
     lone_node.signal(signal.SIGSTOP)
     try:
         repeated.send(put)
-        pipeline.send(put * 100)
+        pipeline.send(put * 20)
+        endless.send(put * 200)
         patient.send(request("PUT", "/kv/patient?timeout=60s", b"value"))
         others = [put] * 50 + [
             request("DELETE", "/kv/key"),
@@ -69,10 +71,11 @@ def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_no
         time.sleep(PAUSE_S)
     finally:
         lone_node.signal(signal.SIGCONT)
-    responses = [wire.response() for wire in (repeated, *unaccepted, *[pipeline] * 100)]
+    responses = [wire.response() for wire in (repeated, endless, *unaccepted, *[pipeline] * 20)]
     halved.send(put[-1:])
     responses.append(halved.response())
     assert {(status, b"deadline-passed" in body) for status, body in responses} == {(503, True)}
+    assert endless.rest() == b"", "a pipeline whose old and new requests cannot be told apart is closed"
     assert patient.response()[0] == 201
     for wire in (*kept, unused, unaccepted[0], connect(lone_node)):
         assert wire.ask("GET", "/kv/key") == (200, b"new")
