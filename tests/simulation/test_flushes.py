@@ -173,3 +173,10 @@ def test_a_clock_far_ahead_does_not_make_a_flush_remove_later_writes(cluster):
     assert ended(cluster, flush(cluster, "n1")).failure is None
     cluster.write_all(b"new")
     assert cluster.read_all("n3") == []
+
+
+def test_a_flush_does_not_carry_the_fastest_clock_beyond_the_reach_of_the_slowest(cluster):
+    cluster.simulation.clock_offsets_ms |= {"n2": 490, "n3": -200}
+    assert ended(cluster, flush(cluster, "n1")).failure is None
+    asked = [cluster.simulation.submit("n3", WriteRequest(key, b"new")) for key in KEYS]
+    assert [ended(cluster, item).failure for item in asked] == [None] * len(KEYS)

@@ -95,10 +95,12 @@ class FlushVersions:
                 effects.append(CompleteRequest(request_id, Outcome(Failure.UNKNOWN, detail)))
                 del self._rounds[request_id]
                 continue
-            if missing and waited_s < WAIT_MAX_S:
+            clocks_ms = list(item.clocks_ms.values())
+            # The slowest member would refuse a version from the fastest clock, and all later writes with it.
+            is_spread = max(clocks_ms, default=0) - min(clocks_ms, default=0) >= CLOCK_DRIFT_MAX_MS
+            if (missing or is_spread) and waited_s < WAIT_MAX_S:
                 effects += self._ask(item, missing, now)
                 continue
-            clocks_ms = list(item.clocks_ms.values())
             if missing:
                 clocks_ms.append(version_unix_ms(request.version) + CLOCK_DRIFT_MAX_MS)
             version = max(request.version, version_after(max(clocks_ms, default=0)))
