@@ -38,7 +38,7 @@ def advice_of(error: Exception) -> str:
 _QUOTE_PAIRS = ('""', "''", "\u201c\u201d", "\u2018\u2019")
 TRUE_WORDS = frozenset({"true", "t", "yes", "y", "on", "enabled", "1"})
 FALSE_WORDS = frozenset({"false", "f", "no", "n", "off", "disabled", "0"})
-NO_TTL_WORDS = ("none", "never")
+NO_TTL_WORDS = ("none", "never", "null")
 
 
 def unquoted(text: str) -> str:
@@ -163,6 +163,7 @@ _UNIT_S = {
         (3600.0, "h hr hrs hour hours"),
         (86400.0, "d day days"),
         (604800.0, "w wk week weeks"),
+        (365 * 86400.0, "y yr year years"),
     )
     for unit in units.split()
 }
@@ -273,6 +274,7 @@ _ENCODING_OF_BOM = {
     codecs.BOM_UTF16_LE: "utf-16", codecs.BOM_UTF16_BE: "utf-16",
 }  # fmt: skip
 _URL_SAFE_TO_STANDARD = bytes.maketrans(b"-_", b"+/")
+_PLAIN_WORD = re.compile(r"[a-z0-9]+|[A-Z]?[a-z]{2,}(?:[A-Z][a-z]{2,})*[0-9]*|(?!.*AA)[A-Z]{3,}")  # AA is a zero byte.
 
 
 def decode_text(data: bytes, *, bytes_max: int = FILE_BYTES_MAX, errors: str = "strict") -> str:
@@ -292,11 +294,12 @@ def decode_text(data: bytes, *, bytes_max: int = FILE_BYTES_MAX, errors: str = "
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
-def parse_base64(text: str) -> bytes:
+def parse_base64(text: str, *, may_be_plain: bool = False) -> bytes:
     """Decode base64 or base64url, padded or not, on one line or wrapped. The time is linear in the length.
 
     Plain text must not pass for base64 more often than necessary. So spaces within a line are refused, and outside the
-    standard form, the unused bits of the last character must be zero, as every encoder leaves them.
+    standard form, the unused bits of the last character must be zero, as every encoder leaves them. With
+    `may_be_plain`, a word, number or slug outside the standard form must also decode to text.
     """
     typed = text.encode("ascii")
     with contextlib.suppress(binascii.Error):
@@ -306,4 +309,16 @@ def parse_base64(text: str) -> bytes:
     data = binascii.a2b_base64(standard, strict_mode=True)
     if binascii.b2a_base64(data, newline=False) != standard:
         raise ValueError("no encoder writes this")
+    if may_be_plain and _looks_plain(text.strip()) and not _is_printable(data):
+        raise UnclearError("send standard base64 with padding")
     return data
+
+
+def _looks_plain(text: str) -> bool:
+    if len(text) > VALUE_CHARACTERS_MAX:
+        return False
+    return text.removeprefix("-").isdigit() or all(map(_PLAIN_WORD.fullmatch, re.split(r"[-_/]", text)))
+
+
+def _is_printable(data: bytes) -> bool:
+    return data.translate(None, b"\t\r\n").decode(errors="surrogateescape").isprintable()

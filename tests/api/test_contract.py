@@ -273,7 +273,7 @@ def test_a_quorum_that_no_cluster_of_this_setting_can_meet_is_refused(text):
         ("PATCH", b"ttl=60&r=1"),
         ("PATCH", b"ttl=60&incr=1"),
         ("PUT", b"sloppy=2"),
-        ("PUT", b"sloppy"),
+        ("PUT", b"sloppy="),
         ("PUT", b"nx=1"),
         ("PUT", b"r=1"),
         ("PUT", b"ttl=%"),

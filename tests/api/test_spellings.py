@@ -28,6 +28,8 @@ BINARY = bytes(range(256))
         ("PUT", b"ttl=10+s&timeout=2%20seconds", b"ttl=10&timeout=2"),
         ("PUT", b"ttl=%225min%22", b"ttl=300"),
         ("PUT", b"ttl=none", b""),
+        ("PUT", b"ttl=null&sloppy", b"sloppy=true"),
+        ("PUT", b"ttl=10y", b"ttl=3650d"),
         ("POST", b"ttl=Never&incr=1", b"incr=1"),
         ("PATCH", b"ttl=None", b"ttl=none"),
         ("PUT", b"w=ALL&sloppy=True", b"w=all&sloppy=true"),
@@ -136,3 +138,37 @@ async def test_text_goes_through_a_batch_unchanged():
         assert (await client.ask("GET", "/kv/a")).body == text.encode()
     found = [(row.get("text"), row["value"]) for row in rows[2:]]
     assert found == [(text, None), (None, "/w=="), (None, base64.b64encode(text.encode()).decode())]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "foo", "abc", "yes", "100", "-100", "pending", "Success", "DISABLE", "user-123", "my-value", "my_value",
+        "myValuesNew", "foo\n", "123e4567-e89b-12d3-a456-426614174000",
+    ],
+)  # fmt: skip
+async def test_a_plain_word_is_not_taken_for_unpadded_base64(text):
+    async with serving() as served:
+        client = await served.connect()
+        answer = await client.ask("POST", "/batch", json.dumps([PUT | {"value": text}]).encode())
+        assert b"ambiguous" in answer.body
+        assert not served.node.asked
+
+
+@pytest.mark.parametrize("text", ["aGVsbG8", "YQ", "dg", "w6k", "Cg", "-_8", "-__-", "AAE", "AP8", "test", "foo="])
+def test_base64_that_is_standard_or_no_word_or_holds_text_is_stored(text):
+    assert requests_of(PUT | {"value": text}) == [WriteRequest(b"a", base64.urlsafe_b64decode(text + "=="))]
+
+
+@pytest.mark.parametrize("query", [b"ttl=0", b"ttl=-1"])
+def test_the_refusal_of_a_ttl_suggests_none(query):
+    with pytest.raises(RefusedError, match="none for no expiry"):
+        CONTRACT.options("PUT", query)
+
+
+async def test_a_flush_without_its_slash_is_pointed_to_the_right_path():
+    async with serving() as served:
+        client = await served.connect()
+        answer = await client.ask("DELETE", "/kv?prefix=x")
+        assert answer.status == 404
+        assert b"DELETE /kv/?prefix=" in answer.body

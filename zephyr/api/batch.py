@@ -289,7 +289,10 @@ def _value(item: dict[str, Any]) -> bytes:
     if not isinstance(item["value"], str):
         raise RefusedError(BAD_OPERATION, "value is a string in base64; use the field text for plain text")
     try:
-        return readers.parse_base64(item["value"])
+        return readers.parse_base64(item["value"], may_be_plain=True)
+    except readers.UnclearError as error:
+        detail = f"value is ambiguous; use the field text for plain text, or {error}"
+        raise RefusedError(BAD_OPERATION, detail) from None
     except ValueError:
         raise RefusedError(BAD_OPERATION, "value is not base64; use the field text for plain text") from None
 

@@ -11,6 +11,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from zephyr.readers import parse_duration_s
+
 MUST_ASK: Final = b"no-cache"
 """The default: caches must revalidate each time, because the value may change at any moment."""
 SERVED_PATTERN = "^((private, )?(max-age=[0-9]+|no-cache)|no-store)$"
@@ -19,7 +21,7 @@ _LINE: Final = b"\r\nCache-Control: "
 _MAX_AGE_LINE: Final = _LINE + b"max-age="
 # A quoted argument matches without its closing quote too, so no text is scanned twice.
 _DIRECTIVE = re.compile(r'([a-z-]+)(?:\s*=\s*("(?:[^"\\]|\\.)*"?|[^,;\s]*))?')
-_SECONDS = re.compile(r'"?([0-9]{1,9})(?![0-9])')
+_LIFETIME_S_MAX: Final = 999_999_999
 
 
 def stored_lines(header: str) -> bytes:
@@ -31,9 +33,16 @@ def stored_lines(header: str) -> bytes:
     lines = _LINE + b"private" if "private" in names else b""
     if "no-cache" in names or "max-age" not in names:
         return lines
-    lifetimes = [_SECONDS.match(argument) for name, argument in directives if name in {"max-age", "s-maxage"}]
-    max_age_s = min(int(seconds[1]) if seconds else 0 for seconds in lifetimes)
+    max_age_s = min(_lifetime_s(argument) for name, argument in directives if name in {"max-age", "s-maxage"})
     return b"%b%b%d" % (lines, _MAX_AGE_LINE, max_age_s) if max_age_s else lines
+
+
+def _lifetime_s(argument: str) -> int:
+    try:
+        seconds = parse_duration_s(argument.strip("\"'"))
+    except ValueError:
+        return 0
+    return int(seconds) if seconds <= _LIFETIME_S_MAX else 0
 
 
 def split(content: bytes, ttl_s: int | None) -> tuple[bytes, bytes]:

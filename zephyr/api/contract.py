@@ -269,6 +269,8 @@ def parse_timeout_s(text: str) -> float:
 
 def _duration_s(name: str, text: str, most_s: float, most: str) -> float:
     expected = "a duration above 0 such as 30, 1.5, 500ms, 5m, 1h30m or 7d"
+    if name == "ttl":
+        expected += ", or none for no expiry"
     seconds = _read(readers.parse_duration_s, name, text, expected)
     if seconds <= 0:
         raise wrong(name, text, f"is not {expected}")
@@ -458,13 +460,15 @@ class Contract:
         known = PARAMETERS[kind]
         options: dict[str, Any] = {}
         for part in filter(None, query.split(b"&")):
-            raw_name, _, raw_value = part.partition(b"=")
+            raw_name, equals, raw_value = part.partition(b"=")
             name = _form_decoded(raw_name, "a parameter").lower().decode("latin-1")
             text = _form_decoded(raw_value, "a parameter").decode("latin-1")
             if name not in known:
                 raise RefusedError(errors.BAD_PARAMETER, f"{shown(name)} is unknown here; known are {', '.join(known)}")
             if name in options:
                 raise RefusedError(errors.BAD_PARAMETER, f"{name} is given twice")
+            if name == "sloppy" and not equals:
+                text = "true"
             if not text and name not in MAY_BE_EMPTY:
                 raise RefusedError(errors.BAD_PARAMETER, f"{name} is empty")
             options[name] = self._parsers[name](text)

@@ -149,7 +149,8 @@ class Pages:
             allowed = tuple(method for method in contract.KV_METHODS if method in error.allowed_methods)
             response = _written(self.answers.refusal(errors.method_not_allowed(allowed)))
         except web.HTTPNotFound:
-            response = _written(self.answers.problem(errors.UNKNOWN_PAGE, "there is no page at this path"))
+            hint = "; keys are at /kv/KEY, and a flush is DELETE /kv/?prefix=TEXT" if request.path == "/kv" else ""
+            response = _written(self.answers.problem(errors.UNKNOWN_PAGE, f"there is no page at this path{hint}"))
         except RefusedError as refused:
             response = _written(self.answers.refusal(refused))
         except ConnectionError:

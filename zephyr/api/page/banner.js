@@ -49,7 +49,7 @@ function theRing(link, nodes) {
   const owners = `${ring.owners.length} ${ring.owners.length === 1 ? "owner" : "owners"}`;
   const when = lastChange(link.events.values(), ring, link.nowUnixMs);
   const change = ringReason(ring) && `; changed last ${when && `${when} `}by ${ringReason(ring)}`;
-  return html`<b>${ringName(ring).replace("ring ", "number ")}</b> ${quiet(`${owners}, ${which}${change}`)}`;
+  return html`<b>${ringName(ring).replace("ring ", "number ")}</b> ${quiet(`with ${owners}, ${which}${change}`)}`;
 }
 
 function theEtcd(views) {
