@@ -7,9 +7,10 @@ import pytest
 from lone_process import python
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 from opentelemetry.proto.trace.v1.trace_pb2 import Status
-from waiting import WAIT_MAX_S
+from waiting import WAIT_MAX_S, block_until
 
 from zephyr.config import Settings
+from zephyr.etcd.embedded import free_port
 from zephyr.model import Instant
 from zephyr.tracing import Tracer
 
@@ -85,3 +86,19 @@ tracing.Tracer(config.Settings(otlp_endpoint="http://127.0.0.1:1")).close()
 """
     with python("-c", script) as process:
         assert process.wait(WAIT_MAX_S) == 0
+
+
+def test_a_failed_export_logs_no_secret_of_the_endpoint():
+    script = f"""
+import signal
+from zephyr import config, log, model, tracing
+settings = config.Settings(otlp_endpoint="http://u:s3c@127.0.0.1:{free_port()}/v1/traces?token=s3c&code=s3c")
+log.configure_logging(settings)
+tracer = tracing.Tracer(settings)
+tracer.export({HEADERS}, "put", 200, began=model.Instant(1, 1000), ended_s=2, trace={{}})
+tracer.close()
+signal.pause()
+"""
+    with python("-c", script) as process:
+        block_until(lambda: "export" in process.log.text())
+        assert "s3c" not in process.log.text()

@@ -8,6 +8,8 @@ MASK = "********"
 
 _SCHEME = re.compile(r"[^:@]*://")
 _SECRET_PARAMETER = re.compile(r"([?&][\w-]{0,32}(?:password|secret|token|api[_-]?key)=)[^&\s'\"]+", re.IGNORECASE)
+_FAILED_QUERY = re.compile(r"((?:with|for) url: [^\s?]*\?)\S+")
+"""How urllib3 and requests quote a failed request. Any of its parameters may be a credential."""
 
 
 def redact_url(url: str) -> str:
@@ -24,5 +26,6 @@ def redact_url(url: str) -> str:
 
 
 def redact(text: str) -> str:
-    """Mask the credentials of each `SCHEME://` URL in a message."""
+    """Mask the credentials of each `SCHEME://` URL in a message, and the query of a library's failed request."""
+    text = _FAILED_QUERY.sub(rf"\1{MASK}", text)
     return re.sub(r"://\S+", lambda url: redact_url(url[0]), text)
