@@ -89,3 +89,20 @@ def test_the_exit_code_shows_scripts_that_a_check_failed(capfd):
 def test_in_a_terminal_nothing_is_wider_than_80_characters(capfd):
     _print([Finding("memory", "failed", "what was found " * 20, "what is to be done " * 20)], 80)
     assert max(map(len, capfd.readouterr().out.splitlines())) <= 80
+
+
+@pytest.mark.parametrize(("content", "result"), [(None, "failed"), ("junk", "failed"), ("A" * 43 + "=", "ok")])
+async def test_the_keyring_is_read(content, result, tmp_path):
+    if content:
+        (tmp_path / "keys").write_text(content)
+    assert [item.result for item in await found("keyring", gossip_keyring=str(tmp_path / "keys"))] == [result]
+
+
+async def test_the_advice_mentions_tls_when_it_meets_a_plain_etcd():
+    etcd = EmbeddedEtcd()
+    await etcd.start()
+    try:
+        [item] = await found("etcd", etcd=(f"https://{etcd.endpoint}",))
+    finally:
+        await etcd.close()
+    assert "TLS" in item.advice

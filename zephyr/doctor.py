@@ -29,7 +29,7 @@ from zephyr.etcd.client import EtcdClient
 from zephyr.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
 from zephyr.gossip.dns import Resolver, resolve_seeds
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
-from zephyr.runtime import FILES_BESIDE_CLIENTS
+from zephyr.runtime import FILES_BESIDE_CLIENTS, read_keyring
 
 CONNECT_MAX_S = 1.0
 """Longest wait for a connection to a seed."""
@@ -106,6 +106,8 @@ async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
             yield Finding("etcd", "ok", f"{endpoint} grants a lease, in {took_ms:.0f} ms")
         elif isinstance(event, EtcdCallFailed):
             advice = "start etcd, open its port for this machine, or correct --etcd; --etcd none runs on gossip alone"
+            if settings.etcd_tls:
+                advice = f"TLS is on: for a plain etcd, drop https://, --etcd-ca and --etcd-cert. Otherwise {advice}"
             yield Finding("etcd", "failed", event.reason, advice)
         await client.close()
 
@@ -138,6 +140,15 @@ async def _accepts(address: str) -> bool:
         return False
     writer.close()
     return True
+
+
+def _keyring(settings: Settings) -> Iterator[Finding]:
+    try:
+        if read_keyring(settings):
+            yield Finding("keyring", "ok", f"{settings.gossip_keyring} holds valid keys")
+    except ConfigError as error:
+        advice = "copy the cluster's key file here; for a new cluster, create one with `openssl rand -base64 32`"
+        yield Finding("keyring", "failed", str(error), advice)
 
 
 def _files(settings: Settings) -> Iterator[Finding]:
@@ -194,5 +205,6 @@ async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Fi
     """
     found = [finding async for finding in _ports(settings, is_running)]
     found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
+    found += _keyring(settings)
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
     return found + [finding for check in machine for finding in check(settings)]
