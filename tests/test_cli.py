@@ -1042,3 +1042,42 @@ def test_a_cluster_with_a_name_is_the_nodes_own_setting(node, first_process, cap
     node.will_answer(200, b"ok\n")
     assert run(capfdbinary, "health", "--cluster", "prod", "--http", str(node.server.server_port))[0] == 0
     assert node.requests[0][1] == "/healthz"
+
+
+@pytest.mark.parametrize("command", ["scan", "flush"])
+@pytest.mark.parametrize(("prefix", "hint"), [("u:*", "not a pattern"), ("u:a%20", "not decoded")])
+def test_a_prefix_that_looks_like_a_pattern_or_encoded_gets_a_hint(command, prefix, hint, node, capfdbinary):
+    node.will_answer(200, {"keys": [], "cursor": None, "prefix": prefix, "flushed": True, "version": "0"})
+    code, _, err = run(capfdbinary, command, "--prefix", prefix)
+    assert code == 0
+    assert hint in err
+
+
+@pytest.mark.parametrize(("text", "key", "hint"), [("a\nb", "a%0Ab", "--stdin"), ("u%3A1", "u%253A1", "--encoded")])
+def test_del_takes_a_doubtful_argument_literally_with_a_hint(text, key, hint, node, capfdbinary):
+    node.will_answer(204)
+    code, _, err = run(capfdbinary, "del", text)
+    assert (code, deleted(node)) == (0, [key])
+    assert hint in err
+
+
+@pytest.mark.parametrize(
+    ("data", "hint"), [(b'{"keys": ["a"]}\n', "JSON"), (b'[\n  "a"\n]\n', "JSON"), (b"a\0b\0", "without -0")]
+)
+def test_del_refuses_other_formats_on_stdin_with_a_hint(data, hint, node, capfdbinary, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
+    assert hint in refused(run(capfdbinary, "del", "--stdin"), 64)
+    assert not node.requests
+
+
+@pytest.mark.parametrize("command", ["get", "ttl"])
+def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbinary):
+    node.will_answer(404)
+    assert "--encoded" in refused(run(capfdbinary, command, "u:a%20b"), 3)
+
+
+def test_a_repeated_url_keeps_the_last_with_a_hint(node, capfdbinary):
+    node.will_answer(200)
+    code, _, err = run(capfdbinary, "get", "k", "--url", "ftp://ignored", "--url", node.url)
+    assert code == 0
+    assert "--url A,B" in err

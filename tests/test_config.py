@@ -290,7 +290,7 @@ def test_a_file_has_values_in_tomls_own_types(capsys, settings_file):
         ("lease-ttl = true", "'lease-ttl' has a value of the wrong type (bool)"),
         ("host = 1", "'host' has a value of the wrong type (int)"),
         ("replicas = 2.5", "'2.5' is not a whole number"),
-        ("join = [1]", "'join' has a value of the wrong type (list)"),
+        ("join = [true]", "'join' has a value of the wrong type (list)"),
         ("[http]\nport = 1", "'http' has a value of the wrong type (dict)"),
         ("lease-ttl = 3\nlease_ttl = 4", "'lease_ttl' is there twice"),
         ('lease-ttl = "1s"', "1s is not between 2s and 5m (from "),

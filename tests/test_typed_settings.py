@@ -196,3 +196,44 @@ def test_a_key_that_was_cut_short_does_not_borrow_from_the_next():
     key = base64.b64encode(KEYS[0]).decode()
     with pytest.raises(ConfigError, match="line 1: a key of 15 bytes"):
         Keyring.parse(f"{key[:20]}\n{key}")
+
+
+@pytest.mark.parametrize("name", ["join", "etcd"])
+def test_a_repeated_list_flag_keeps_the_last_and_warns(name, capsys):
+    code, out, err = run(capsys, "config", "show", "-o", "json", f"--{name}=a:1", f"--{name}", "b:1")
+    assert (code, json.loads(out)[name]["value"]) == (0, "b:1")
+    assert f"--{name} A,B" in err
+
+
+def test_a_node_warns_of_a_repeated_flag_in_the_format_of_its_log(capsys, monkeypatch):
+    monkeypatch.setattr("zephyr.cli._run", lambda _settings: 0)
+    err = run(capsys, "node", "--log-format=json", "--join=1", "--join=2")[2]
+    assert "--join A,B" in json.loads(err)["detail"]
+
+
+def test_a_setting_under_the_package_name_gets_a_warning_but_a_build_variable_does_not(capsys, monkeypatch):
+    for name in ("MEMORY", "COMPILED", "IMAGE", "KEYS"):
+        monkeypatch.setenv(f"ZEPHYRCACHE_{name}", "1")
+    [warning] = run(capsys, "config", "show")[2].splitlines()
+    assert "did you mean ZEPHYR_MEMORY?" in warning
+
+
+def test_a_toml_list_may_hold_ports(capsys, toml):
+    assert shown(capsys, toml("join = [7946, 7947]"))["join"]["value"] == "127.0.0.1:7946,127.0.0.1:7947"
+
+
+@pytest.mark.parametrize("password", ["s3c/ret", "s3c?ret", "s3c#ret", "s3c\\ret", "s3c[ret", "12/s3c", "a@s3c/ret"])
+def test_a_collector_password_that_would_be_read_as_a_host_is_refused(password, capsys):
+    code, _, err = run(capsys, "config", "show", f"--otlp-endpoint=http://u:{password}@127.0.0.1:9400")
+    assert code == 64
+    assert "s3c" not in err
+
+
+def test_a_gossip_key_may_be_quoted():
+    key = bytes(range(32))
+    assert Keyring.parse(f'"{base64.b64encode(key).decode()}"').keys == (key,)
+
+
+def test_a_hexadecimal_gossip_key_is_named_as_such():
+    with pytest.raises(ConfigError, match="hexadecimal"):
+        Keyring.parse(bytes(range(32)).hex())

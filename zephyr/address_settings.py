@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import re
+from urllib.parse import urlsplit
 
 from zephyr.readers import (
     FALSE_WORDS,
@@ -142,4 +143,16 @@ def parse_url(text: str) -> str:
             text = f"{'https' if port == 443 else 'http'}://{text}"
     if not _URL.fullmatch(text):
         raise ValueError(text)
+    if "@" in text and _has_broken_credentials(text):
+        raise UnclearError("percent-encode / \\ ? # [ and ] in a password")
     return text
+
+
+def _has_broken_credentials(text: str) -> bool:
+    """Tell whether an HTTP client would take a piece of the password for the host, and so name it in its errors."""
+    try:
+        url = urlsplit(text)
+        _ = url.port
+    except ValueError:
+        return True
+    return "\\" in url.netloc or bool(re.search(r"@[\w.-]+:\d", url.path + url.query + url.fragment))

@@ -24,6 +24,7 @@ from zephyr.cli.chaos import chaos
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
+from zephyr.cli.lists import DEFERRED_WARNINGS
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_INTERRUPTED,
@@ -98,7 +99,9 @@ def _complain(line: str, exit_code: int) -> int:
 @click.pass_context
 def zephyr(context: click.Context) -> None:
     """ZephyrCache: a self-healing distributed cache."""
-    if context.invoked_subcommand != "node":  # A node warns in the format of its log.
+    if context.invoked_subcommand == "node":  # A node warns in the format of its log.
+        context.meta[DEFERRED_WARNINGS] = []
+    else:
         reads_settings = context.invoked_subcommand in ("config", "doctor")
         print_warnings(unknown_variable_warnings(resembling="" if reads_settings else "url"))
 
@@ -108,7 +111,7 @@ def zephyr(context: click.Context) -> None:
 @click.pass_context
 def node(context: click.Context, /, **_texts: str) -> int:
     """Run one node until it gets SIGTERM or Ctrl-C."""
-    warnings = unknown_variable_warnings()
+    warnings = unknown_variable_warnings() + context.meta.get(DEFERRED_WARNINGS, [])
     try:
         settings = settings_from(context)
     except ConfigError:

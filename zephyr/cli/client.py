@@ -15,8 +15,8 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import click
 
-from zephyr.cli.environment import VariableOption
 from zephyr.cli.keys import key_argument, reprinted
+from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber, seconds
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -89,7 +89,7 @@ def client_options(command: Command) -> Command:
     """Add the options of every client command: --url, --timeout and --output."""
     command = click.option(
         "--url", "urls", envvar="ZEPHYR_URL", default="http://127.0.0.1:8080", callback=_urls, show_default=True,
-        cls=VariableOption, metavar="URL,...", help="Nodes to ask. The next one is asked when one cannot be reached.",
+        cls=ListOption, metavar="URL,...", help="Nodes to ask. The next one is asked when one cannot be reached.",
     )(command)  # fmt: skip
     command = click.option(
         "--timeout", "timeout_s", default="10s", callback=duration_s, show_default=True,

@@ -48,7 +48,10 @@ def unknown_variable_warnings(*, resembling: str = "") -> list[str]:
     warnings = []
     for variable in sorted(os.environ.keys() - set(map(environment_variable, NAMES))):
         prefix, _, name = variable.lower().replace("-", "_").partition("_")
-        if prefix.lstrip("\ufeff") != "zephyr" or _is_service_link(variable):
+        prefix = prefix.lstrip("\ufeff")
+        # The build and the tests have `ZEPHYRCACHE_` variables of their own.
+        is_ours = prefix == "zephyr" or (prefix == "zephyrcache" and name in (*NAMES, *_NAMES_ELSEWHERE))
+        if not is_ours or _is_service_link(variable):
             continue
         meant = closest_name(name, NAMES)
         if resembling in ("", meant):

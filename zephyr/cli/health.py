@@ -10,6 +10,7 @@ from typing import Any
 import click
 
 from zephyr.cli.client import Answer, ask, document_of
+from zephyr.cli.lists import ListOption
 from zephyr.cli.output import EXIT_ERROR, CommandError
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
@@ -31,7 +32,7 @@ _WHOLE = "*"
     "With a name after it, this is the flag of `zephyr node`.",
 )  # fmt: skip
 @click.option(
-    "--url", "url", metavar="URL,...",
+    "--url", "url", cls=ListOption, metavar="URL,...",
     help="Nodes to ask instead of the one on this machine. Default with --cluster: ZEPHYR_URL, if it is set.",
 )  # fmt: skip
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="[FLAG OF zephyr node]...")

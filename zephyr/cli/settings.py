@@ -12,7 +12,8 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.environment import VariableOption
-from zephyr.cli.settings_file import read_settings_file
+from zephyr.cli.lists import ListOption
+from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
 from zephyr.config import (
     DEFAULTS,
     FILE_SETTINGS,
@@ -66,10 +67,11 @@ def setting_options(command: Command) -> Command:
     """Add an option for each setting to a command, and --config."""
     for name, spec in reversed(SPECS.items()):
         find_default, told = DEFAULTS_FOUND.get(name, (None, None))
+        option_class = ListOption if spec.kind in LIST_KINDS else VariableOption
         command = click.option(
             flag(name),
             name,
-            cls=click.Option if spec.secret else VariableOption,
+            cls=click.Option if spec.secret else option_class,
             envvar=environment_variable(name),
             default=find_default or format_value(spec, DEFAULTS[name]),
             show_default=told or not spec.secret,

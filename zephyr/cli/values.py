@@ -14,7 +14,16 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.client import Answer, ask, client_options, document_of, query_of, quoted
-from zephyr.cli.keys import key_argument, key_of, keys_from_stdin, other_key_printed_as, printed, reprinted
+from zephyr.cli.keys import (
+    deletion_warnings,
+    key_argument,
+    key_of,
+    keys_from_stdin,
+    other_key_printed_as,
+    prefix_warnings,
+    printed,
+    reprinted,
+)
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -186,6 +195,8 @@ def delete(
         raise click.UsageError("Give either --encoded or --literal.")
     if not is_encoded and not is_literal:
         _check_unambiguous(texts, w, urls, timeout_s)
+    if not is_literal:
+        print_warnings(deletion_warnings(texts, is_encoded=is_encoded))
     keys = [key_of(text, is_encoded=is_encoded) for text in texts] or keys_from_stdin(is_encoded=not is_literal)
     paths = {key: _path(key, w=w, sloppy="true" if sloppy else None) for key in keys}
     for done, (key, path) in enumerate(paths.items()):
@@ -202,8 +213,6 @@ def delete(
 
 def _check_unambiguous(texts: Sequence[str], quorum: str | None, urls: list[str], timeout_s: float) -> None:
     """Raise CommandError if an argument is how `scan` prints another stored key, as `a%20b` is for `a b`."""
-    if "-" in texts:
-        print_warnings(["- is taken as a key; --stdin reads keys from a pipe"])
     for other in filter(None, map(other_key_printed_as, texts)):
         try:
             ask(urls, timeout_s, "HEAD", _path(other, r=quorum))
@@ -305,7 +314,7 @@ def scan(
     """
     if is_raw and (is_encoded or output == "json" or sys.stdout.isatty()):
         raise click.UsageError("--null needs a pipe or a file, and excludes --encoded and --output json.")
-    wanted = sys.maxsize if limit is None else limit
+    wanted = most = sys.maxsize if limit is None else limit
     cursor: str | None = ""
     while cursor is not None and wanted > 0:
         query = query_of(
@@ -321,6 +330,8 @@ def scan(
         else:
             lines = page["keys"] if is_encoded else map(reprinted, page["keys"])
             click.echo(os.fsencode("".join(f"{line}\n" for line in lines)), nl=False)
+    if wanted == most:
+        print_warnings(prefix_warnings(prefix))
 
 
 def _null_terminated(encoded: str) -> bytes:
@@ -342,6 +353,7 @@ def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
     path = f"/kv/?{query_of([('prefix', prefix)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
+    print_warnings(prefix_warnings(prefix))
     if output == "json":
         print_json(document)
     else:

@@ -69,7 +69,7 @@ from zephyr.gossip.messages import (
     SyncEntry,
 )
 from zephyr.model import RING_VERSION_BYTES, Member, NodeId
-from zephyr.readers import parse_base64
+from zephyr.readers import parse_base64, unquoted
 from zephyr.wire import MEMBER_CHARACTERS_MAX, MEMBER_STATES, checked_member, is_id
 
 MAGIC = 0x5A
@@ -432,6 +432,7 @@ def _key_texts(text: str) -> Iterator[tuple[int, str]]:
     first, key = 0, ""
     for number, line in enumerate([*text.splitlines(), ""], start=1):
         content = line.lstrip("\ufeff").partition("#")[0].strip()  # Joined files have a byte order mark each.
+        content = unquoted(content)  # Base64 has no quotes, so this cannot alter a key.
         if key and (not content or len(key + content) > key_characters):
             yield first, key
             key = ""
@@ -439,6 +440,9 @@ def _key_texts(text: str) -> Iterator[tuple[int, str]]:
 
 
 def _parse_key(text: str, line: int) -> bytes:
+    digits = text.lower().removeprefix("0x")
+    if len(digits) == 2 * KEY_BYTES and not digits.strip("0123456789abcdef"):
+        raise ConfigError(f"gossip keyring, line {line}: the key is hexadecimal; convert it with `xxd -r -p | base64`")
     try:
         key = parse_base64(text)
     except ValueError:
