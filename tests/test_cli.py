@@ -200,7 +200,9 @@ def test_a_full_disk_is_one_line(node):
 )
 def test_a_key_is_the_bytes_of_its_text(key, path, node, capfdbinary):
     node.will_answer(204)
-    assert run(capfdbinary, "del", key) == (0, b"", "")
+    code, out, err = run(capfdbinary, "del", key)
+    assert (code, out) == (0, b"")
+    assert "line breaks" in err if "\n" in key else not err
     assert node.requests[0][:2] == ("DELETE", path)
 
 
