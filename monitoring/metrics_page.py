@@ -19,13 +19,13 @@ show the metrics.
 _PROCESS = (
     (
         "process_cpu_seconds_total",
-        "Processor time. The event loop is one thread, so it can use 1 s per second at most.",
+        "CPU time. The event loop is one thread, so it can use 1 s per second at most.",
     ),
-    ("process_resident_memory_bytes", "Memory that the process uses."),
+    ("process_resident_memory_bytes", "Resident memory (RSS)."),
     ("process_virtual_memory_bytes", "Address space of the process."),
     ("process_start_time_seconds", "Start time of the process."),
     ("process_open_fds", "Open files and sockets of the process."),
-    ("process_max_fds", "Limit of its open files and sockets."),
+    ("process_max_fds", "File descriptor limit."),
 )
 
 

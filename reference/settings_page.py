@@ -10,9 +10,8 @@ from zephyr.config import DEFAULTS, SPECS, Spec, flag, format_value
 _HEAD = """\
 # Settings
 
-Each setting is a flag of `zephyr node`, an environment variable and a key of the settings file. A flag beats the
-environment, the environment beats the file, and the file beats the default. `zephyr config show` prints each value and
-its source.
+Each setting is a flag of `zephyr node`, an environment variable and a key of the settings file. Flags override
+variables, which override the file. `zephyr config show` prints each value and its source.
 
 | | name |
 |---|---|
@@ -26,13 +25,13 @@ _SECTIONS = {
     "id": "Name and addresses",
     "join": "Gossip",
     "etcd": "etcd",
-    "replicas": "Copies and requests",
-    "memory": "Memory and time to live",
-    "virtual_nodes": "Place in the ring",
-    "lease_ttl": "Changes of the membership",
+    "replicas": "Replication",
+    "memory": "Memory and retention",
+    "virtual_nodes": "Ring placement",
+    "lease_ttl": "Membership changes",
     "value_max": "Clients",
-    "shutdown_delay": "The end of a node",
-    "log_format": "Log",
+    "shutdown_delay": "Shutdown",
+    "log_format": "Logging",
 }
 """The title of each section, by the first setting in it. The order is that of the fields."""
 _FORMS = {

@@ -124,7 +124,7 @@ class Settings:
     processes: int = _setting(
         1,
         "count",
-        "Members that run on this machine and share --http: one for each core. Names, other ports and --memory follow.",
+        "Node processes to run, one per core. They share --http and --memory; their ids and other ports are derived.",
         low=1,
         high=64,
     )
@@ -138,7 +138,7 @@ class Settings:
         (), "seeds", "Gossip addresses of other nodes, separated by commas: HOST:PORT, dns:NAME:PORT or srv:NAME."
     )
     gossip_profile: str = _setting(
-        "lan", "text", "Pace of gossip: lan for a network, local for one machine.", choices=("lan", "local")
+        "lan", "text", "Gossip timing: lan for a network, local for one machine.", choices=("lan", "local")
     )
     gossip_keyring: str = _setting(
         "", "text", "File of base64 keys of 32 bytes, one per line. The first key encrypts gossip, all keys decrypt it."
@@ -146,118 +146,112 @@ class Settings:
     exit_suspicion: float = _setting(
         0.25,
         "duration",
-        "Time that a member has to refute after two members saw its process end.",
+        "How long a member has to refute once two members have seen its process exit.",
         low=0.05,
         high=60,
     )
     dead_memory: float = _setting(
-        86400.0, "duration", "Time for which gossip remembers a member that died or left.", low=1, high=30 * 86400
+        86400.0, "duration", "How long gossip remembers a member that died or left.", low=1, high=30 * 86400
     )
     etcd: tuple[str, ...] = _setting(
         (format_address(LOOPBACK, ETCD_PORT),),
         "addresses",
-        "etcd endpoints HOST:PORT,..., or none to run with gossip alone. https:// before them turns TLS on.",
+        "etcd endpoints, or none to run on gossip alone. An https:// prefix enables TLS.",
     )
     etcd_ca: str = _setting(
         "",
         "text",
-        "File of the PEM CA certificates that verify etcd. It turns TLS on. Default with TLS: the system's CAs.",
+        "PEM file of CA certificates for verifying etcd. Enables TLS. Default with TLS: the system's CAs.",
     )
-    etcd_cert: str = _setting("", "text", "File of this node's PEM client certificate for etcd. It turns TLS on.")
-    etcd_key: str = _setting("", "text", "File of the PEM key of --etcd-cert.")
+    etcd_cert: str = _setting("", "text", "PEM file of the client certificate for etcd. Enables TLS.")
+    etcd_key: str = _setting("", "text", "PEM file of the private key for --etcd-cert.")
     etcd_user: str = _setting("", "text", "User name for etcd, used with --etcd-password.")
     etcd_password: str = _setting(
         "", "text", "Password for etcd. The environment is safer than a flag, which other users can see.", secret=True
     )
-    etcd_timeout: float = _setting(
-        2.0, "duration", "Deadline of each etcd call. Two calls fit between two keep-alives.", low=0.1, high=60
-    )
+    etcd_timeout: float = _setting(2.0, "duration", "Timeout of each etcd call.", low=0.1, high=60)
     replicas: int = _setting(3, "count", "Replication factor (N). All nodes need the same value.", low=1, high=7)
     read_quorum: str = _setting("quorum", "quorum", "Replicas that must answer a read: 1, quorum, all or a number.")
     write_quorum: str = _setting(
         "quorum", "quorum", "Replicas that must acknowledge a write: 1, quorum, all or a number."
     )
     request_timeout: float = _setting(
-        2.0, "duration", "Deadline of a client's request that names none itself.", low=0.01, high=60
+        2.0, "duration", "Deadline for client requests without ?timeout=.", low=0.01, high=60
     )
     memory: int = _setting(
         256 << 20,
         "bytes",
-        "Memory for the data that this node keeps. Allow the process 100 MiB plus four thirds of this.",
+        "Memory limit for cached data. Allow the process 100 MiB plus four thirds of this.",
         low=1 << 20,
         high=1 << 40,
     )
-    eviction: str = _setting(
-        "sieve", "text", "Algorithm that chooses the entry to evict when --memory is full.", choices=("sieve", "lru")
-    )
-    tombstone_grace: float = _setting(
-        3600.0, "duration", "Shortest time for which a deletion's tombstone is kept.", low=1, high=30 * 86400
-    )
+    eviction: str = _setting("sieve", "text", "Eviction policy when --memory is full.", choices=("sieve", "lru"))
+    tombstone_grace: float = _setting(3600.0, "duration", "Minimum time to keep a tombstone.", low=1, high=30 * 86400)
     hint_window: float = _setting(
         1800.0,
         "duration",
-        "Time for which hints (writes for an owner that is away) are kept; at most --tombstone-grace.",
+        "How long hinted handoff keeps writes for an unavailable replica; at most --tombstone-grace.",
         low=1,
         high=30 * 86400,
     )
     virtual_nodes: int = _setting(
-        1024, "count", "Tokens of a member of weight 1. All nodes need the same value.", low=16, high=4096
+        1024, "count", "Ring tokens per unit of weight. All nodes need the same value.", low=16, high=4096
     )
     weight: float = _setting(1.0, "number", "Share of keys of this node, relative to the others.", low=0.1, high=10)
     zone: str = _setting("", "zone", "Failure domain of this node. The replicas of a key are spread over zones.")
     lease_ttl: float = _setting(
         10.0,
         "duration",
-        "Time for which a registration in etcd outlives its node, in whole seconds, because etcd counts those.",
+        "TTL of this node's etcd lease, rounded to whole seconds.",
         low=2,
         high=300,
     )
     evict_after: float = _setting(
-        5.0, "duration", "Time for which a member is dead before it leaves the ring.", low=0, high=3600
+        5.0, "duration", "How long a member must be dead before it is removed from the ring.", low=0, high=3600
     )
     unknown_timeout: float = _setting(
-        30.0, "duration", "Time after which a member that gossip never heard leaves the ring.", low=1, high=3600
+        30.0, "duration", "How long a member that gossip has never seen stays in the ring.", low=1, high=3600
     )
     confirm_max: float = _setting(
         2.0,
         "duration",
-        "Time for which a majority of members with the same ring confirms this node as an owner while etcd does not.",
+        "How long a gossip majority's confirmation of this node's ownership stays valid when etcd gives none.",
         low=0.1,
         high=60,
     )
-    value_max: int = _setting(1 << 20, "bytes", "Largest value. A larger one gets status 413.", low=1, high=64 << 20)
+    value_max: int = _setting(
+        1 << 20, "bytes", "Maximum value size. Larger values get status 413.", low=1, high=64 << 20
+    )
     connections_max: int = _setting(
         10_000,
         "count",
-        "Limit of client connections. At the limit, those that have been idle longest make room, 1 % of all at a time.",
+        "Maximum client connections. At the limit, the longest-idle 1% are closed.",
         low=1,
         high=1_000_000,
     )
     idle_timeout: float = _setting(
         75.0,
         "duration",
-        "Time for which a client's connection may wait for its next request. Proxies should keep theirs for less time.",
+        "Keep-alive timeout for client connections. Set a shorter one in proxies.",
         low=1,
         high=86_400,
     )
     shutdown_delay: float = _setting(
         5.0,
         "duration",
-        "Time for which a node still serves after SIGTERM, so that load balancers notice.",
+        "How long a node keeps serving after SIGTERM, so that load balancers notice.",
         low=0,
         high=600,
     )
     drain_timeout: float = _setting(
         9.0,
         "duration",
-        "Longest time from SIGTERM to the end of the process; below the 10 s of `docker stop`.",
+        "Maximum time from SIGTERM to exit. The default fits within the 10 s of `docker stop`.",
         low=0.1,
         high=600,
     )
     log_format: str = _setting("console", "text", "Format of the log on stderr.", choices=("console", "json"))
-    log_level: str = _setting(
-        "info", "text", "Lowest level that is logged.", choices=("debug", "info", "warning", "error")
-    )
+    log_level: str = _setting("info", "text", "Minimum log level.", choices=("debug", "info", "warning", "error"))
     otlp_endpoint: str = _setting(
         "",
         "url",

@@ -1,4 +1,4 @@
-"""`zephyr chaos check`: tells whether a recorded history kept the promises of the data plane.
+"""`zephyr chaos check`: tells whether a recorded history satisfies the consistency guarantees.
 
 The command reads a file. It starts no process and contacts no node.
 """
@@ -27,9 +27,9 @@ def chaos() -> None:
 @click.argument("history", type=click.Path(path_type=Path))
 @output_option
 def check_history(*, history: Path, output: str) -> int:
-    """Check whether a recorded history kept the promises of the data plane.
+    """Check whether a recorded history satisfies the consistency guarantees.
 
-    The exit code is 1 when a promise was broken, or when too few operations were served to show anything.
+    The exit code is 1 when one was violated, or when too few operations were served to show anything.
     """
     from zephyr.chaos.checkers import check  # noqa: PLC0415  # only this command needs it
     from zephyr.chaos.history import read_history  # noqa: PLC0415

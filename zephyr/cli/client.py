@@ -89,11 +89,11 @@ def client_options(command: Command) -> Command:
     """Add the options of every client command: --url, --timeout and --output."""
     command = click.option(
         "--url", "urls", envvar="ZEPHYR_URL", default="http://127.0.0.1:8080", callback=_urls, show_default=True,
-        cls=ListOption, metavar="URL,...", help="Nodes to ask. The next one is asked when one cannot be reached.",
+        cls=ListOption, metavar="URL,...", help="Nodes to contact, in failover order.",
     )(command)  # fmt: skip
     command = click.option(
         "--timeout", "timeout_s", default="10s", callback=duration_s, show_default=True,
-        metavar="DURATION", help="Longest wait for each node.",
+        metavar="DURATION", help="Timeout per node.",
     )(command)  # fmt: skip
     return output_option(command)
 
@@ -329,7 +329,7 @@ def ring() -> None:
 @ring.command("show")
 @client_options
 def ring_show(urls: list[str], timeout_s: float, output: str) -> None:
-    """List the owners with their shares of first copies and of all copies."""
+    """List the owners with their shares of primary replicas and of all replicas."""
     document = document_of(ask(urls, timeout_s, "GET", "/debug/ring"), "owners")
     if output == "json":
         print_json(document)
@@ -347,7 +347,7 @@ def ring_show(urls: list[str], timeout_s: float, output: str) -> None:
 )
 @client_options
 def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], timeout_s: float, output: str) -> None:
-    """Show which slots would move if members joined or left. The command changes nothing."""
+    """Show which slots would move if members joined or left. This is a dry run."""
     pairs = [("remove", item) for item in removed] + ([("add", str(added))] if added is not None else [])
     if not pairs:
         raise CommandError("set the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)

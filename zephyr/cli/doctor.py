@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def doctor(output: str, flags: tuple[str, ...]) -> int:
     """Check whether a node would work on this machine, and say how to fix what is wrong.
 
-    The checks try ports, addresses, the clock, etcd, seeds, and the limits of files, kernel, memory and processor. They
+    The checks cover ports, addresses, the clock, etcd, seeds, the keyring, and resource limits. They
     use the flags, ZEPHYR_ variables and --config of `zephyr node`. The exit code is 5 when a check failed.
     """
     import asyncio  # noqa: PLC0415  # slow

@@ -58,11 +58,11 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
 @click.option("--repeat", type=WholeNumber(1, REPEAT_MAX), default=1, show_default=True, help="Number of repetitions.")
 @click.option(
     "--hold", "hold_s", callback=duration_s, metavar="DURATION",
-    help="Shortest duration of the fault. Default: until the other nodes have reacted to it; 10s for kill-etcd.",
+    help="Minimum duration of the fault. Default: until the other nodes have reacted to it; 10s for kill-etcd.",
 )  # fmt: skip
 @click.option(
     "--limit", "limit_s", callback=duration_s, default="60s", show_default=True, metavar="DURATION",
-    help="Longest wait for the views to agree, once during the fault and once after it.",
+    help="Timeout for convergence, once during the fault and once after it.",
 )  # fmt: skip
 @click.option(
     "--project", envvar="COMPOSE_PROJECT_NAME", metavar="NAME",
@@ -90,7 +90,7 @@ def run_scenario(
     seed: int | None,
     output: str,
 ) -> int:
-    """Cause a fault in a cluster, and measure how soon all views agree again.
+    """Inject a fault into a cluster, and measure the time to convergence.
 
     `zephyr chaos list` shows each SCENARIO. The exit code is 1 when the views did not agree in time, and 2 when no
     cluster is available. Ctrl-C undoes the fault.

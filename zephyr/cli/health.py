@@ -25,10 +25,10 @@ _WHOLE = "*"
 
 
 @click.command(context_settings={"ignore_unknown_options": True})
-@click.option("--ready", is_flag=True, help="Ask whether the node can serve requests, instead of whether it runs.")
+@click.option("--ready", is_flag=True, help="Check readiness instead of liveness.")
 @click.option(
     "--cluster", "cluster", is_flag=False, flag_value=_WHOLE, metavar="",
-    help="Ask whether the whole cluster is healthy: all copies are made, and the members agree. "
+    help="Ask whether the whole cluster is healthy: data is fully replicated, and members agree. "
     "With a name after it, this is the flag of `zephyr node`.",
 )  # fmt: skip
 @click.option(

@@ -35,7 +35,7 @@ EVENT_WIDTHS = (24, 18, 12, 9, 0)
 @click.command()
 @client_options
 def views(urls: list[str], timeout_s: float, output: str) -> int:
-    """Show what gossip and etcd say about each member, and the conclusion of one node.
+    """Show what gossip and etcd say about each member, and one node's verdict.
 
     The exit code is 5 when gossip and etcd disagree.
     """
@@ -99,7 +99,7 @@ def drain(*, node_id: str, is_undone: bool, urls: list[str], timeout_s: float, o
 
 @click.command()
 @click.option("-f", "--follow", "is_followed", is_flag=True, help="Print new events as they happen, until Ctrl-C.")
-@click.option("--since", "since_s", type=seconds, metavar="DURATION", help="Only events that are not older than this.")
+@click.option("--since", "since_s", type=seconds, metavar="DURATION", help="Maximum age of the events.")
 @client_options
 def events(*, is_followed: bool, since_s: float | None, urls: list[str], timeout_s: float, output: str) -> None:
     """List the events that one node saw, the oldest first."""

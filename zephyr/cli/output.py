@@ -44,7 +44,7 @@ output_option = click.option(
     "--output",
     type=Word(["table", "json"]),
     default="table",
-    help="Format of the output. A table is tab-separated in a pipe.",
+    help="Output format. Tables are tab-separated in a pipe.",
 )
 
 

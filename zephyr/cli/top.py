@@ -238,11 +238,11 @@ def _cells(row: Row) -> Iterator[str]:
 @click.command()
 @click.option(
     "--interval", "interval_s", callback=duration_s, default="2s", show_default=True, metavar="DURATION",
-    help="Time between two updates.",
+    help="Refresh interval.",
 )  # fmt: skip
 @client_options
 def top(interval_s: float, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show all nodes live: requests, p99, hits, memory, missing copies, source of the ring. In a pipe, once."""
+    """Show live request rates, latency, hits, memory and rebalancing per node. In a pipe, print once."""
 
     def look() -> dict[str, Any]:
         return document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "node", "nodes", "now_unix_ms", "not_asked")

@@ -80,7 +80,7 @@ def _write_options(command: Command) -> Command:
 
 def _sloppy_option(command: Command) -> Command:
     return click.option(
-        "--sloppy", is_flag=True, help="Count a hint, which another node keeps for an owner that is away, as its write."
+        "--sloppy", is_flag=True, help="Use a sloppy quorum: hints for unavailable replicas count towards --w."
     )(command)
 
 
@@ -273,7 +273,7 @@ def ttl(
     timeout_s: float,
     output: str,
 ) -> None:
-    """Keep a value for DURATION from now on, or for ever with `none`. Without DURATION, print the seconds left."""
+    """Set a key's TTL to DURATION, or remove it with `none`. Without DURATION, print the seconds left."""
     headers = _conditions(if_match, if_none_match)
     if duration is None:
         if w is not None or headers:
@@ -300,8 +300,8 @@ def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> Non
 
 
 @click.command()
-@click.option("--prefix", default="", metavar="TEXT", help="Only keys that begin with these bytes.")
-@click.option("--limit", type=WholeNumber(min=1), metavar="COUNT", help="Limit of listed keys. Default: all keys.")
+@click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
+@click.option("--limit", type=WholeNumber(min=1), metavar="COUNT", help="Maximum number of keys. Default: all keys.")
 @click.option("--encoded", "is_encoded", is_flag=True, help="Percent-encode all but letters, digits and - . _ ~")
 @click.option("-0", "--null", "is_raw", is_flag=True, help="Escape nothing, and end each key with NUL, for `xargs -0`.")
 @client_options
@@ -344,10 +344,10 @@ def _null_terminated(encoded: str) -> bytes:
 
 
 @click.command()
-@click.option("--prefix", metavar="TEXT", help="Only keys that begin with these bytes. '' selects all keys.")
+@click.option("--prefix", metavar="TEXT", help="Literal key prefix, not a pattern. '' selects all keys.")
 @client_options
 def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str) -> None:
-    """Remove all keys with a prefix. The command ends when no member returns them any more."""
+    """Remove all keys with a prefix, and wait until no member serves them."""
     if prefix is None:
         raise CommandError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
@@ -364,7 +364,7 @@ def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str)
 @key_argument
 @client_options
 def explain(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show the owners of a key, and what each node holds of it."""
+    """Show a key's owners and the state of each replica."""
     answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}")
     document = document_of(answer, "key", "owners", "replicas")
     if output == "json":
