@@ -112,7 +112,7 @@ def application(nodes: list[str]) -> web.Application:
     """Make the application. `nodes`: URLs of some nodes of the cluster."""
 
     async def open_cache(app: web.Application) -> AsyncIterator[None]:
-        async with ClientSession(timeout=ClientTimeout(total=2)) as session:
+        async with ClientSession(timeout=ClientTimeout(total=5)) as session:
             app[CACHE] = Cache(session, list(nodes))
             yield
 
