@@ -152,7 +152,7 @@ class ClaimsRun(FaultyCluster):
         self.keys = [b"plain-%d" % number for number in range(PLAIN_KEYS)]
         self.keys += [b"deleted-%d" % number for number in range(DELETED_KEYS)]
         self.keys += [b"fleeting-%d" % number for number in range(FLEETING_KEYS)]
-        self._bulk = BulkClient(self.simulation) if seed % 2 == 0 else None
+        self._bulk = BulkClient(self.simulation)
         self._written = 0
         self._value_bytes = VALUE_LARGE_BYTES if run.evicts else 0
         self._losses: list[float] = []
@@ -172,7 +172,7 @@ class ClaimsRun(FaultyCluster):
             simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
         for number in range(PROCESSES):
             simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
-        if self._bulk is not None:
+        if simulation.seed % 2 == 0:
             self._bulk.start(WARM_S, FAULTS_END_S + CALM_S)
         if self.kinds:
             simulation.at(WARM_S + 1, self._next_fault)
@@ -192,8 +192,6 @@ class ClaimsRun(FaultyCluster):
         return report
 
     def _bulk_verdicts(self) -> list[Verdict]:
-        if self._bulk is None:
-            return []
         facts = Facts(self.simulation.history)
 
         def keeps_data(from_s: float, until_s: float) -> bool:

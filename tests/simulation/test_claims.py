@@ -12,8 +12,10 @@ from zephyr.chaos.cluster_scenarios import log_digest
 from zephyr.chaos.history import read_history, write_history
 from zephyr.config import Settings
 from zephyr.peer.wire import Status
+from zephyr.replication import flush_versions
 from zephyr.replication.compare import Comparisons
 from zephyr.replication.reads import Read, _Seen
+from zephyr.replication.survey import Survey
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store
 
@@ -48,9 +50,9 @@ def test_a_seed_keeps_the_claims_and_gives_the_same_history_again_which_a_file_k
     assert first.simulation.history == second.simulation.history
     path = tmp_path / "history.jsonl"
     write_history(path, first.simulation.history)
-    again = check(read_history(path))
+    again = check(read_history(path))  # A history has only operations on single keys.
     assert [(item.name, item.colour, item.judged) for item in again.verdicts] == [
-        (item.name, item.colour, item.judged) for item in report.verdicts
+        (item.name, item.colour, item.judged) for item in report.verdicts if item.name not in ("scans", "flushes")
     ]
 
 
@@ -86,7 +88,7 @@ def without_marks(read, node_id, found, _mark=b"", *, is_in_sync=True):
 class Mutant:
     """The replaced attribute, its replacement, the checks that must turn red, and the seed to try first."""
 
-    owner: type
+    owner: object
     name: str
     replacement: object
     checks: tuple[str, ...]
@@ -103,12 +105,14 @@ MUTANTS = {
         Read, "_holder_of_newest", lambda *_: "", ("stale-reads", "atomic", "monotonic-reads")
     ),
     "reads repair no replica": Mutant(
-        _Seen, "is_behind", lambda *_: False, ("monotonic-reads", "atomic"), seed=10
+        _Seen, "is_behind", lambda *_: False, ("monotonic-reads", "atomic"), seed=8
     ),
-    "owners find no differences": Mutant(  # In this seed most hints are lost, too. Either one is enough.
-        Comparisons, "serve", lambda *_: (Status.OK, (b"",)), ("acknowledged-lost",), seed=11
+    "owners find no differences": Mutant(  # Hints repair most misses, so few seeds show it.
+        Comparisons, "serve", lambda *_: (Status.OK, (b"",)), ("acknowledged-lost",), seed=10
     ),
     "ghosts are ignored": Mutant(Read, "on_found", without_marks, ("resurrection", "stale-reads"), seed=291),
+    "a flush ignores other clocks": Mutant(flush_versions, "version_after", lambda _: b"", ("flushes",), seed=2),
+    "a scan needs no quorum": Mutant(Survey, "_counted_end", lambda _self, _start, end, _: end, ("scans",), seed=20),
 }  # fmt: skip
 
 
