@@ -1,0 +1,1 @@
+"""Programs for developing ZephyrCache. They are not installed."""

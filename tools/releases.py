@@ -1,0 +1,75 @@
+"""Earlier releases from the git history, for upgrade tests and benchmarks.
+
+    $(python -m tools.releases 7668eaa) node --etcd none
+
+A release is unpacked once into build/releases/. It runs on the interpreter and the libraries of this environment, so it
+needs no network, and a comparison with it measures only our own code.
+"""
+
+from __future__ import annotations
+
+import shlex
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+FIRST = "b9bd823"
+"""Its wire format is gone: `zephyr copy` migrates its data."""
+PREVIOUS = "7668eaa"
+"""It speaks cluster version 1."""
+ROOT = Path(__file__).resolve().parent.parent
+PACKAGES = ("zephyr", "chaos")
+
+
+class ReleaseError(Exception):
+    """The git history is missing, or does not have the release."""
+
+
+def _git(*arguments: str) -> bytes:
+    try:
+        # From the common directory, git sees the whole tree even if this file runs from a copy under build/.
+        directory = subprocess.check_output(["git", "rev-parse", "--git-common-dir"], cwd=ROOT, stderr=subprocess.PIPE)  # noqa: S607
+        command = ["git", "--git-dir", directory.decode().strip(), *arguments]
+        return subprocess.check_output(command, cwd=ROOT, stderr=subprocess.PIPE)  # noqa: S603
+    except (OSError, subprocess.CalledProcessError) as error:
+        reason = error if isinstance(error, OSError) else error.stderr.decode(errors="replace").strip()
+        raise ReleaseError(f"earlier releases need git and a full clone (git fetch --unshallow): {reason}") from None
+
+
+def install(revision: str) -> Path:
+    """Return the directory that holds the package `zephyr` of a commit. Raises ReleaseError.
+
+    Processes may call this concurrently: each unpacks its own copy, and the first rename wins.
+    """
+    commit = _git("rev-parse", "--verify", "--end-of-options", f"{revision}^{{commit}}").decode().strip()
+    target = ROOT / "build" / "releases" / commit[:12]
+    if target.exists():
+        return target
+    target.parent.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
+        archive = _git("archive", "--prefix=tree/", commit, *PACKAGES)
+        subprocess.run(["tar", "-xf", "-"], input=archive, cwd=scratch, check=True)  # noqa: S607
+        try:
+            Path(scratch, "tree").rename(target)
+        except OSError:
+            if not target.exists():
+                raise
+    return target
+
+
+def python(revision: str) -> tuple[str, ...]:
+    """Return the command of an interpreter in which `import zephyr` finds a release, whatever its working directory."""
+    return ("env", f"PYTHONPATH={install(revision)}", "PYTHONSAFEPATH=1", sys.executable)
+
+
+def program(revision: str) -> tuple[str, ...]:
+    """Return the `zephyr` command of a release, as `NodeProcess.program` takes it."""
+    return (*python(revision), "-m", "zephyr")
+
+
+if __name__ == "__main__":
+    try:
+        sys.stdout.write(shlex.join(program(sys.argv[1] if sys.argv[1:] else PREVIOUS)) + "\n")
+    except ReleaseError as problem:
+        sys.exit(str(problem))
