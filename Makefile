@@ -85,10 +85,10 @@ fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python tests/fuzz/run.py --seconds $(or $(SECONDS_EACH),60) $(ONLY)
 
 monitoring: $(INSTALLED)
-	$(BIN)/python -m monitoring
+	$(BIN)/python -m tools.monitoring
 
 reference: $(INSTALLED)
-	$(BIN)/python -m reference
+	$(BIN)/python -m tools.reference
 
 site: $(INSTALLED)-docs
 	$(BIN)/sphinx-build --fail-on-warning --keep-going --quiet -c docs . build/site

@@ -12,18 +12,20 @@ from pathlib import Path
 from setuptools import setup
 
 COMPILED = (
-    "zephyr/limits.py", "zephyr/node.py", "zephyr/request_counts.py", "zephyr/runtime.py", "zephyr/etcd/lease.py",
-    "zephyr/api/conditions.py", "zephyr/api/contract.py", "zephyr/api/http.py",
-    "zephyr/gossip/*.py", "zephyr/membership/*.py", "zephyr/replication/*.py", "zephyr/ring/*.py", "zephyr/store/*.py",
+    "zephyr/protocol/limits.py", "zephyr/node/*.py",
+    "zephyr/telemetry/request_counts.py", "zephyr/runtime/runtime.py", "zephyr/etcd/lease.py",
+    "zephyr/api/http/conditions.py", "zephyr/api/http/contract.py", "zephyr/api/http/server.py",
+    "zephyr/gossip/*.py", "zephyr/membership/*.py", "zephyr/replication/*.py",
+    "zephyr/replication/repair/*.py", "zephyr/protocol/gossip.py", "zephyr/ring/*.py", "zephyr/store/*.py",
     # `make simulate COMPILED=1` uses these, too.
-    "zephyr/chaos/etcd_model.py", "zephyr/chaos/gossip_world.py", "zephyr/chaos/network.py", "zephyr/chaos/recorded.py",
-    "zephyr/chaos/simulator.py",
+    "zephyr/chaos/sim/etcd_model.py", "zephyr/chaos/sim/gossip_world.py", "zephyr/chaos/sim/network.py",
+    "zephyr/chaos/sim/recorded.py", "zephyr/chaos/sim/simulator.py",
 )  # fmt: skip
 INTERPRETED = {
     # mypyc compiles neither msgspec's classes nor classes with weak references.
-    "zephyr/membership/record.py", "zephyr/ring/ring.py", "zephyr/ring/transition.py",
+    "zephyr/ring/record.py", "zephyr/ring/ring.py", "zephyr/ring/transition.py",
     # These only do I/O.
-    "zephyr/gossip/dns.py", "zephyr/gossip/udp.py",
+    "zephyr/gossip/udp.py",
 }  # fmt: skip
 
 extensions = []

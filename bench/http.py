@@ -11,7 +11,7 @@ import functools
 from bench.keys import key_of
 from bench.load import CLIENT_HEADERS, CLIENT_QUERY, Keys, Load, cores, send, start
 from bench.rows import Measured, median, rounded, row
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.slots import key_slot
 

@@ -18,9 +18,13 @@ from typing import Any
 
 import uvloop
 
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings
-from zephyr.events import (
+from zephyr.gossip.swim import Swim
+from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.wire import Envelope
+from zephyr.peer.connection import PeerHost
+from zephyr.peer.tcp import PeerTransport
+from zephyr.protocol.events import (
     Effect,
     Event,
     Note,
@@ -31,13 +35,9 @@ from zephyr.events import (
     SendDatagram,
     Stop,
 )
-from zephyr.gossip.swim import Swim
-from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import Envelope
-from zephyr.model import Instant, Member
-from zephyr.peer.connection import PeerHost
-from zephyr.peer.tcp import PeerTransport
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.model import Instant, Member
+from zephyr.protocol.peer import Operation, Status
+from zephyr.system.clock import monotonic_s
 
 SEEDS = 3
 """Number of printed addresses. Most clusters have more than one seed."""

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from bench.keys import VALUE_BYTES
 from bench.rows import NotMeasurableError
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 CONNECTIONS = 50
 CLIENT_HEADERS = (

@@ -26,9 +26,9 @@ from bench.keys import key_of, value_of
 from bench.load import START_MAX_S, cores
 from bench.rows import ROUNDS, Measured, NotMeasurableError, median, rounded, row
 from bench.store import UNIX_MS, make_store
-from zephyr.etcd.embedded import free_port
-from zephyr.node import EXPIRY_SLICE_KEYS
-from zephyr.process import NodeProcess
+from zephyr.local.etcd import free_port
+from zephyr.local.process import NodeProcess
+from zephyr.node.node import EXPIRY_SLICE_KEYS
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 

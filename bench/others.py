@@ -18,7 +18,7 @@ from bench.keys import VALUE_BYTES, key_of
 from bench.load import Keys, Load, Process, Server, cores, send, send_to_each, start
 from bench.replication import CLIENTS, compared, three_copies
 from bench.rows import Measured, NotMeasurableError, row
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 REDIS_REQUESTS = 100_000
 """Requests in each round. They use one or two seconds of one core."""

@@ -24,12 +24,12 @@ from aiohttp import web
 from bench.keys import VALUE_BYTES, key_of, value_of
 from bench.load import CLIENT_HEADERS, CLIENT_QUERY
 from bench.servers import bare_handler
-from zephyr.api.connection import Connection
-from zephyr.api.http import HttpApi
+from zephyr.api.http.connection import Connection
+from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
-from zephyr.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
-from zephyr.runtime import Runtime, now
+from zephyr.runtime.runtime import Runtime, now
 from zephyr.store.record import pack_record
 
 KEYS = 10_000

@@ -19,7 +19,7 @@ from bench.http import KEYS, LOCAL_LOAD_S, LOCAL_ROUNDS
 from bench.keys import VALUE_BYTES, key_of
 from bench.load import Keys, Lines, Load, Server, send_to_each, start
 from bench.rows import Measured, NotMeasurableError, median, rounded, row
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 NODES = 3
 CLIENTS = 51

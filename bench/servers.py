@@ -27,10 +27,10 @@ from aiohttp import web
 
 from bench.keys import VALUE_BYTES, key_of, value_of
 from zephyr.config import Settings
-from zephyr.log import configure_logging
 from zephyr.ring.slots import key_slot
-from zephyr.runtime import Runtime, now, tune_collector
+from zephyr.runtime.runtime import Runtime, now, tune_collector
 from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.telemetry.log import configure_logging
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.Response]]
 

@@ -16,7 +16,8 @@ import random
 from collections.abc import AsyncIterator, Awaitable, Collection, Mapping
 from typing import NamedTuple
 
-from zephyr.chaos.convergence import (
+from zephyr.chaos.drivers import ClusterUnavailableError, Driver
+from zephyr.chaos.live.convergence import (
     FAILURES_KEPT_MAX,
     Condition,
     Repetition,
@@ -27,9 +28,8 @@ from zephyr.chaos.convergence import (
     measure_etcd,
     measure_node,
 )
-from zephyr.chaos.drivers import ClusterUnavailableError, Driver
-from zephyr.chaos.watch import LOOK_S, Look, NotReachedError, Watch, watching
-from zephyr.model import NodeId
+from zephyr.chaos.live.watch import LOOK_S, Look, NotReachedError, Watch, watching
+from zephyr.protocol.model import NodeId
 
 LOAD_PAUSE_S = 0.1
 """Time between two requests. Ten requests a second show failures, and are no load."""

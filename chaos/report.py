@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
-from zephyr.chaos.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
+from zephyr.chaos.sim.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
 
 WILSON_Z = 1.959964
 """Quantile for a two-sided interval of 95 %."""

@@ -26,12 +26,12 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table as RichTable
 
-from zephyr.chaos import claims_scenarios as claims
-from zephyr.chaos import gossip_scenarios as scenarios
-from zephyr.chaos.cluster_scenarios import RandomRun, log_digest, run_seed
-from zephyr.chaos.gossip_scenarios import Case, Result
-from zephyr.chaos.history import write_history
+from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
+from zephyr.chaos.sim import claims_scenarios as claims
+from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
+from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.config import GOSSIP_PACES
 
 WIDTH = 200

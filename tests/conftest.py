@@ -14,7 +14,7 @@ import pytest
 from forks import launch_fork
 from real_etcd import guard_embedded_etcd
 
-from zephyr.process import NodeProcess
+from zephyr.local.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
 pytest.register_assert_rewrite("sides", "simulated_cluster", "transports")

@@ -20,12 +20,12 @@ from typing import Any
 
 from waiting import WAIT_MAX_S
 
-from zephyr.etcd.embedded import die_with_parent
-from zephyr.process import launch
+from zephyr.local.process import launch
+from zephyr.system.children import die_with_parent
 
 PROGRAM = (sys.executable, "-m", "zephyr")
 _forks = multiprocessing.get_context("forkserver")
-_forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime"])
+_forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime.runtime"])
 
 
 class ForkedProcess:
@@ -84,7 +84,8 @@ def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err
 
 
 def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path) -> Any:
-    """Start a command as `zephyr.process.launch` does: `python -m zephyr` as a fork, and any other one as it is."""
+    """Start a command as `zephyr.local.process.launch` does: `python -m zephyr` as a fork, and any other one as it
+    is."""
     if tuple(command[:3]) != PROGRAM:
         return launch(command, environment, log)
     return ForkedProcess(command[3:], environment, log, log)

@@ -8,7 +8,7 @@ import sys
 
 from waiting import WAIT_MAX_S
 
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 
 def get(address, path):

@@ -16,7 +16,7 @@ import pytest
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from waiting import WAIT_MAX_S
 
-from zephyr.etcd.embedded import EmbeddedEtcd, find_program
+from zephyr.local.etcd import EmbeddedEtcd, find_program
 
 ETCD, ETCDCTL = find_program("etcd"), find_program("etcdctl")
 WATCH_CHANGES_HELD, WATCH_CHANGE_BYTES = 400, 64 << 10

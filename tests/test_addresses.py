@@ -8,10 +8,10 @@ import socket
 import pytest
 from waiting import WAIT_MAX_S
 
-from zephyr import addresses
-from zephyr.addresses import announce, moved, open_listener, open_socket
 from zephyr.config import LISTENERS, Settings, is_loopback, validated
 from zephyr.errors import ConfigError
+from zephyr.system import addresses
+from zephyr.system.addresses import announce, moved, open_listener, open_socket
 
 DEFAULT_ROUTE, DEFAULT_ROUTE_IPV6 = addresses.OUTSIDE
 

@@ -19,8 +19,8 @@ import pytest
 from waiting import WAIT_MAX_S
 
 from zephyr import __version__
-from zephyr.address_settings import DEFAULT_PORTS
 from zephyr.cli import main
+from zephyr.text.address_settings import DEFAULT_PORTS
 
 VIEWS = {
     "node": "n1",

@@ -14,7 +14,7 @@ import zephyr
 
 SLEPT_S = 100_000
 IN_NAMESPACE = ("unshare", "--time", "--boottime", str(SLEPT_S))
-PROGRAM = "import time; from zephyr.runtime import now; print(now().monotonic_s - time.monotonic())"
+PROGRAM = "import time; from zephyr.runtime.runtime import now; print(now().monotonic_s - time.monotonic())"
 READS_A_CLOCK = {"monotonic", "monotonic_ns", "clock_gettime", "perf_counter"}
 OTHER_PROGRAMS = {"clock.py", "demo.py"}
 """The clock itself, and the demonstration, which only watches a cluster."""

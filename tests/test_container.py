@@ -5,7 +5,13 @@ import os
 import pytest
 
 from zephyr.config import Settings, validated
-from zephyr.container import MACHINE_SHARE, MEMORY_BYTES_MIN, PROCESS_BYTES, container_limit_bytes, default_memory_bytes
+from zephyr.system.cgroup import (
+    MACHINE_SHARE,
+    MEMORY_BYTES_MIN,
+    PROCESS_BYTES,
+    container_limit_bytes,
+    default_memory_bytes,
+)
 
 MIB = 1 << 20
 MACHINE_BYTES = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")

@@ -11,8 +11,8 @@ import pytest
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
 from zephyr.config import Settings, parse_setting, validated
-from zephyr.doctor import Finding, _address, examine
-from zephyr.etcd.embedded import EmbeddedEtcd, free_port
+from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.runtime.doctor import Finding, _address, examine
 
 
 def settings(**values) -> Settings:

@@ -90,7 +90,7 @@ def anchors(page):
 
 def references():
     """Yield each mention of a page in code or configuration, and each relative link of a page, with its base."""
-    folders = (".ci", "bench", "chaos", "deploy", "docs", "examples", "monitoring", "reference", "tests", "zephyr")
+    folders = (".ci", "bench", "chaos", "deploy", "docs", "examples", "tests", "tools", "zephyr")
     files = [*ROOT.glob("*.md"), *ROOT.glob("setup.*"), ROOT / "Makefile"]
     for file in [*files, *(file for folder in folders for file in (ROOT / folder).rglob("*"))]:
         if file.is_file() and file.suffix not in {".pyc", ".png", ".so"}:

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
-from zephyr.events import SendPeer
-from zephyr.limits import (
+from zephyr.protocol.events import SendPeer
+from zephyr.protocol.limits import (
     BUFFERS,
     BUFFERS_EXCESS_MAX,
     GHOST_BYTES,
@@ -17,12 +17,12 @@ from zephyr.limits import (
     frame_bytes_max,
     memory_shares,
 )
-from zephyr.membership.record import ClusterShape, Place, decode_record, first_record
-from zephyr.model import RING_VERSION_BYTES, Instant
-from zephyr.peer.wire import Operation, Status, encode_reply, encode_request
+from zephyr.protocol.model import RING_VERSION_BYTES, Instant
+from zephyr.protocol.peer import Operation, Status, encode_reply, encode_request
 from zephyr.replication.frames import Frames
 from zephyr.replication.replica import Replica
 from zephyr.replication.survey import Survey
+from zephyr.ring.record import ClusterShape, Place, decode_record, first_record
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record

@@ -8,12 +8,12 @@ from lone_process import get, node, python
 from waiting import WAIT_MAX_S, block_until
 
 from zephyr.errors import EXIT_CONFIG, EXIT_FAULT
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 PRELUDE = """
 import os, sys, warnings, structlog
 from zephyr.config import Settings
-from zephyr.log import configure_logging, log_file
+from zephyr.telemetry.log import configure_logging, log_file
 configure_logging(Settings(log_format="json", log_level="error"))
 log = structlog.get_logger()
 """
@@ -73,7 +73,9 @@ sys.stdin.read()
 
 
 def test_warnings_and_the_cause_of_a_crash_reach_the_log():
-    script = "from zephyr.runtime import end_at_once; warnings.warn('careful'); end_at_once(ValueError('cause'))"
+    script = (
+        "from zephyr.runtime.runtime import end_at_once; warnings.warn('careful'); end_at_once(ValueError('cause'))"
+    )
     with python("-c", PRELUDE + script) as process:
         assert process.wait(WAIT_MAX_S) == EXIT_FAULT
         warning, fault = entries(process)

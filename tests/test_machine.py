@@ -15,8 +15,8 @@ from waiting import WAIT_MAX_S, block_until
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.etcd.embedded import free_port
-from zephyr.machine import members_of
+from zephyr.local.etcd import free_port
+from zephyr.runtime.supervisor import members_of
 
 SETTINGS = Settings(
     id="m", http="0.0.0.0:8080", peer="0.0.0.0:7846", gossip="0.0.0.0:7946", processes=3, memory=300 << 20

@@ -9,10 +9,10 @@ from msgspec.structs import astuple, replace
 
 from zephyr.errors import WireError
 from zephyr.etcd.registration import decode_registration, encode_registration
-from zephyr.gossip.messages import Alive
 from zephyr.gossip.wire import Envelope, encode_message
-from zephyr.model import Member
-from zephyr.peer.wire import decode_member
+from zephyr.protocol.gossip import Alive
+from zephyr.protocol.model import Member
+from zephyr.protocol.peer import decode_member
 
 SHAPE = (3, 1024)
 MEMBER = Member("n2", "h:1", "h:2", "h:3", 7)

@@ -16,14 +16,14 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from zephyr.config import Settings
-from zephyr.events import Started, TimerFired
 from zephyr.gossip.udp import GossipCounters
-from zephyr.metrics import CATALOGUE, LAG_SAMPLES_MAX, VERDICT_AGREED, Metrics, disagreements
-from zephyr.model import Authority, Instant, Member, WriteRequest
 from zephyr.node import Node
 from zephyr.peer.connection import PeerCounters
-from zephyr.request_counts import DELETE, DURATION_BOUNDS_S, GET, OPERATIONS, PUT
+from zephyr.protocol.events import Started, TimerFired
+from zephyr.protocol.model import Authority, Instant, Member, WriteRequest
 from zephyr.ring.ring import build_ring
+from zephyr.telemetry.metrics import CATALOGUE, LAG_SAMPLES_MAX, VERDICT_AGREED, Metrics, disagreements
+from zephyr.telemetry.request_counts import DELETE, DURATION_BOUNDS_S, GET, OPERATIONS, PUT
 
 NOW = Instant(1000.0, 1_700_000_000_000)
 START_S = 5

@@ -9,10 +9,10 @@ import pytest
 from msgspec import Struct
 
 from zephyr.config import Settings
-from zephyr.events import DatagramReceived, Started, TimerFired
-from zephyr.gossip.messages import Alive, Dead, Packet
-from zephyr.model import Instant, Member
 from zephyr.node import Node
+from zephyr.protocol.events import DatagramReceived, Started, TimerFired
+from zephyr.protocol.gossip import Alive, Dead, Packet
+from zephyr.protocol.model import Instant, Member
 
 NOW = Instant(1.0, 1_700_000_000_000)
 

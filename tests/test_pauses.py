@@ -4,8 +4,8 @@ import socket
 
 from waiting import NEVER_S, until
 
-from zephyr.clock import monotonic_s
-from zephyr.pauses import Backlog, Pauses
+from zephyr.system.clock import monotonic_s
+from zephyr.system.pauses import Backlog, Pauses
 
 
 def paused_for(duration_s: float) -> Pauses:
@@ -17,7 +17,7 @@ def paused_for(duration_s: float) -> Pauses:
 
 
 async def test_a_socket_keeps_the_reading_from_before_a_pause_until_it_is_empty(monkeypatch):
-    monkeypatch.setattr("zephyr.pauses.CATCH_UP_MAX_S", NEVER_S)
+    monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", NEVER_S)
     sender, receiver = socket.socketpair()
     with sender, receiver:
         sender.send(b"x")
@@ -32,7 +32,7 @@ async def test_a_socket_keeps_the_reading_from_before_a_pause_until_it_is_empty(
 
 
 async def test_a_socket_that_is_never_empty_is_not_charged_with_old_pauses(monkeypatch):
-    monkeypatch.setattr("zephyr.pauses.CATCH_UP_MAX_S", 0.01)
+    monkeypatch.setattr("zephyr.system.pauses.CATCH_UP_MAX_S", 0.01)
     backlog = Backlog(paused_for(3))
     backlog.update(is_unfinished=True)
     assert backlog.reading_s == 0

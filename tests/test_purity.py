@@ -24,13 +24,13 @@ PROGRAM = textwrap.dedent(
         for name in names:
             setattr(module, name, refuse)
 
-    import zephyr.api.contract  # noqa: F401
+    import zephyr.api.http.contract  # noqa: F401
     from zephyr.config import Settings
-    from zephyr.events import (
+    from zephyr.protocol.events import (
         EtcdSnapshotRead, EtcdTransactionDone, GrantLease, KeyValue, LeaseGranted, LeaveRequested, PeerConnected,
         PeerDisconnected, ReadSnapshot, SendPeer, Started, TimerFired, TransactKey,
     )
-    from zephyr.model import Instant, Member, Outcome, ReadRequest, WriteRequest
+    from zephyr.protocol.model import Instant, Member, Outcome, ReadRequest, WriteRequest
     from zephyr.node import Node
 
     clock = [0.0]

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr import readers
-from zephyr.redact import redact, redact_url
+from zephyr.text import readers
+from zephyr.text.redact import redact, redact_url
 
 READ = {
     readers.parse_size_bytes: {

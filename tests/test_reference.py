@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from reference.__main__ import ROOT, generated
+from tools.reference.__main__ import ROOT, generated
 from zephyr.cli import zephyr
 from zephyr.config import SPECS, flag
 

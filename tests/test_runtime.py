@@ -14,10 +14,10 @@ import pytest
 import uvloop
 from waiting import WAIT_MAX_S
 
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings
-from zephyr.events import LoopLagged, TimerFired
-from zephyr.runtime import Runtime
+from zephyr.protocol.events import LoopLagged, TimerFired
+from zephyr.runtime.runtime import Runtime
+from zephyr.system.clock import monotonic_s
 
 
 class Node:
@@ -78,7 +78,7 @@ async def test_a_moment_for_which_nobody_waits_any_more_is_no_event(runtime):
 
 async def test_a_timer_that_was_due_while_the_machine_slept_fires_when_it_wakes(runtime, monkeypatch):
     slept_s = 0.0
-    monkeypatch.setattr("zephyr.runtime.monotonic_s", lambda: monotonic_s() + slept_s)
+    monkeypatch.setattr("zephyr.runtime.runtime.monotonic_s", lambda: monotonic_s() + slept_s)
     runtime.metrics = SimpleNamespace(observe_event_loop_lag=lambda _lag_s: None)
     runtime.node.due_s = monotonic_s() + 10 * WAIT_MAX_S
     runtime._arm()
@@ -119,8 +119,8 @@ def test_data_that_has_arrived_is_read_before_a_deadline_counts(loop_factory):
 WRITE_TO_THE_LOG = """
 import logging
 from zephyr.config import Settings
-from zephyr.log import configure_logging, log_file
-from zephyr.runtime import log
+from zephyr.telemetry.log import configure_logging, log_file
+from zephyr.runtime.runtime import log
 configure_logging(Settings(log_format="json"), "n1")
 log.info("own", detail="d")
 logging.getLogger("some.package").warning("foreign %s", "line")

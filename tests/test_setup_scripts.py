@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 from waiting import WAIT_MAX_S
 
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 SCRIPTS = Path(__file__).parents[1] / "deploy"
 TOOLS = ("apt-get", "dpkg", "dpkg-deb", "env", "grep", "tail", "tar", "cat", "mkdir", "mktemp", "mv", "rm")

@@ -8,14 +8,14 @@ import uvloop
 from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
-from zephyr.events import OpenStream, SendDatagram
-from zephyr.gossip.messages import Ping
 from zephyr.gossip.udp import GossipHost, GossipTransport
 from zephyr.gossip.wire import Envelope, encode_message
-from zephyr.model import NO_RING, Member
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
-from zephyr.wire import is_address
+from zephyr.protocol.events import OpenStream, SendDatagram
+from zephyr.protocol.gossip import Ping
+from zephyr.protocol.member import is_address
+from zephyr.protocol.model import NO_RING, Member
 
 HOSTS = (
     "localhost.", ".", "a..b", "-", "*", "%", "%00", "\\", "]", "a]b", "x" * 64, "x" * 250, "xn--", "xn--a", "1.2.3",

@@ -10,9 +10,9 @@ from opentelemetry.proto.trace.v1.trace_pb2 import Status
 from waiting import WAIT_MAX_S, block_until
 
 from zephyr.config import Settings
-from zephyr.etcd.embedded import free_port
-from zephyr.model import Instant
-from zephyr.tracing import Tracer
+from zephyr.local.etcd import free_port
+from zephyr.protocol.model import Instant
+from zephyr.telemetry.tracing import Tracer
 
 HEADERS = {"Traceparent": "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"}
 
@@ -28,7 +28,7 @@ class Collector(BaseHTTPRequestHandler):
 @pytest.fixture
 def export(monkeypatch):
     """Return a function that exports one request, and returns the path, the resource's attributes and the span."""
-    monkeypatch.setattr("zephyr.tracing.EXPORT_TIMEOUT_S", WAIT_MAX_S)
+    monkeypatch.setattr("zephyr.telemetry.tracing.EXPORT_TIMEOUT_S", WAIT_MAX_S)
 
     def export(path="/v1/traces", status=200, **options):
         with ThreadingHTTPServer(("127.0.0.1", 0), Collector) as server:
@@ -79,7 +79,8 @@ def test_an_exporter_that_hangs_does_not_hold_up_the_exit():
     script = """
 import threading
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
-from zephyr import config, tracing
+from zephyr import config
+from zephyr.telemetry import tracing
 OTLPSpanExporter.shutdown = lambda *_, **__: threading.Event().wait()
 tracing.EXPORT_TIMEOUT_S = 0.1
 tracing.Tracer(config.Settings(otlp_endpoint="http://127.0.0.1:1")).close()
@@ -91,7 +92,10 @@ tracing.Tracer(config.Settings(otlp_endpoint="http://127.0.0.1:1")).close()
 def test_a_failed_export_logs_no_secret_of_the_endpoint():
     script = f"""
 import signal
-from zephyr import config, log, model, tracing
+from zephyr import config
+from zephyr.telemetry import log
+from zephyr.protocol import model
+from zephyr.telemetry import tracing
 settings = config.Settings(otlp_endpoint="http://u:s3c@127.0.0.1:{free_port()}/v1/traces?token=s3c&code=s3c")
 log.configure_logging(settings)
 tracer = tracing.Tracer(settings)

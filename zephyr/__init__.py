@@ -1,3 +1,7 @@
 """ZephyrCache: a self-healing distributed cache whose nodes gossip and keep etcd as the authority."""
 
+from zephyr.compat import modules
+
 __version__ = "0.1.0"
+
+modules.install()

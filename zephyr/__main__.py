@@ -2,7 +2,7 @@
 
 import sys
 
-from zephyr import signals
+from zephyr.system import signals
 
 
 def main() -> int:

@@ -17,8 +17,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
 from typing import Any, Final, Literal
 
-from zephyr.address_settings import ALL_ADDRESSES as ALL_ADDRESSES
-from zephyr.address_settings import (
+from zephyr.errors import ConfigError
+from zephyr.text.address_settings import ALL_ADDRESSES as ALL_ADDRESSES
+from zephyr.text.address_settings import (
     DEFAULT_PORTS,
     ETCD_PORT,
     parse_advertised,
@@ -28,11 +29,10 @@ from zephyr.address_settings import (
     parse_seeds,
     parse_url,
 )
-from zephyr.address_settings import LISTENERS as LISTENERS
-from zephyr.address_settings import LOOPBACK as LOOPBACK
-from zephyr.address_settings import SEEDS_MAX as SEEDS_MAX
-from zephyr.errors import ConfigError
-from zephyr.readers import (
+from zephyr.text.address_settings import LISTENERS as LISTENERS
+from zephyr.text.address_settings import LOOPBACK as LOOPBACK
+from zephyr.text.address_settings import SEEDS_MAX as SEEDS_MAX
+from zephyr.text.readers import (
     advice_of,
     parse_number,
     parse_quorum,
@@ -41,10 +41,10 @@ from zephyr.readers import (
     parse_word,
     unquoted,
 )
-from zephyr.readers import format_address as format_address
-from zephyr.readers import parse_address as parse_address
-from zephyr.readers import parse_duration_s as parse_duration_s
-from zephyr.redact import MASK, redact_url
+from zephyr.text.readers import format_address as format_address
+from zephyr.text.readers import parse_address as parse_address
+from zephyr.text.readers import parse_duration_s as parse_duration_s
+from zephyr.text.redact import MASK, redact_url
 
 NODE_ID_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 CLUSTER_NAMES_RESERVED = frozenset({"members", "ring"})

@@ -1,8 +1,8 @@
 """All exceptions that this package raises on purpose.
 
 An exception is for errors that a caller must handle at once: bad settings, bad bytes, or a failed etcd call. The
-request path returns failures as values instead (`zephyr.model.Failure`), because a refused request is an ordinary
-outcome there. A programmer's mistake is an `assert`, and never one of these exceptions.
+request path returns failures as values instead (`zephyr.protocol.model.Failure`), because a refused request is an
+ordinary outcome there. A programmer's mistake is an `assert`, and never one of these exceptions.
 """
 
 EXIT_CONFIG = 64

@@ -21,7 +21,7 @@ from enum import StrEnum
 from typing import Any, ClassVar
 
 from zephyr.errors import ZephyrError
-from zephyr.model import NodeId
+from zephyr.protocol.model import NodeId
 
 REQUEST_MAX_S = 5.0
 """Longest wait for the answer to a client's request. It is longer than a node's own deadline of 2 s."""

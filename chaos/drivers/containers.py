@@ -25,7 +25,7 @@ import aiohttp
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, commands_spared
 from zephyr.chaos.drivers.http import ask, is_ready, page_of
-from zephyr.model import NodeId
+from zephyr.protocol.model import NodeId
 
 COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy" / "docker-compose.yml"
 PROJECT_DEFAULT = "deploy"

@@ -14,7 +14,7 @@ import subprocess
 from collections.abc import Collection
 
 from zephyr.chaos.drivers import DriverError, commands_spared
-from zephyr.etcd.embedded import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd
 
 SUBNETS = 256
 NODES_MAX = 62

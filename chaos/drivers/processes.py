@@ -24,10 +24,10 @@ from yarl import URL
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
 from zephyr.chaos.drivers.http import ask, is_ready, page_of
 from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, ReachableEtcd, can_make_networks
-from zephyr.chaos.watch import NotReachedError
-from zephyr.etcd.embedded import EmbeddedEtcd, free_port
-from zephyr.model import NodeId
-from zephyr.process import NodeProcess
+from zephyr.chaos.live.watch import NotReachedError
+from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.local.process import NodeProcess
+from zephyr.protocol.model import NodeId
 
 START_MAX_S = 60.0
 """Longest wait until processes are ready. Their imports take a second, or 20 s if disk and cores are busy."""

@@ -13,11 +13,11 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
-from zephyr.api.debug import views_page
+from zephyr.api.admin.debug import views_page
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
-from zephyr.chaos.simulator import EPOCH_UNIX_MS, SimulatedNode, Simulation
+from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, SimulatedNode, Simulation
 from zephyr.config import Settings
-from zephyr.model import Instant, NodeId, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, WriteRequest
 
 NODES_MAX = 50
 VIRTUAL_NODES = 16

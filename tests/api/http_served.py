@@ -20,14 +20,13 @@ import pytest
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
-from zephyr.api.conditions import is_met
-from zephyr.api.connection import Step
-from zephyr.api.http import HttpApi, HttpLimits
-from zephyr.clock import monotonic_s
+from zephyr.api.http.conditions import is_met
+from zephyr.api.http.connection import Step
+from zephyr.api.http.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
-from zephyr.events import EvictionRequested, Started, TimerFired
-from zephyr.metrics import Metrics
-from zephyr.model import (
+from zephyr.node import Node
+from zephyr.protocol.events import EvictionRequested, Started, TimerFired
+from zephyr.protocol.model import (
     Explanation,
     Failure,
     FlushRequest,
@@ -43,7 +42,6 @@ from zephyr.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.node import Node
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import (
     HybridLogicalClock,
@@ -53,6 +51,8 @@ from zephyr.store.record import (
     record_value,
     record_version,
 )
+from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.metrics import Metrics
 
 DEADLINE_S = WAIT_MAX_S
 """Limit for every wait of these tests, far above the usual time."""

@@ -11,10 +11,10 @@ from urllib.parse import urljoin
 import pytest
 from http_served import a_lonely_node, on_both_loops, serving
 
-from zephyr.api.assets import PAGE_PATH, assets
+from zephyr.api.admin.assets import PAGE_PATH, assets
 
 ROOT = Path(__file__).parents[2]
-FOLDER = ROOT / "zephyr/api/page"
+FOLDER = ROOT / "zephyr/api/admin/page"
 LIT_HTML_3_3_3_SHA256 = {
     "lit-html.js": "b878e7f95dec8a9b6e9b217faca6b6a11bad82ebc44c0caa77419ed83edd81f2",
     "directive.js": "3344c4f41c69cd0701d3937e8f9ef90bd845614bf6456d0b8314b7c51d415b9d",

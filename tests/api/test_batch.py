@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api import batch
-from zephyr.api.batch import Batch
-from zephyr.api.contract import Contract, Target, entity_tag, key_text
-from zephyr.api.errors import RefusedError
+from zephyr.api.http import batch
+from zephyr.api.http.batch import Batch
+from zephyr.api.http.contract import Contract, Target, entity_tag, key_text
+from zephyr.api.http.errors import RefusedError
 from zephyr.config import Settings
-from zephyr.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 
 CONTRACT = Contract(Settings(id="n1", replicas=3, value_max=1000))

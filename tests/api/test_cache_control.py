@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from zephyr.api import contract, openapi
+from zephyr.api.http import contract, openapi
 from zephyr.config import Settings
-from zephyr.model import Condition, Outcome
+from zephyr.protocol.model import Condition, Outcome
 from zephyr.store.record import pack_record
 
 SETTINGS = Settings(id="n1")

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api.conditions import TAGS_MAX, VERSION_NEVER, is_met, parse_condition
-from zephyr.api.contract import entity_tag
-from zephyr.model import Condition
+from zephyr.api.http.conditions import TAGS_MAX, VERSION_NEVER, is_met, parse_condition
+from zephyr.api.http.contract import entity_tag
+from zephyr.protocol.model import Condition
 
 ONE, TWO = bytes(range(16)), bytes(range(16, 32))
 A, B = entity_tag(ONE), entity_tag(TWO)

@@ -10,13 +10,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api import batch, contract, errors
-from zephyr.api.contract import Contract, Target, parse_key, parse_target
-from zephyr.api.errors import RefusedError
-from zephyr.api.response import Response
+from zephyr.api.http import batch, contract, errors
+from zephyr.api.http.contract import Contract, Target, parse_key, parse_target
+from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.response import Response
 from zephyr.config import Settings
-from zephyr.limits import TRANSFER_BYTES_PER_S
-from zephyr.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
+from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 CONTRACT = Contract(Settings(id="n1", replicas=3, value_max=1000))

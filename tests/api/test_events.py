@@ -13,13 +13,13 @@ from http_served import DEADLINE_S, QUICK, Client, a_lonely_node, a_member, now,
 from msgspec.structs import replace as changed
 from waiting import NEVER_S
 
-from zephyr.api.events import ENTRIES_MAX, Follower
+from zephyr.api.admin.events import ENTRIES_MAX, Follower
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import DatagramReceived, DrainRequested, EvictionRequested, Started
-from zephyr.gossip.messages import Dead, Packet, Suspect
-from zephyr.membership.record import ClusterShape, Orders, Place, first_record
-from zephyr.model import Instant, Member, TimelineEntry
-from zephyr.node import TIMELINE_MAX, Node
+from zephyr.node.node import TIMELINE_MAX, Node
+from zephyr.protocol.events import DatagramReceived, DrainRequested, EvictionRequested, Started
+from zephyr.protocol.gossip import Dead, Packet, Suspect
+from zephyr.protocol.model import Instant, Member, TimelineEntry
+from zephyr.ring.record import ClusterShape, Orders, Place, first_record
 
 
 @dataclass

@@ -19,11 +19,12 @@ from ipv6 import needs_ipv6
 from msgspec.structs import replace
 from waiting import NEVER_S
 
-from zephyr.api import gather, openapi
+from zephyr.api.admin import gather
+from zephyr.api.http import openapi
 from zephyr.config import Settings, format_address
 from zephyr.gossip.certificate import Stub
-from zephyr.model import MemberView
 from zephyr.node import Node
+from zephyr.protocol.model import MemberView
 
 VIEWS = {"node": "n2", "authority": "both", "ring": {"digest": "00", "owners": ["n2"]}, "members": []}
 SHORT_S = 0.4

@@ -10,9 +10,9 @@ import pytest
 from http_served import on_both_loops, serving
 from test_gather import Peer, a_node, a_row, answered, listening
 
-from zephyr.api import gather, health
-from zephyr.api.health import health_page
-from zephyr.api.openapi import INFO, VIEWS
+from zephyr.api.admin import gather, health
+from zephyr.api.admin.health import health_page
+from zephyr.api.http.openapi import INFO, VIEWS
 
 NAMES = ("n1", "n2", "n3")
 

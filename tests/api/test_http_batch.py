@@ -11,7 +11,7 @@ from urllib.parse import quote_from_bytes
 import structlog
 from http_served import on_both_loops, serving, stored, until
 
-from zephyr.model import Failure, Outcome, ScanRequest
+from zephyr.protocol.model import Failure, Outcome, ScanRequest
 from zephyr.ring.slots import key_slot
 
 

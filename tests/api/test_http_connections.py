@@ -19,11 +19,11 @@ from http_served import DEADLINE_S, QUICK, FakeNode, Served, now, on_both_loops,
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S
 
-from zephyr.api.http import CONTINUE, HttpApi, HttpLimits
+from zephyr.api.http.server import CONTINUE, HttpApi, HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.metrics import Metrics
-from zephyr.model import Failure, Instant, Outcome
+from zephyr.protocol.model import Failure, Instant, Outcome
+from zephyr.telemetry.metrics import Metrics
 
 
 @on_both_loops
@@ -727,7 +727,9 @@ async def test_the_idle_timeout_also_holds_after_a_first_request_that_was_answer
 @on_both_loops
 async def test_an_unread_100_continue_holds_up_the_next_request_like_any_unread_answer():
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("zephyr.api.http.CONTINUE", CONTINUE * 400_000)  # The real one only waits if buffers are full.
+        patch.setattr(
+            "zephyr.api.http.server.CONTINUE", CONTINUE * 400_000
+        )  # The real one only waits if buffers are full.
         async with serving() as served:
             client = await served.connect(receive_buffer_bytes=4096)
             client.send(b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nContent-Length: 5\r\nExpect: 100-continue\r\n\r\n")

@@ -14,7 +14,7 @@ from http_served import a_lonely_node, on_both_loops, serving
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zephyr.model import Failure, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
 
 
 @on_both_loops

@@ -8,10 +8,10 @@ from typing import Any
 
 from http_served import FakeNode, a_lonely_node, a_member, now, on_both_loops, serving
 
-from zephyr.api import openapi
+from zephyr.api.http import openapi
 from zephyr.config import Settings
-from zephyr.model import WriteRequest
 from zephyr.node import Node
+from zephyr.protocol.model import WriteRequest
 from zephyr.store.record import record_version
 
 

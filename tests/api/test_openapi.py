@@ -10,13 +10,14 @@ from unittest.mock import create_autospec
 import pytest
 import schemathesis
 
-from zephyr.api import batch, contract, errors, http, openapi
-from zephyr.api.assets import PAGE_PATH, assets
+from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
-from zephyr.api.http import HttpApi
+from zephyr.api.http import batch, contract, errors, openapi
+from zephyr.api.http import server as http
+from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
-from zephyr.metrics import Metrics
-from zephyr.model import Instant
+from zephyr.protocol.model import Instant
+from zephyr.telemetry.metrics import Metrics
 
 DOCUMENT = openapi.document(Settings(id="n1"))
 OPERATIONS = {

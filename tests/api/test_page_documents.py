@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from zephyr.api import gather
-from zephyr.api.assets import assets
-from zephyr.api.openapi import INFO, VIEWS
+from zephyr.api.admin import gather
+from zephyr.api.admin.assets import assets
+from zephyr.api.http.openapi import INFO, VIEWS
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 

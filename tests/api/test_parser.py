@@ -4,7 +4,7 @@ import tracemalloc
 
 import pytest
 
-from zephyr.api.parser import Parser, Request
+from zephyr.api.http.parser import Parser, Request
 
 UPGRADE = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
 

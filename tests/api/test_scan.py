@@ -7,12 +7,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api import scan
-from zephyr.api.contract import Contract, Target, key_text
-from zephyr.api.errors import RefusedError
-from zephyr.api.scan import Scan, cursor_text, parse_cursor
+from zephyr.api.http import scan
+from zephyr.api.http.contract import Contract, Target, key_text
+from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.scan import Scan, cursor_text, parse_cursor
 from zephyr.config import SLOTS, Settings
-from zephyr.model import Failure, ScanCursor, ScanPage, ScanRequest
+from zephyr.protocol.model import Failure, ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
 
 CONTRACT = Contract(Settings(id="n1"))

@@ -9,12 +9,12 @@ from http_served import a_lonely_node, serving
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api import contract
-from zephyr.api.batch import Batch
-from zephyr.api.contract import Contract, Target
-from zephyr.api.errors import RefusedError
+from zephyr.api.http import contract
+from zephyr.api.http.batch import Batch
+from zephyr.api.http.contract import Contract, Target
+from zephyr.api.http.errors import RefusedError
 from zephyr.config import Settings
-from zephyr.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import ReadRequest, WriteRequest
 
 CONTRACT = Contract(Settings(id="n1", replicas=3))
 PUT = {"op": "put", "key": "a", "value": "dg=="}

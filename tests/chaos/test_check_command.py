@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from zephyr.chaos.history import Fault, History, Operation, Run, Sample, write_history
+from zephyr.chaos.checks.history import Fault, History, Operation, Run, Sample, write_history
 from zephyr.cli import main
 
 UNIX_MS = 1_700_000_000_000

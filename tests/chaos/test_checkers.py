@@ -7,9 +7,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from zephyr.chaos import checkers
-from zephyr.chaos.checkers import CHECKS, Facts, check
-from zephyr.chaos.history import Death, Fault, History, Holding, Operation, Recovered, Run, Sample
+from zephyr.chaos.checks import checkers
+from zephyr.chaos.checks.checkers import CHECKS, Facts, check
+from zephyr.chaos.checks.history import Death, Fault, History, Holding, Operation, Recovered, Run, Sample
 
 UNIX_MS = 1_700_000_000_000
 RUN = Run("story", ("n1", "n2", "n3", "n4"), 3, UNIX_MS, 200, 2.0, 10.0)

@@ -4,7 +4,7 @@ import math
 
 import pytest
 
-from zephyr.chaos.convergence import (
+from zephyr.chaos.live.convergence import (
     Repetition,
     Times,
     first_s,
@@ -15,7 +15,7 @@ from zephyr.chaos.convergence import (
     percentiles,
     settled_s,
 )
-from zephyr.chaos.watch import Look
+from zephyr.chaos.live.watch import Look
 
 EVERYBODY = ("n1", "n2", "n3")
 

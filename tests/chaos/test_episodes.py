@@ -11,7 +11,7 @@ from zephyr.chaos.drivers import ClusterUnavailableError, Driver, DriverError, F
 from zephyr.chaos.drivers.simulated import SimulatedDriver
 from zephyr.chaos.episode import Episode
 from zephyr.chaos.fault_scenarios import SCENARIOS, Scenario
-from zephyr.chaos.repeat import Plan, Report, run
+from zephyr.chaos.live.repeat import Plan, Report, run
 from zephyr.errors import ZephyrError
 
 PLAN = Plan(repetitions=1, limit_s=60.0, hold_s=None, seed=4)

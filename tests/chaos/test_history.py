@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.chaos import history as histories
-from zephyr.chaos.history import (
+from zephyr.chaos.checks import history as histories
+from zephyr.chaos.checks.history import (
     Death,
     Fault,
     History,

@@ -15,9 +15,9 @@ import pytest
 from aiohttp import test_utils, web
 from waiting import WAIT_MAX_S, until
 
-from zephyr.chaos import load as driver
-from zephyr.chaos.history import HINT_COUNTS, Death, Fault, Holding, read_history
-from zephyr.chaos.load import Figures, Latency, Load, LoadPlan, figures_of, run_of
+from zephyr.chaos.checks.history import HINT_COUNTS, Death, Fault, Holding, read_history
+from zephyr.chaos.live import load as driver
+from zephyr.chaos.live.load import Figures, Latency, Load, LoadPlan, figures_of, run_of
 
 VERSION = bytes(range(16))
 PUTS, GETS = {"put_share": 1.0}, {"put_share": 0.0, "delete_share": 0.0}

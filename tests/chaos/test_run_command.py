@@ -12,7 +12,7 @@ import sys
 import pytest
 
 from zephyr.chaos.drivers.containers import find_compose
-from zephyr.chaos.repeat import Report
+from zephyr.chaos.live.repeat import Report
 from zephyr.cli import main
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from zephyr.chaos.zones import conflicts
+from zephyr.chaos.checks.atomicity import conflicts
 
 INITIAL = ("initial", -inf, -inf)
 

@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Awaitable
 import pytest
 
 from zephyr.chaos.drivers.http import page_of
-from zephyr.chaos.watch import Watch
-from zephyr.chaos.watch import watching as watched
+from zephyr.chaos.live.watch import Watch
+from zephyr.chaos.live.watch import watching as watched
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(900)]
 

@@ -17,7 +17,7 @@ from waiting import WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
-from zephyr.etcd.embedded import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd
 
 CLUSTER = f"test-{os.getpid()}"
 """Clusters of other test processes run on this machine, and ports are used again: gossip must not mix them up."""

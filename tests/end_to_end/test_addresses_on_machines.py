@@ -18,7 +18,7 @@ import pytest
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, run
 from zephyr.chaos.drivers.processes import START_MAX_S, until
-from zephyr.etcd.embedded import die_with_parent
+from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.networks, pytest.mark.thorough]
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 HERE = Path(__file__).parent / "clients"
 EXAMPLE = Path(__file__).parents[2] / "deploy" / "proxies" / "nginx.conf"

@@ -26,9 +26,9 @@ from waiting import IS_TIMED, WAIT_MAX_S, promised, until
 from yarl import URL
 
 from zephyr.chaos.drivers.http import page_of
-from zephyr.chaos.watch import Look, Watch
-from zephyr.chaos.watch import watching as watched
-from zephyr.etcd.embedded import EmbeddedEtcd
+from zephyr.chaos.live.watch import Look, Watch
+from zephyr.chaos.live.watch import watching as watched
+from zephyr.local.etcd import EmbeddedEtcd
 
 REPETITIONS = int(os.environ.get("ZEPHYRCACHE_REPETITIONS", "1"))
 """How often a fault is repeated. `make convergence` measures with more; one shows that it works."""

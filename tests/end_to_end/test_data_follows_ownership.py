@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable
 import aiohttp
 import pytest
 
-from zephyr.process import NodeProcess
-from zephyr.replication.compare import ROUND_S
+from zephyr.local.process import NodeProcess
+from zephyr.replication.repair.anti_entropy import ROUND_S
 
 KEYS = int(os.environ.get("ZEPHYRCACHE_KEYS", "200000"))
 VALUE_BYTES = (100, 10_000)

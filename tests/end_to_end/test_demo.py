@@ -19,8 +19,8 @@ import pytest
 from real_etcd import require_etcd
 from waiting import WAIT_MAX_S, block_until, promised
 
-from zephyr.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, Plan
-from zephyr.etcd.embedded import claim_ports
+from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, Plan
+from zephyr.local.etcd import claim_ports
 
 NODES = 3
 DEMO_MAX_S = 4 * WAIT_MAX_S

@@ -26,9 +26,9 @@ from schemathesis.specs.openapi.checks import (
 )
 from waiting import WAIT_MAX_S
 
-from zephyr import readers
-from zephyr.api.openapi import document
+from zephyr.api.http.openapi import document
 from zephyr.config import Settings
+from zephyr.text import readers
 
 pytestmark = pytest.mark.thorough
 

@@ -16,7 +16,7 @@ from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from real_etcd import etcdctl, revoke_behind_a_full_watch
 from waiting import NEVER, WAIT_MAX_S, promised, until
 
-from zephyr.etcd.embedded import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd
 
 CLUSTER_PREFIX = f"/zephyrcache/test-{os.getpid()}/"
 PREFIX = f"{CLUSTER_PREFIX}members/"

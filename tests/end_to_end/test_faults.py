@@ -9,14 +9,14 @@ import pytest
 from waiting import WAIT_MAX_S
 
 from zephyr.chaos.drivers.processes import START_MAX_S
-from zephyr.gossip.messages import Ping
 from zephyr.gossip.wire import Envelope, encode_message
-from zephyr.runtime import EXIT_FAULT
+from zephyr.protocol.gossip import Ping
+from zephyr.runtime.runtime import EXIT_FAULT
 
 CLUSTER = "faults"
 PROGRAM = """
 import sys
-import zephyr.etcd.client, zephyr.node, zephyr.peer.tcp, zephyr.replication.coordinator
+import zephyr.etcd.client, zephyr.node.node, zephyr.peer.tcp, zephyr.replication.coordinator
 def fail(*_arguments, **_names):
     raise LookupError("injected")
 zephyr.{place} = fail

@@ -17,7 +17,7 @@ import pytest
 from forks import run_zephyr
 from waiting import WAIT_MAX_S, until
 
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 
 PAUSE_S = 3.0
 STALLING_NODE = """

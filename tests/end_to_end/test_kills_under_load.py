@@ -10,9 +10,9 @@ import time
 import aiohttp
 import pytest
 
-from zephyr.chaos.checkers import check
-from zephyr.chaos.history import write_history
-from zephyr.chaos.load import AT_ONCE, Load, LoadPlan, figures_of, run_of
+from zephyr.chaos.checks.checkers import check
+from zephyr.chaos.checks.history import write_history
+from zephyr.chaos.live.load import AT_ONCE, Load, LoadPlan, figures_of, run_of
 
 LOAD_S = 60.0
 KILLS_LEAST = 4

@@ -22,11 +22,11 @@ from typing import Any
 import aiohttp
 import pytest
 
-from monitoring.__main__ import ROOT
+from tools.monitoring.__main__ import ROOT
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, until
-from zephyr.etcd.embedded import free_port
-from zephyr.metrics import CATALOGUE
-from zephyr.process import NodeProcess
+from zephyr.local.etcd import free_port
+from zephyr.local.process import NodeProcess
+from zephyr.telemetry.metrics import CATALOGUE
 
 pytestmark = [pytest.mark.prometheus, pytest.mark.timeout(400)]
 

@@ -7,7 +7,7 @@ import pytest
 from waiting import WAIT_MAX_S, until
 
 from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S
 
 KEYS = 2000

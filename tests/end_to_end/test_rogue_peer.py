@@ -6,9 +6,9 @@ import time
 import pytest
 from waiting import WAIT_MAX_S
 
-from zephyr.limits import frame_bytes_max
-from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, RING_VERSION_BYTES, Member
-from zephyr.peer.wire import (
+from zephyr.protocol.limits import frame_bytes_max
+from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, RING_VERSION_BYTES, Member
+from zephyr.protocol.peer import (
     FrameDecoder,
     Hello,
     Operation,

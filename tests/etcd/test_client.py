@@ -12,13 +12,12 @@ from msgspec.structs import replace
 from name_server import A, name_server
 from waiting import NEVER_S, WAIT_MAX_S, until
 
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.etcd.client import PING_TIMEOUT_MS, EtcdClient
-from zephyr.etcd.embedded import EmbeddedEtcd, free_port
 from zephyr.etcd.registration import Keyspace
-from zephyr.events import (
+from zephyr.local.etcd import EmbeddedEtcd, free_port
+from zephyr.protocol.events import (
     CheckKeys,
     EtcdCallFailed,
     EtcdKeysChecked,
@@ -36,6 +35,7 @@ from zephyr.events import (
     TransactKey,
     WatchKeys,
 )
+from zephyr.system.clock import monotonic_s
 
 KEYS = Keyspace("dev")
 KEY = KEYS.member("n1")

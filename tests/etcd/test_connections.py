@@ -14,8 +14,8 @@ from waiting import WAIT_MAX_S, until
 
 from zephyr.config import Settings
 from zephyr.etcd.client import EtcdClient
-from zephyr.etcd.embedded import EmbeddedEtcd
-from zephyr.events import EtcdSnapshotRead, ReadSnapshot
+from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
 
 
 class Client(EtcdClient):

@@ -14,8 +14,8 @@ import pytest
 from waiting import WAIT_MAX_S
 
 from zephyr.errors import EtcdError, ZephyrError
-from zephyr.etcd import embedded
-from zephyr.etcd.embedded import PORTS_FIRST, PORTS_PER_BLOCK, EmbeddedEtcd, claim_ports, find_etcd, free_port
+from zephyr.local import etcd as embedded
+from zephyr.local.etcd import PORTS_FIRST, PORTS_PER_BLOCK, EmbeddedEtcd, claim_ports, find_etcd, free_port
 
 PAUSES = 60
 """Without a wait for the threads, one pause in ten finds a thread that still runs."""
@@ -97,7 +97,7 @@ async def test_a_pause_of_an_etcd_that_has_ended_or_does_not_stop_is_an_error(et
 PROCESS = """
 import os
 os.getpid = lambda: 4242
-from zephyr.etcd.embedded import free_port
+from zephyr.local.etcd import free_port
 print(*(free_port() for _ in range(5)), flush=True)
 input()
 """

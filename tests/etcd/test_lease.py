@@ -12,7 +12,7 @@ from msgspec.structs import replace as changed
 from zephyr.config import Settings
 from zephyr.etcd.lease import LEAVE_MAX_S, EtcdMembership, confirmed_for_s
 from zephyr.etcd.registration import Keyspace, decode_registration, encode_registration
-from zephyr.events import (
+from zephyr.protocol.events import (
     CheckKeys,
     EtcdCallFailed,
     EtcdKeysChecked,
@@ -32,8 +32,8 @@ from zephyr.events import (
     TransactKey,
     WatchKeys,
 )
-from zephyr.membership.record import ClusterShape, Place, RingRecord, first_record
-from zephyr.model import Instant, Member
+from zephyr.protocol.model import Instant, Member
+from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
 SETTINGS = Settings(id="n1")
 MEMBER = Member("n1", "h:1", "h:2", "h:3", epoch=1000)

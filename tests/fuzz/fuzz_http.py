@@ -8,10 +8,10 @@ import functools
 
 from api.http_served import FakeNode, a_lonely_node, now
 
-from zephyr.api.connection import Connection
-from zephyr.api.http import HttpApi
+from zephyr.api.http.connection import Connection
+from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
-from zephyr.metrics import Metrics
+from zephyr.telemetry.metrics import Metrics
 
 
 class Transport(asyncio.Transport):

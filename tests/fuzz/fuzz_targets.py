@@ -18,20 +18,21 @@ from typing import NamedTuple
 from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
 
-from zephyr import config, readers
-from zephyr.api.batch import Batch
-from zephyr.api.contract import Contract, Target
-from zephyr.api.errors import RefusedError
+from zephyr import config
+from zephyr.api.http.batch import Batch
+from zephyr.api.http.contract import Contract, Target
+from zephyr.api.http.errors import RefusedError
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
-from zephyr.gossip import messages
 from zephyr.gossip import wire as gossip_wire
-from zephyr.limits import RING_RECORD_BYTES_MAX
-from zephyr.membership.record import decode_record
-from zephyr.model import RING_VERSION_BYTES, Member
-from zephyr.peer import wire as peer_wire
-from zephyr.redact import redact
+from zephyr.protocol import gossip as messages
+from zephyr.protocol import peer as peer_wire
+from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
+from zephyr.protocol.model import RING_VERSION_BYTES, Member
+from zephyr.ring.record import decode_record
+from zephyr.text import readers
+from zephyr.text.redact import redact
 
 CONTRACT = Contract(config.Settings(id="n1"))
 MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")

@@ -27,7 +27,7 @@ MEMORY_MIB_MAX = 512
 STRETCH_ONE_IN = 32
 
 sys.path.append(str(ROOT / "tests"))
-with atheris.instrument_imports(include=["zephyr"], exclude=["zephyr.ring", "zephyr.metrics"]):
+with atheris.instrument_imports(include=["zephyr"], exclude=["zephyr.ring", "zephyr.telemetry.metrics"]):
     from fuzz_targets import TARGETS, FuzzTarget
 
 

@@ -7,11 +7,11 @@ import random
 from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import DatagramReceived, Note, OpenStream, SendDatagram, StreamReplied
-from zephyr.gossip.messages import Ack, Packet, Ping
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.wire import Envelope, encode_message
-from zephyr.model import Instant, Member
+from zephyr.protocol.events import DatagramReceived, Note, OpenStream, SendDatagram, StreamReplied
+from zephyr.protocol.gossip import Ack, Packet, Ping
+from zephyr.protocol.model import Instant, Member
 
 PACE = GOSSIP_PACES["lan"]
 EPOCH = 1_700_000_000_000

@@ -9,11 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.config import Settings
-from zephyr.gossip.messages import Alive, Dead, Left, Nack, Suspect
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.udp import GossipHost, GossipTransport
 from zephyr.gossip.wire import MAGIC, PACKET_BYTES_MAX, SCHEMA_VERSION, Envelope, Keyring, encode_message
-from zephyr.model import Instant, Member
+from zephyr.protocol.gossip import Alive, Dead, Left, Nack, Suspect
+from zephyr.protocol.model import Instant, Member
 
 EPOCH = 1_700_000_000_000
 NOW = Instant(1.0, EPOCH)

@@ -7,12 +7,12 @@ import random
 import pytest
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import DatagramReceived, LoopLagged, PeerDisconnected, PeerRefused, SendDatagram
 from zephyr.gossip.certificate import CERTIFICATES_MAX, PROBES_MAX, Certificate, Certificates, FailedProbe, Stub
-from zephyr.gossip.messages import Alive, Dead, Exit, Nack, Packet, PingRequest, Suspect
 from zephyr.gossip.swim import HELPERS, PAUSE_S, Swim
 from zephyr.gossip.wire import Envelope
-from zephyr.model import Instant, Member
+from zephyr.protocol.events import DatagramReceived, LoopLagged, PeerDisconnected, PeerRefused, SendDatagram
+from zephyr.protocol.gossip import Alive, Dead, Exit, Nack, Packet, PingRequest, Suspect
+from zephyr.protocol.model import Instant, Member
 
 PACE = GOSSIP_PACES["lan"]
 EPOCH = 7

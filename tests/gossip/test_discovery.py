@@ -6,9 +6,9 @@ from itertools import pairwise
 
 from one_member import EPOCH, One, member, notes
 
-from zephyr.events import OpenStream, ResolveSeeds, SeedsResolved, StreamReplied
 from zephyr.gossip.discovery import DEAD_PING_INTERVAL_S, SEED_RETRY_FIRST_S, SEED_RETRY_MAX_S, SEED_REVISIT_S
-from zephyr.gossip.messages import Alive, Dead, Left, Packet, Ping, Sync, SyncEntry
+from zephyr.protocol.events import OpenStream, ResolveSeeds, SeedsResolved, StreamReplied
+from zephyr.protocol.gossip import Alive, Dead, Left, Packet, Ping, Sync, SyncEntry
 
 
 def test_the_dead_are_asked_now_and_then_so_that_a_healed_partition_mends():

@@ -6,8 +6,8 @@ import pytest
 from name_server import name_server
 from waiting import WAIT_MAX_S, until
 
-from zephyr.gossip import dns
-from zephyr.gossip.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
+from zephyr.system import dns
+from zephyr.system.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
 
 
 async def test_a_literal_stands_for_itself_and_asks_nobody():

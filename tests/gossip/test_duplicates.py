@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 from one_member import ELSEWHERE, EPOCH, OTHER_PLACE, One, answer_as, asked_at, at, elsewhere, member
 
-from zephyr.events import OpenStream, Stop, StreamFailed, StreamReceived
 from zephyr.gossip.duplicates import DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
-from zephyr.gossip.messages import Ack, Alive, Dead, Left, Packet, Ping, Suspect, Sync, SyncEntry
 from zephyr.gossip.wire import Envelope
+from zephyr.protocol.events import OpenStream, Stop, StreamFailed, StreamReceived
+from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Packet, Ping, Suspect, Sync, SyncEntry
 
 
 @pytest.mark.parametrize("keyring", ["", "keys"])

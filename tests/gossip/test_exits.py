@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from one_member import EPOCH, One, member
 
-from zephyr.events import PeerConnected, PeerDisconnected, PeerRefused
 from zephyr.gossip.exits import EXIT_REST_S, EXIT_TESTIMONY_S
-from zephyr.gossip.messages import Ack, Dead, Exit, Nack, Ping, Suspect
+from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused
+from zephyr.protocol.gossip import Ack, Dead, Exit, Nack, Ping, Suspect
 
 
 def ended(one: One, node_id: str = "a", epoch: int = EPOCH, *, refused: bool = True) -> list[object]:

@@ -17,21 +17,6 @@ from msgspec.structs import replace
 
 from zephyr.errors import ConfigError, WireError
 from zephyr.gossip import wire
-from zephyr.gossip.messages import (
-    Ack,
-    Alive,
-    Dead,
-    Exit,
-    GossipMessage,
-    Left,
-    Nack,
-    Packet,
-    Ping,
-    PingRequest,
-    Suspect,
-    Sync,
-    SyncEntry,
-)
 from zephyr.gossip.wire import (
     COUNT_MAX,
     KEYS_MAX,
@@ -52,7 +37,22 @@ from zephyr.gossip.wire import (
     encode_message,
     plain_overhead_bytes,
 )
-from zephyr.model import PROTOCOL_MAX, Member
+from zephyr.protocol.gossip import (
+    Ack,
+    Alive,
+    Dead,
+    Exit,
+    GossipMessage,
+    Left,
+    Nack,
+    Packet,
+    Ping,
+    PingRequest,
+    Suspect,
+    Sync,
+    SyncEntry,
+)
+from zephyr.protocol.model import PROTOCOL_MAX, Member
 
 EPOCH = 1_700_000_000_000
 MEMBER = Member("n1", "10.0.0.1:8080", "10.0.0.1:7946", "[fd00::1]:7846", EPOCH, 2.5, "east", "leaving")

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 from one_member import ELSEWHERE, EPOCH, One, at, member
 
-from zephyr.events import SendDatagram
 from zephyr.gossip import broadcasts, outbox
 from zephyr.gossip.broadcasts import retransmits
-from zephyr.gossip.messages import Ack, Alive, Dead, Ping, PingRequest, Suspect
 from zephyr.gossip.wire import Envelope, encode_message
+from zephyr.protocol.events import SendDatagram
+from zephyr.protocol.gossip import Ack, Alive, Dead, Ping, PingRequest, Suspect
 
 
 def test_streams_are_bounded_and_those_beyond_it_counted(monkeypatch):

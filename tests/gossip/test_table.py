@@ -10,7 +10,7 @@ import pytest
 
 from zephyr.gossip.phi import PhiEstimate
 from zephyr.gossip.table import LOOKAHEAD, PHI_PROBE, Record, Table
-from zephyr.model import Member
+from zephyr.protocol.model import Member
 
 
 def record(node_id: str) -> Record:

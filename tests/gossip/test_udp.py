@@ -19,7 +19,10 @@ from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings, parse_address
 from zephyr.errors import ConfigError, WireError
-from zephyr.events import (
+from zephyr.gossip import udp
+from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.wire import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, Keyring, encode_message
+from zephyr.protocol.events import (
     DatagramReceived,
     Event,
     OpenStream,
@@ -31,12 +34,9 @@ from zephyr.events import (
     StreamReceived,
     StreamReplied,
 )
-from zephyr.gossip import udp
-from zephyr.gossip.dns import Resolver
-from zephyr.gossip.messages import Ack, GossipMessage, Ping, Sync, SyncEntry
-from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, Keyring, encode_message
-from zephyr.model import Address, Member, NodeId
+from zephyr.protocol.gossip import Ack, GossipMessage, Ping, Sync, SyncEntry
+from zephyr.protocol.model import Address, Member, NodeId
+from zephyr.system.dns import Resolver
 
 ANY_PORT = "127.0.0.1:0"
 PING = Ping(7, "n2")

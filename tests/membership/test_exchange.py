@@ -2,11 +2,11 @@
 
 import pytest
 
-from zephyr.events import PeerAnswered
 from zephyr.membership.exchange import CALL_TIMEOUT_S, CALLS_MAX, Exchange
-from zephyr.membership.record import ClusterShape, Place, first_record
-from zephyr.model import NO_RING, Instant
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.model import NO_RING, Instant
+from zephyr.protocol.peer import Operation, Status
+from zephyr.ring.record import ClusterShape, Place, first_record
 
 NOW = Instant(1.0, 1000)
 RING = first_record(1000, [Place("n1", 1.0, "", 0)], ClusterShape(3, 64), "n1", "begin")

@@ -4,11 +4,11 @@ from test_proposals import COPY, IDS, SWITCH, Side, changing
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import confirmed_for_s
-from zephyr.limits import FLUSHES_MAX
 from zephyr.membership.orders import PendingOrders
 from zephyr.membership.proposals import RETRY_S
-from zephyr.membership.record import Orders, RingRecord
-from zephyr.model import Failure, FlushRequest, Outcome
+from zephyr.protocol.limits import FLUSHES_MAX
+from zephyr.protocol.model import Failure, FlushRequest, Outcome
+from zephyr.ring.record import Orders, RingRecord
 
 
 def test_an_order_to_drain_changes_the_record_and_not_the_ring():

@@ -7,7 +7,7 @@ from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import SILENCE_MIN_S
 from zephyr.membership.ownership import Ownership
-from zephyr.membership.record import Place
+from zephyr.ring.record import Place
 
 IDS = ("n1", "n2", "n3", "n4", "n5")
 RING = ring(*IDS)

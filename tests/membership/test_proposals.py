@@ -19,8 +19,8 @@ from zephyr.membership.proposals import (
     TURN_S,
     Proposer,
 )
-from zephyr.membership.record import ClusterShape, Place, RingRecord
-from zephyr.model import Registration
+from zephyr.protocol.model import Registration
+from zephyr.ring.record import ClusterShape, Place, RingRecord
 
 IDS = ("n1", "n2", "n3", "n4")
 

@@ -9,8 +9,9 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX
-from zephyr.limits import FLUSHES_MAX
-from zephyr.membership.record import (
+from zephyr.protocol.limits import FLUSHES_MAX
+from zephyr.protocol.model import NO_RING, RING_VERSION_BYTES, FlushMark
+from zephyr.ring.record import (
     RING_RECORD_BYTES_MAX,
     RING_WHY_CHARACTERS_MAX,
     ClusterShape,
@@ -22,7 +23,6 @@ from zephyr.membership.record import (
     first_record,
     version_of,
 )
-from zephyr.model import NO_RING, RING_VERSION_BYTES, FlushMark
 
 SHAPE = ClusterShape(3, 1024, 1)
 

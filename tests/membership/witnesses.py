@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from zephyr.config import Settings
-from zephyr.membership.record import ClusterShape, Place, RingRecord, first_record, version_of
-from zephyr.model import NO_RING, Instant, Member, NodeId, Registration, RingVersion
+from zephyr.protocol.model import NO_RING, Instant, Member, NodeId, Registration, RingVersion
+from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record, version_of
 
 SETTINGS = Settings(id="n1", lease_ttl=10.0, evict_after=5.0, unknown_timeout=30.0, confirm_max=3.0)
 SHAPE = ClusterShape(SETTINGS.replicas, SETTINGS.virtual_nodes)

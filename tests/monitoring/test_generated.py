@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from monitoring.__main__ import ROOT, generated
-from monitoring.boards import BOARDS
+from tools.monitoring.__main__ import ROOT, generated
+from tools.monitoring.boards import BOARDS
 
 
 @pytest.mark.parametrize("path", sorted(generated()))

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from monitoring.__main__ import ROOT
-from monitoring.boards import BOARDS
+from tools.monitoring.__main__ import ROOT
+from tools.monitoring.boards import BOARDS
 
 PACKAGES = ("@grafana/schema@13", "typescript@7")
 TYPES = Path(__file__).with_name("grafana_schema.ts").read_text()

@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from monitoring.__main__ import ROOT
+from tools.monitoring.__main__ import ROOT
 
 FOLDER = ROOT / "deploy/monitoring"
 RULES = (FOLDER / "rules.yml").read_text()

@@ -9,11 +9,11 @@ import pytest
 from transports import VALUE_MAX, VERSION, polled, request
 from waiting import WAIT_MAX_S
 
-from zephyr.clock import monotonic_s
-from zephyr.limits import frame_bytes_max
-from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, WRITE_HIGH_BYTES
-from zephyr.peer.wire import Goodbye, Hello, Operation, Reply, Status, encode_hello, encode_reply, encode_request
+from zephyr.protocol.limits import frame_bytes_max
+from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
+from zephyr.protocol.peer import Goodbye, Hello, Operation, Reply, Status, encode_hello, encode_reply, encode_request
+from zephyr.system.clock import monotonic_s
 
 # --- bounds and slow peers ----------------------------------------------------------------------------
 

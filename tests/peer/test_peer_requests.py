@@ -6,10 +6,10 @@ from msgspec.structs import replace as changed
 from transports import VALUE_MAX, VERSION, polled
 from waiting import WAIT_MAX_S
 
-from zephyr.clock import monotonic_s
 from zephyr.peer.connection import Connection, ServedConnection
 from zephyr.peer.link import _LinkConnection
-from zephyr.peer.wire import ALLOWANCE_MS_MAX, Operation, Status
+from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Operation, Status
+from zephyr.system.clock import monotonic_s
 
 
 async def test_a_request_is_answered_by_the_peer_it_was_sent_to(world):

@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from zephyr.errors import WireError
-from zephyr.limits import ARRAY_ITEMS_MAX, FRAME_BYTES_MAX_HIGH, HELLO_BYTES_MAX, frame_bytes_max
-from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
-from zephyr.peer.wire import (
+from zephyr.protocol.limits import ARRAY_ITEMS_MAX, FRAME_BYTES_MAX_HIGH, HELLO_BYTES_MAX, frame_bytes_max
+from zephyr.protocol.member import EPOCH_MAX, MEMBER_CHARACTERS_MAX
+from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
+from zephyr.protocol.peer import (
     ALLOWANCE_MS_MAX,
     LENGTH_BYTES,
     OPERATION_MAX,
@@ -34,7 +35,6 @@ from zephyr.peer.wire import (
     encode_reply,
     encode_request,
 )
-from zephyr.wire import EPOCH_MAX, MEMBER_CHARACTERS_MAX
 
 BOUND = frame_bytes_max(1 << 20)
 CALL_ID_MAX = (1 << 64) - 1

@@ -12,15 +12,13 @@ from typing import Any
 from msgspec.structs import replace as changed
 from waiting import WAIT_MAX_S
 
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings, parse_address
-from zephyr.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
-from zephyr.limits import frame_bytes_max
-from zephyr.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
-from zephyr.pauses import Pauses
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
-from zephyr.peer.wire import (
+from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
+from zephyr.protocol.limits import frame_bytes_max
+from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
+from zephyr.protocol.peer import (
     Frame,
     FrameDecoder,
     Hello,
@@ -31,6 +29,8 @@ from zephyr.peer.wire import (
     encode_reply,
     encode_request,
 )
+from zephyr.system.clock import monotonic_s
+from zephyr.system.pauses import Pauses
 
 VALUE_MAX = 1 << 20
 VERSION = b"ring" * 4

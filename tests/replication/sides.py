@@ -4,12 +4,12 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 from zephyr.config import Settings
-from zephyr.events import CompleteRequest, Effect, SendPeer
-from zephyr.model import Instant, Outcome
-from zephyr.peer.wire import Operation
-from zephyr.replication.catch_up import CatchUp
+from zephyr.protocol.events import CompleteRequest, Effect, SendPeer
+from zephyr.protocol.model import Instant, Outcome
+from zephyr.protocol.peer import Operation
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.transfer import TransferContext
+from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version

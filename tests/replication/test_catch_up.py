@@ -11,7 +11,8 @@ from msgspec import ValidationError
 from sides import UNIX_MS, Side, at, ring
 
 from zephyr.config import SLOTS, Settings
-from zephyr.events import (
+from zephyr.node import Node
+from zephyr.protocol.events import (
     DatagramReceived,
     PeerAnswered,
     PeerConnected,
@@ -20,19 +21,18 @@ from zephyr.events import (
     Started,
     TimerFired,
 )
-from zephyr.gossip.messages import Alive, Packet
-from zephyr.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX, TRANSFER_BYTES_PER_S
-from zephyr.membership.record import ClusterShape, Place, first_record
-from zephyr.model import RING_VERSION_BYTES, Instant, Member
-from zephyr.node import Node
-from zephyr.peer.wire import Operation, Status
-from zephyr.replication.catch_up import (
+from zephyr.protocol.gossip import Alive, Packet
+from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX, TRANSFER_BYTES_PER_S
+from zephyr.protocol.model import RING_VERSION_BYTES, Instant, Member
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.repair.catch_up import (
     CALL_TIMEOUT_S,
     RETRY_S,
     SCAN_SLOTS,
     CatchUp,
 )
-from zephyr.replication.transfer import TransferContext
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.ring.record import ClusterShape, Place, first_record
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing, SurvivingRing

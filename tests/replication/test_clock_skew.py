@@ -3,8 +3,8 @@
 import pytest
 from sides import RING_TWO, acknowledged, at, build, completed, record_at, ring, route, sends, use_ring, version_found
 
-from zephyr.model import Failure, Instant, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.peer.wire import Status
+from zephyr.protocol.model import Failure, Instant, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Status
 from zephyr.replication.skew import AGE_MAX_S, STEADY_S
 from zephyr.store.record import VERSION_ZERO, record_version, version_unix_ms
 

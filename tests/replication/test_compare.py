@@ -6,9 +6,9 @@ import pytest
 from msgspec import ValidationError
 from sides import UNIX_MS, Side, at, ring
 
-from zephyr.events import PeerAnswered
-from zephyr.peer.wire import Operation, Status
-from zephyr.replication.compare import (
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.repair.anti_entropy import (
     CALL_TIMEOUT_S,
     LARGE_KEYS,
     PAUSE_S,

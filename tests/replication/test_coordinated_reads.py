@@ -3,8 +3,8 @@
 import pytest
 from sides import UNIX_MS, at, build, completed, found, key_owned_by, record_at, route, sends, version_found
 
-from zephyr.model import NO_RING, Failure, ReadRequest, Trace
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.model import NO_RING, Failure, ReadRequest, Trace
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.routes import BUDGET_MAX, HEDGE_DELAY_UNKNOWN_S, PHI_SUSPICIOUS, RANKS_KEPT_S, STEP_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value, record_version

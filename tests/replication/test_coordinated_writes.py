@@ -16,9 +16,9 @@ from sides import (
     use_ring,
 )
 
-from zephyr.api.contract import server_timing
-from zephyr.model import Failure, Instant, Outcome, ReadRequest, Trace, UpdateRequest, WriteRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.api.http.contract import server_timing
+from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.requests import OTHER_RING_PAUSE_S, Pending
 from zephyr.replication.skew import AGE_MAX_S
 from zephyr.replication.updates import encode_update

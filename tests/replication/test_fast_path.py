@@ -3,7 +3,7 @@
 import pytest
 from sides import at, build, key_owned_by, route
 
-from zephyr.model import ReadRequest
+from zephyr.protocol.model import ReadRequest
 from zephyr.replication.fast_path import FastRequest
 
 

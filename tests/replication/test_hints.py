@@ -7,11 +7,11 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sides import UNIX_MS, at, ring
 
 from zephyr.config import Settings
-from zephyr.events import PeerAnswered
-from zephyr.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
-from zephyr.model import Instant
-from zephyr.peer.wire import Operation, Status
-from zephyr.replication.hints import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, Hints
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
+from zephyr.protocol.model import Instant
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.repair.hints import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, Hints
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 

@@ -2,8 +2,8 @@
 
 from sides import RING_TWO, acknowledged, at, build, completed, found, key_owned_by, record_at, sends, version_found
 
-from zephyr.model import Failure, UpdateRequest, WriteRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.model import Failure, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 
 
 def test_a_write_that_waited_for_a_ring_does_not_start_after_its_deadline():

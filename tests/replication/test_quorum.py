@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.model import Failure
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.model import Failure
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.requests import UNANSWERED
 from zephyr.replication.updates import UpdateWrite

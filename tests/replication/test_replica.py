@@ -3,8 +3,8 @@
 import pytest
 from sides import RING_ONE, RING_TWO, at, build, key_owned_by, record_at
 
-from zephyr.model import NO_RING
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.model import NO_RING
+from zephyr.protocol.peer import Operation, Status
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
 
 

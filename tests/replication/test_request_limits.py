@@ -3,9 +3,9 @@
 import pytest
 from sides import RING_TWO, SETTINGS, acknowledged, at, build, completed, key_owned_by, route, sends, version_found
 
-from zephyr.events import CompleteRequest
-from zephyr.model import Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.peer.wire import Status
+from zephyr.protocol.events import CompleteRequest
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Status
 from zephyr.replication import coordinator as module
 from zephyr.replication import requests
 from zephyr.replication.requests import OTHER_RING_PAUSE_S, Pending

@@ -3,9 +3,9 @@
 import pytest
 from sides import acknowledged, at, build, sends
 
-from zephyr.events import CompleteRequest, SendPeer
-from zephyr.model import Failure, Outcome, ReadRequest, WriteRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CompleteRequest, SendPeer
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 
 

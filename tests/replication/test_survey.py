@@ -3,9 +3,9 @@
 import pytest
 
 from zephyr.config import Settings
-from zephyr.events import CompleteSurvey, PeerAnswered, SendPeer
-from zephyr.model import Failure, Instant, ScanCursor, ScanRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CompleteSurvey, PeerAnswered, SendPeer
+from zephyr.protocol.model import Failure, Instant, ScanCursor, ScanRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.replica import Replica
 from zephyr.replication.survey import SURVEYS_MAX, TIMEOUT_S, Survey
 from zephyr.ring.ring import RingMember, build_ring

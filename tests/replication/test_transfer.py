@@ -4,10 +4,10 @@ import pytest
 from msgspec import ValidationError
 from sides import UNIX_MS, Side, at
 
-from zephyr.events import PeerAnswered
-from zephyr.limits import PULL_PAGE_KEYS_MAX
-from zephyr.peer.wire import Operation, Status
-from zephyr.replication.transfer import LISTS_MAX, Transfer
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.repair.transfer import LISTS_MAX, Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_tombstone, record_version
 from zephyr.store.store import _key_hash, just_below

@@ -20,9 +20,9 @@ from sides import (
     version_found,
 )
 
-from zephyr.events import CompleteRequest, Effect
-from zephyr.model import Failure, ReadRequest, WriteRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CompleteRequest, Effect
+from zephyr.protocol.model import Failure, ReadRequest, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import RESTARTS_MAX, UNREADY_WAIT_S, Coordinator
 from zephyr.replication.requests import OTHER_RING_PAUSE_S
 from zephyr.ring.slots import key_slot

@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import ValidationError
 
-from zephyr.model import Condition, Failure, Outcome, UpdateRequest
+from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.replication.requests import UPDATES_IN_LINE_MAX, UpdateQueues
 from zephyr.replication.updates import (
     COUNTER_MAX,

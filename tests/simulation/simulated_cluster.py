@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.chaos.simulator import Simulation
-from zephyr.events import DrainRequested, EvictionRequested
-from zephyr.model import MemberView, Outcome, ReadRequest, WriteRequest
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.events import DrainRequested, EvictionRequested
+from zephyr.protocol.model import MemberView, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import record_value
 
 IDS = ["n1", "n2", "n3", "n4", "n5"]

@@ -6,15 +6,15 @@ from dataclasses import dataclass
 
 import pytest
 
-from zephyr.chaos.checkers import check
-from zephyr.chaos.claims_scenarios import NODES, ClaimsRun, Played, play_seed, replay_command
-from zephyr.chaos.cluster_scenarios import log_digest
-from zephyr.chaos.history import read_history, write_history
+from zephyr.chaos.checks.checkers import check
+from zephyr.chaos.checks.history import read_history, write_history
+from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed, replay_command
+from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.config import Settings
-from zephyr.peer.wire import Status
+from zephyr.protocol.peer import Status
 from zephyr.replication import flush_versions
-from zephyr.replication.compare import Comparisons
 from zephyr.replication.reads import Read, _Seen
+from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.replication.survey import Survey
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store

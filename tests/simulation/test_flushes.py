@@ -5,7 +5,7 @@ import random
 import pytest
 from simulated_cluster import IDS, KEYS, Cluster
 
-from zephyr.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 

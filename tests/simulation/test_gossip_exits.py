@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from zephyr.chaos.gossip_world import GossipWorld
+from zephyr.chaos.sim.gossip_world import GossipWorld
 
 
 @pytest.mark.parametrize(("nodes", "ended"), [(3, 2), (5, 4), (10, 9), (10, 5)])

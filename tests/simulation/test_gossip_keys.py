@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from zephyr.chaos.gossip_world import GossipWorld
+from zephyr.chaos.sim.gossip_world import GossipWorld
 from zephyr.gossip.wire import Keyring
 
 HOUR_MS = 3_600_000

@@ -5,10 +5,10 @@ import os
 
 import pytest
 
-from zephyr.chaos.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
-from zephyr.chaos.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
-from zephyr.chaos.network import Path, Uniform
 from zephyr.chaos.report import percentile, tables, wilson
+from zephyr.chaos.sim.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
+from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
+from zephyr.chaos.sim.network import Path, Uniform
 from zephyr.chaos.simulate import PLANS, cases, replay_command
 
 PLAN_SEEDS = (

@@ -5,11 +5,11 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, MACHINE_SILENT_S, PROCESS_GONE_S, Cluster
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.etcd.lease import absent_max_s
 from zephyr.etcd.registration import encode_registration
-from zephyr.events import KeyChange, KeyValue, LeaveRequested
-from zephyr.model import Member, ReadRequest, WriteRequest
+from zephyr.protocol.events import KeyChange, KeyValue, LeaveRequested
+from zephyr.protocol.model import Member, ReadRequest, WriteRequest
 
 # --- registered ---------------------------------------------------------------------------------------
 

@@ -19,14 +19,14 @@ from zephyr.membership.cluster import Cluster as Witnesses
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.policy import Facts, Rule, rule_for
 from zephyr.membership.proposals import Proposer
-from zephyr.membership.record import ClusterShape, Place, RingRecord, first_record
 from zephyr.node import Node
 from zephyr.replication import writes
-from zephyr.replication.catch_up import CatchUp
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.departed import DepartedSlots
+from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.replica import Replica
 from zephyr.replication.writes import Write
+from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 from zephyr.store.record import VERSION_ZERO
 from zephyr.store.store import Store
 

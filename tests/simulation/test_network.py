@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from zephyr.chaos.network import (
+from zephyr.chaos.sim.network import (
     CONNECT_TIMEOUT_S,
     HELLO_TIMEOUT_S,
     KEEPALIVE_S,

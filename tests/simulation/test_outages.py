@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster, values
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 
 # --- etcd lost something ------------------------------------------------------------------------------
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 import msgpack
 import pytest
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.chaos.simulator import Simulation
-from zephyr.model import (
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.model import (
     Condition,
     Failure,
     Outcome,
@@ -18,8 +18,8 @@ from zephyr.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.peer.wire import Operation
-from zephyr.replication.compare import ROUND_S
+from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_value, record_version
 

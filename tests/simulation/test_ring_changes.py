@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, MACHINE_SILENT_S, SEEDS, Cluster, values
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.events import TimerFired
-from zephyr.model import FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.protocol.events import TimerFired
+from zephyr.protocol.model import FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value
 

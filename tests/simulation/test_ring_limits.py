@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, Cluster
 
-from zephyr.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import ReadRequest, WriteRequest
 
 
 @pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])

@@ -11,12 +11,12 @@ from math import inf, nan
 import msgspec
 import pytest
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.chaos.simulator import Simulation
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.errors import WireError
 from zephyr.gossip.wire import Envelope, encode_message
-from zephyr.model import Condition, ReadRequest, ScanCursor, ScanRequest, UpdateRequest, WriteRequest
-from zephyr.peer.wire import LENGTH_BYTES, Operation, decode_frame, encode_reply, encode_request
+from zephyr.protocol.model import Condition, ReadRequest, ScanCursor, ScanRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import LENGTH_BYTES, Operation, decode_frame, encode_reply, encode_request
 
 IDS = ("n1", "n2", "n3", "n4")
 ROGUE = "n4"

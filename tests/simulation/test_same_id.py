@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.chaos.simulator import SimulatedNode, Simulation
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 
 IDS = ["n1", "n2", "n3", "n4", "n5"]
 OTHER = "elsewhere"

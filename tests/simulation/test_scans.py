@@ -3,7 +3,7 @@
 import pytest
 from simulated_cluster import Cluster
 
-from zephyr.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
+from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 FIRST_PAGE = ScanRequest(b"", 20, ScanCursor(0, b""))

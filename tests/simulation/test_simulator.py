@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest, run_seed
-from zephyr.chaos.simulator import Simulation
-from zephyr.events import LeaveRequested
-from zephyr.model import Outcome, ReadRequest, WriteRequest
+from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest, run_seed
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.events import LeaveRequested
+from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 
 IDS = ["n1", "n2", "n3", "n4", "n5"]
 SEEDS = 150

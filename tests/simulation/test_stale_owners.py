@@ -3,8 +3,8 @@
 import pytest
 from simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster
 
-from zephyr.chaos.cluster_scenarios import SETTINGS
-from zephyr.model import Outcome, ReadRequest, WriteRequest
+from zephyr.chaos.sim.cluster_scenarios import SETTINGS
+from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 

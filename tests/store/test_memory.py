@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from zephyr.config import Settings
-from zephyr.limits import MemoryShares, memory_shares
+from zephyr.protocol.limits import MemoryShares, memory_shares
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.store.store import EVICTED_MAX, OVERDRAFT_MAX, Store

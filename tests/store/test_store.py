@@ -6,7 +6,7 @@ from sys import getsizeof
 import pytest
 
 from zephyr.config import SLOTS
-from zephyr.model import Applied, FlushMark
+from zephyr.protocol.model import Applied, FlushMark
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import (
     VERSION_ZERO,

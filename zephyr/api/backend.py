@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Sequence
 from typing import Protocol
 
-from zephyr.model import (
+from zephyr.protocol.model import (
     Explanation,
     FlushRequest,
     Instant,

@@ -119,7 +119,7 @@ def node(context: click.Context, /, **_texts: str) -> int:
         raise
     _log_warnings(settings, warnings)
     if settings.processes > 1:
-        from zephyr.machine import Machine  # noqa: PLC0415  # rarely needed
+        from zephyr.runtime.supervisor import Machine  # noqa: PLC0415  # rarely needed
 
         return Machine(settings, partial(_run, shared_http=settings.http)).run()
     return _run(settings)
@@ -136,8 +136,8 @@ def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
 
 
 def _run(settings: Settings, shared_http: str = "") -> int:
-    gc.disable()  # Nearly all objects of an import stay. `zephyr.runtime.run` enables the collector again.
-    from zephyr.runtime import run  # noqa: PLC0415  # slow: it imports the whole program
+    gc.disable()  # Nearly all objects of an import stay. `zephyr.runtime.runtime.run` enables the collector again.
+    from zephyr.runtime.runtime import run  # noqa: PLC0415  # slow: it imports the whole program
 
     return run(settings, shared_http)
 

@@ -14,8 +14,8 @@ import click
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
 
 if TYPE_CHECKING:
-    from zephyr.chaos.checkers import Report, Verdict
-    from zephyr.chaos.history import Operation
+    from zephyr.chaos.checks.checkers import Report, Verdict
+    from zephyr.chaos.checks.history import Operation
 
 
 @click.group(no_args_is_help=False)
@@ -31,8 +31,8 @@ def check_history(*, history: Path, output: str) -> int:
 
     The exit code is 1 when one was violated, or when too few operations were served to show anything.
     """
-    from zephyr.chaos.checkers import check  # noqa: PLC0415  # only this command needs it
-    from zephyr.chaos.history import read_history  # noqa: PLC0415
+    from zephyr.chaos.checks.checkers import check  # noqa: PLC0415  # only this command needs it
+    from zephyr.chaos.checks.history import read_history  # noqa: PLC0415
 
     report = check(read_history(history))
     if output == "json":

@@ -31,7 +31,7 @@ from zephyr.cli.output import (
     print_table,
 )
 from zephyr.cli.urls import bad_url, urls_of
-from zephyr.redact import redact_url
+from zephyr.text.redact import redact_url
 
 NODE_HEADER = "X-Zephyr-Coordinator"
 """Header of each answer of a node. Answers without it come from another server, such as a proxy."""

@@ -1,4 +1,4 @@
-"""`zephyr demo`: the options and the output of `zephyr.demo`."""
+"""`zephyr demo`: the options and the output of `zephyr.local.demo`."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def demo(
     output: str,
 ) -> int:
     """Run a cluster on this machine until Ctrl-C. With --once or in a pipe, play a tour that kills a node."""
-    from zephyr import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
+    from zephyr.local import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
 
     plan = demonstration.Plan(
         nodes=nodes, base_port=base_port, cluster=parse_setting("cluster", cluster), with_etcd=not no_etcd,

@@ -1,4 +1,4 @@
-"""`zephyr doctor`: prints the findings of `zephyr.doctor`, and turns them into an exit code for scripts."""
+"""`zephyr doctor`: prints the findings of `zephyr.runtime.doctor`, and turns them into an exit code for scripts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from zephyr.cli.health import ask_nodes, settings_here, url_of
 from zephyr.cli.output import EXIT_UNHEALTHY, CommandError, output_option, print_json, print_table
 
 if TYPE_CHECKING:
-    from zephyr.doctor import Finding
+    from zephyr.runtime.doctor import Finding
 
 
 @click.command(context_settings={"ignore_unknown_options": True})
@@ -28,7 +28,7 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
     """
     import asyncio  # noqa: PLC0415  # slow
 
-    from zephyr import doctor as examination  # noqa: PLC0415  # slow: it imports the whole program
+    from zephyr.runtime import doctor as examination  # noqa: PLC0415  # slow: it imports the whole program
 
     settings = settings_here(flags)
 

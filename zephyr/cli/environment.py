@@ -9,7 +9,7 @@ from collections.abc import Collection
 import click
 
 from zephyr.config import SPECS, environment_variable
-from zephyr.readers import VALUE_CHARACTERS_MAX, unquoted
+from zephyr.text.readers import VALUE_CHARACTERS_MAX, unquoted
 
 NAMES = (*SPECS, "config", "url")
 """All that the commands read from `ZEPHYR_` variables."""

@@ -27,13 +27,13 @@ from zephyr.cli.output import (
     print_json,
     print_table,
 )
-from zephyr.readers import parse_word
+from zephyr.text.readers import parse_word
 
 if TYPE_CHECKING:
     from zephyr.chaos.drivers import Driver
     from zephyr.chaos.episode import State
     from zephyr.chaos.fault_scenarios import Scenario
-    from zephyr.chaos.repeat import Progress, Report
+    from zephyr.chaos.live.repeat import Progress, Report
 
 DRIVERS = ("process", "docker", "simulator")
 NODES_MIN, NODES_MAX = 3, 30
@@ -98,7 +98,7 @@ def run_scenario(
     with _chaos_installed():
         from zephyr.chaos.drivers import ClusterUnavailableError, FaultUnavailableError  # noqa: PLC0415  # slow
         from zephyr.chaos.fault_scenarios import SCENARIOS  # noqa: PLC0415
-        from zephyr.chaos.repeat import Plan, run  # noqa: PLC0415
+        from zephyr.chaos.live.repeat import Plan, run  # noqa: PLC0415
     with contextlib.suppress(ValueError):
         name = parse_word(name.replace("_", "-"), SCENARIOS)
     if name not in SCENARIOS:
@@ -187,8 +187,8 @@ def _chaos_installed() -> Iterator[None]:
 
 def _table(report: Report) -> tuple[list[str], list[list[Any]]]:
     """Return columns and rows: one row for each repetition, then the percentiles. Times are in seconds."""
-    from zephyr.chaos.convergence import TITLES, percentiles  # noqa: PLC0415
-    from zephyr.chaos.repeat import SHARES  # noqa: PLC0415
+    from zephyr.chaos.live.convergence import TITLES, percentiles  # noqa: PLC0415
+    from zephyr.chaos.live.repeat import SHARES  # noqa: PLC0415
 
     columns = ["run", "victim", *(f"{title} (s)" for title in TITLES.values()), "failed", "requests"]
     rows: list[list[Any]] = [

@@ -15,7 +15,7 @@ from zephyr.cli.output import EXIT_ERROR, CommandError
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, parse_address
-from zephyr.readers import unquoted
+from zephyr.text.readers import unquoted
 
 TIMEOUT_S = 2.0
 """Shorter than the 3 s of the image's health check, so that the command can print the reason of a failure."""

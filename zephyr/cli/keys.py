@@ -17,7 +17,7 @@ from urllib.parse import quote, unquote_to_bytes
 import click
 
 from zephyr.cli.output import EXIT_NOT_FOUND, EXIT_USAGE, CommandError
-from zephyr.readers import decode_text
+from zephyr.text.readers import decode_text
 
 KEY_LIST_BYTES_MAX = 64 << 20
 """Longest list of keys on stdin."""

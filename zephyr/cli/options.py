@@ -1,4 +1,4 @@
-"""Types of options, which read their values with `zephyr.readers`, as settings do."""
+"""Types of options, which read their values with `zephyr.text.readers`, as settings do."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zephyr.readers import advice_of, parse_duration_s, parse_whole_number, parse_word
+from zephyr.text.readers import advice_of, parse_duration_s, parse_whole_number, parse_word
 
 if TYPE_CHECKING:
     _Choice = click.Choice[str]

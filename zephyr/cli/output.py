@@ -15,7 +15,7 @@ import click
 
 from zephyr.cli.options import Word
 from zephyr.errors import ZephyrError
-from zephyr.redact import redact
+from zephyr.text.redact import redact
 
 EXIT_ERROR = 1
 EXIT_UNREACHABLE = 2

@@ -25,9 +25,9 @@ from zephyr.config import (
     parse_setting,
     validated,
 )
-from zephyr.container import default_memory_bytes
 from zephyr.errors import ConfigError
-from zephyr.readers import unquoted
+from zephyr.system.cgroup import default_memory_bytes
+from zephyr.text.readers import unquoted
 
 SOURCES = {"COMMANDLINE": "flag", "ENVIRONMENT": "environment", "DEFAULT_MAP": "file", "DEFAULT": "default"}
 """Names of the sources: click's, and those that `zephyr config show` prints."""

@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from zephyr.cli.environment import closest_name
 from zephyr.config import SPECS, Spec
 from zephyr.errors import ConfigError
-from zephyr.readers import FILE_BYTES_MAX, decode_text
+from zephyr.text.readers import FILE_BYTES_MAX, decode_text
 
 NUMBER_KINDS = frozenset({"duration", "bytes", "number", "count", "quorum", "listener"})
 """Kinds of settings whose value in a file may be a number. A duration is then in seconds."""

@@ -20,7 +20,7 @@ import click
 from zephyr.cli.client import ask, client_options, document_of, duration_s
 from zephyr.cli.keys import reprinted
 from zephyr.cli.output import CommandError, print_json, print_table, printable, ring_summary
-from zephyr.redact import redact
+from zephyr.text.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
 """Operations that count as requests. Pages do not count, because this command asks for them itself."""

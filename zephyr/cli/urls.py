@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
-from zephyr.address_settings import DEFAULT_PORTS, LOOPBACK, split_addresses
 from zephyr.cli.output import EXIT_USAGE, CommandError
-from zephyr.readers import advice_of, format_address, parse_typed_address, unquoted
-from zephyr.redact import redact_url
+from zephyr.text.address_settings import DEFAULT_PORTS, LOOPBACK, split_addresses
+from zephyr.text.readers import advice_of, format_address, parse_typed_address, unquoted
+from zephyr.text.redact import redact_url
 
 
 def urls_of(text: str) -> list[str]:

@@ -37,7 +37,7 @@ from zephyr.cli.output import (
     print_warnings,
     printable,
 )
-from zephyr.readers import NO_TTL_WORDS, is_word
+from zephyr.text.readers import NO_TTL_WORDS, is_word
 
 PAGE_KEYS_MAX = 1000
 """Limit of keys that a node lists in one answer."""

@@ -38,11 +38,10 @@ import grpc
 from etcd3.etcdrpc import rpc_pb2 as messages
 from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings
 from zephyr.errors import EtcdError
 from zephyr.etcd.tls import Certificates
-from zephyr.events import (
+from zephyr.protocol.events import (
     CheckKeys,
     EtcdCallFailed,
     EtcdEffect,
@@ -64,7 +63,8 @@ from zephyr.events import (
     TransactKey,
     WatchKeys,
 )
-from zephyr.tasks import Tasks, spawn
+from zephyr.system.clock import monotonic_s
+from zephyr.system.tasks import Tasks, spawn
 
 KEYS_MAX = 4096
 """Limit of listed keys: 20 times those of 200 members and their marks. With more keys, another program writes there."""

@@ -40,7 +40,7 @@ from types import MappingProxyType
 
 from zephyr.config import Settings
 from zephyr.etcd.registration import Keyspace, decode_registration, encode_registration
-from zephyr.events import (
+from zephyr.protocol.events import (
     CheckKeys,
     Effect,
     EtcdCallFailed,
@@ -61,8 +61,8 @@ from zephyr.events import (
     TransactKey,
     WatchKeys,
 )
-from zephyr.membership.record import RingRecord, decode_record, version_of
-from zephyr.model import EtcdStatus, Instant, Member, NodeId, Registration, RingVersion, TimelineEntry
+from zephyr.protocol.model import EtcdStatus, Instant, Member, NodeId, Registration, RingVersion, TimelineEntry
+from zephyr.ring.record import RingRecord, decode_record, version_of
 
 REASON_AT_START = "not asked yet"
 RETRY_FIRST_S = 0.1

@@ -10,8 +10,8 @@ import msgspec
 from msgspec.structs import asdict
 
 from zephyr.config import CLUSTER_DEFAULT
-from zephyr.model import Member, NodeId
-from zephyr.wire import Count, MemberFields
+from zephyr.protocol.member import Count, MemberFields
+from zephyr.protocol.model import Member, NodeId
 
 VALUE_BYTES_MAX = 4096
 """Limit of a registration's length. A longer value is invalid."""
@@ -29,7 +29,7 @@ class Keyspace:
         prefix = "/zephyrcache/" if cluster == CLUSTER_DEFAULT else f"/zephyrcache/{cluster}/"
         self.prefix = prefix.encode()
         self.ring = self.prefix + b"ring"
-        """Key of the ring's record (`zephyr.membership.record`)."""
+        """Key of the ring's record (`zephyr.ring.record`)."""
         self.range_start = self.prefix + b"members/"
         self.range_end = self.ring + b"\x00"
 

@@ -16,8 +16,8 @@ import structlog
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.readers import decode_text
-from zephyr.tasks import in_thread
+from zephyr.system.tasks import in_thread
+from zephyr.text.readers import decode_text
 
 if TYPE_CHECKING:
     from cryptography import x509

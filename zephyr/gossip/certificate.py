@@ -22,7 +22,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Literal, TypeAlias
 
-from zephyr.model import Address, Instant, Member, NodeId
+from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 CERTIFICATES_MAX = 64
 """Limit of certificates and stubs, at most one for each member. The newest ones stay, because people may still ask

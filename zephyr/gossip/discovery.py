@@ -15,14 +15,14 @@ from collections.abc import Iterable
 from math import log2
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import ResolveSeeds, SeedsResolved
 from zephyr.gossip.duplicates import Duplicates, OwnLife
-from zephyr.gossip.messages import Ping
 from zephyr.gossip.outbox import Outbox
 from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
 from zephyr.gossip.wire import encode_message
-from zephyr.model import Instant, Member
+from zephyr.protocol.events import ResolveSeeds, SeedsResolved
+from zephyr.protocol.gossip import Ping
+from zephyr.protocol.model import Instant, Member
 
 SYNC_SCALE_MEMBERS = 32
 """Up to this many members, the profile's push-pull interval applies. Each doubling of the cluster adds one interval."""

@@ -17,13 +17,13 @@ from functools import partial
 from math import inf
 from typing import Protocol
 
-from zephyr.events import Stop
-from zephyr.gossip.messages import Packet, Ping
 from zephyr.gossip.outbox import Outbox
 from zephyr.gossip.table import Record
 from zephyr.gossip.timers import Timers
 from zephyr.gossip.wire import encode_message
-from zephyr.model import Address, Instant, Member
+from zephyr.protocol.events import Stop
+from zephyr.protocol.gossip import Packet, Ping
+from zephyr.protocol.model import Address, Instant, Member
 
 DUPLICATE_REPORT_S = 0.9
 """Pause between two reports of another life to a duplicate, and the time that the duplicate has to answer. It is

@@ -16,13 +16,13 @@ from __future__ import annotations
 from typing import Protocol
 
 from zephyr.config import Settings
-from zephyr.events import PeerDisconnected, PeerRefused, SendBroadcasts
-from zephyr.gossip.messages import Exit
 from zephyr.gossip.outbox import GOSSIP_FANOUT, Outbox
 from zephyr.gossip.table import Record, Table
 from zephyr.gossip.timers import Timers
 from zephyr.gossip.wire import encode_message
-from zephyr.model import Instant, Member, NodeId
+from zephyr.protocol.events import PeerDisconnected, PeerRefused, SendBroadcasts
+from zephyr.protocol.gossip import Exit
+from zephyr.protocol.model import Instant, Member, NodeId
 
 FULL_MESH_MEMBERS_MAX = 64
 """Up to this many members, each member has a connection to each other one (`zephyr.peer.tcp`)."""

@@ -14,13 +14,13 @@ from collections.abc import Callable
 from math import inf
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import Effect, Note, OpenStream, SendBroadcasts, SendDatagram
 from zephyr.gossip.broadcasts import Broadcasts, retransmits
-from zephyr.gossip.messages import Packet
 from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
 from zephyr.gossip.wire import packet_room_bytes, plain_overhead_bytes
-from zephyr.model import Address, Instant, NodeId, TimelineEntry
+from zephyr.protocol.events import Effect, Note, OpenStream, SendBroadcasts, SendDatagram
+from zephyr.protocol.gossip import Packet
+from zephyr.protocol.model import Address, Instant, NodeId, TimelineEntry
 
 GOSSIP_FANOUT = 3
 """Members that a node sends its broadcasts to in each gossip interval."""

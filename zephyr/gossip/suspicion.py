@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from math import log, log10
 
-from zephyr.model import NodeId
+from zephyr.protocol.model import NodeId
 
 SUSPICION_MAX_FACTOR = 6
 """Max / Min, as in the paper: a lone accuser, which may be slow, waits this many times as long as a confirmed one."""

@@ -55,7 +55,16 @@ from typing import Any
 from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.events import (
+from zephyr.gossip.certificate import Certificates, ExitEvidence, FailedProbe, Verdict
+from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
+from zephyr.gossip.duplicates import DUPLICATE_TIMEOUT_S, Duplicates
+from zephyr.gossip.exits import Exits
+from zephyr.gossip.outbox import GOSSIP_FANOUT, STREAMS_MAX, Outbox
+from zephyr.gossip.suspicion import Suspicion, confirmations_expected, suspicion_min_s
+from zephyr.gossip.table import Record, Table
+from zephyr.gossip.timers import Timers
+from zephyr.gossip.wire import SYNC_BYTES_MAX, encode_message
+from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
     LoopLagged,
@@ -68,11 +77,7 @@ from zephyr.events import (
     StreamReceived,
     StreamReplied,
 )
-from zephyr.gossip.certificate import Certificates, ExitEvidence, FailedProbe, Verdict
-from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
-from zephyr.gossip.duplicates import DUPLICATE_TIMEOUT_S, Duplicates
-from zephyr.gossip.exits import Exits
-from zephyr.gossip.messages import (
+from zephyr.protocol.gossip import (
     Ack,
     Alive,
     Dead,
@@ -87,12 +92,7 @@ from zephyr.gossip.messages import (
     Sync,
     SyncEntry,
 )
-from zephyr.gossip.outbox import GOSSIP_FANOUT, STREAMS_MAX, Outbox
-from zephyr.gossip.suspicion import Suspicion, confirmations_expected, suspicion_min_s
-from zephyr.gossip.table import Record, Table
-from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import SYNC_BYTES_MAX, encode_message
-from zephyr.model import Address, Instant, Member, NodeId
+from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 HELPERS = 3
 """Members that a node asks to ping a silent member on its behalf (k in the paper)."""
@@ -248,7 +248,7 @@ class Swim:
         return self._outbox.flush()
 
     def handle(self, event: Any, now: Instant) -> list[Effect]:
-        """Handle one event of `zephyr.events` that concerns gossip."""
+        """Handle one event of `zephyr.protocol.events` that concerns gossip."""
         if now.monotonic_s - self._timers.next_s > PAUSE_S:  # A pause must count before the packets that waited do.
             self._on_pause(now.monotonic_s - self._timers.next_s, now)
         self._handlers[type(event)](event, now)

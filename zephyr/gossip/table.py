@@ -14,11 +14,11 @@ from __future__ import annotations
 import random
 from math import inf
 
-from zephyr.gossip.messages import Alive, Dead, GossipState, Left, Suspect
 from zephyr.gossip.phi import PhiEstimate
 from zephyr.gossip.suspicion import Suspicion
 from zephyr.gossip.wire import encode_message
-from zephyr.model import Member, NodeId
+from zephyr.protocol.gossip import Alive, Dead, GossipState, Left, Suspect
+from zephyr.protocol.model import Member, NodeId
 
 MEMBERS_KNOWN_MAX = 2047
 """Limit of remembered members, dead and departed ones included. These and this node are as many as one push-pull may

@@ -11,7 +11,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Any
 
-from zephyr.model import Instant
+from zephyr.protocol.model import Instant
 
 
 class Timers:

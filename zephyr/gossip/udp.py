@@ -32,11 +32,10 @@ from typing import Any, TypeAlias, cast
 
 from msgspec import Struct, field
 
-from zephyr.addresses import open_socket, preferred, refusal
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings, format_address, is_unspecified, parse_address
 from zephyr.errors import WireError
-from zephyr.events import (
+from zephyr.gossip.wire import MESSAGE_NAMES, PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, message_name
+from zephyr.protocol.events import (
     DatagramReceived,
     Event,
     GossipEffect,
@@ -48,12 +47,13 @@ from zephyr.events import (
     StreamReceived,
     StreamReplied,
 )
-from zephyr.gossip.dns import Resolver, resolve_seeds
-from zephyr.gossip.messages import Packet
-from zephyr.gossip.wire import MESSAGE_NAMES, PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, message_name
-from zephyr.model import Address
-from zephyr.peer.connection import error_name
-from zephyr.tasks import Tasks, spawn
+from zephyr.protocol.gossip import Packet
+from zephyr.protocol.model import Address
+from zephyr.system.addresses import open_socket, preferred, refusal
+from zephyr.system.clock import monotonic_s
+from zephyr.system.dns import Resolver, resolve_seeds
+from zephyr.system.errors import error_name
+from zephyr.system.tasks import Tasks, spawn
 
 READ_MAX = 64
 """Limit of datagrams read in one turn of the event loop. They take about 3 ms, so clients do not wait behind a

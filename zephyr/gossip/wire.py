@@ -29,7 +29,7 @@ Invariants:
 
 - No packet is decoded before it is authentic. Its key proves that, or its checksum in a cluster without keys. A
   checksum detects accidents, but no attacks.
-- An `Envelope` returns only messages with the types and ranges in `zephyr.gossip.messages`. They are from packets of
+- An `Envelope` returns only messages with the types and ranges in `zephyr.protocol.gossip`. They are from packets of
   this cluster, and not from this process itself.
 - Any other packet raises WireError, and none of its messages is returned. A truncated packet has a wrong checksum or
   tag, unless it is too short to have one.
@@ -52,7 +52,7 @@ from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from zephyr.errors import ConfigError, WireError
-from zephyr.gossip.messages import (
+from zephyr.protocol.gossip import (
     Ack,
     Alive,
     Dead,
@@ -68,9 +68,9 @@ from zephyr.gossip.messages import (
     Sync,
     SyncEntry,
 )
-from zephyr.model import RING_VERSION_BYTES, Member, NodeId
-from zephyr.readers import parse_base64, unquoted
-from zephyr.wire import MEMBER_CHARACTERS_MAX, MEMBER_STATES, checked_member, is_id
+from zephyr.protocol.member import MEMBER_CHARACTERS_MAX, MEMBER_STATES, checked_member, is_id
+from zephyr.protocol.model import RING_VERSION_BYTES, Member, NodeId
+from zephyr.text.readers import parse_base64, unquoted
 
 MAGIC = 0x5A
 SCHEMA_VERSION = 3

@@ -21,13 +21,12 @@ from math import inf
 
 from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
-from zephyr.events import Effect, Note, Stop
 from zephyr.gossip.swim import Swim
-from zephyr.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
 from zephyr.membership.proposals import ANSWER_S, Proposer
-from zephyr.membership.record import RingRecord, version_of
-from zephyr.model import (
+from zephyr.protocol.events import Effect, Note, Stop
+from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
+from zephyr.protocol.model import (
     Authority,
     ClusterView,
     EtcdStatus,
@@ -41,6 +40,7 @@ from zephyr.model import (
     Outcome,
     TimelineEntry,
 )
+from zephyr.ring.record import RingRecord, version_of
 
 ISOLATED_MIN = 3
 """Members of the smallest ring in which a node can find out that it is isolated."""

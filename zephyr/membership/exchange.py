@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from zephyr.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
-from zephyr.membership.record import RingRecord, decode_record, version_of
-from zephyr.model import Instant, NodeId, RingVersion
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.peer import Operation, Status
+from zephyr.ring.record import RingRecord, decode_record, version_of
 
 CALL_TIMEOUT_S = 2.0
 CALLS_MAX = 16

@@ -18,11 +18,11 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
-from zephyr.events import CompleteRequest, Effect
 from zephyr.gossip.swim import Swim
-from zephyr.limits import DRAINED_MAX, FLUSHES_MAX
-from zephyr.membership.record import Orders, RingRecord
-from zephyr.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
+from zephyr.protocol.events import CompleteRequest, Effect
+from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
+from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
+from zephyr.ring.record import Orders, RingRecord
 
 ASK_FIRST_S = 0.02
 ASK_MAX_S = 0.5

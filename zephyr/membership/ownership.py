@@ -27,10 +27,10 @@ from typing import Literal, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
-from zephyr.events import Effect
 from zephyr.gossip.swim import Swim
-from zephyr.membership.record import RingRecord, version_of
-from zephyr.model import NO_RING, Instant, NodeId
+from zephyr.protocol.events import Effect
+from zephyr.protocol.model import NO_RING, Instant, NodeId
+from zephyr.ring.record import RingRecord, version_of
 
 ASK_AGAIN_MIN_S = 0.05
 """Time after a change of the ring at which the other members are asked a second time which ring they use."""

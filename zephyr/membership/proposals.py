@@ -12,7 +12,7 @@ silent member keeps its place if it answers. If the policy requires half of the 
 answered this very question. Otherwise, the proposer may be the one that is cut off. The same question comes before
 members are added, so that a minority does not add members that the majority has just removed.
 
-**Steps.** A change of the ring has several steps (`zephyr.membership.record`). The proposer ends a step when all
+**Steps.** A change of the ring has several steps (`zephyr.ring.record`). The proposer ends a step when all
 members have reached it. They report their ring, and whether they still have to copy data, in each answer to gossip. A
 new owner that dies during a change is removed before the change goes on.
 
@@ -35,12 +35,12 @@ from msgspec.structs import replace
 
 from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
-from zephyr.events import Effect
 from zephyr.gossip.swim import Swim
 from zephyr.membership.orders import PendingOrders
 from zephyr.membership.policy import Proposal
-from zephyr.membership.record import ClusterShape, Place, RingRecord, first_record
-from zephyr.model import Instant, Member, NodeId
+from zephyr.protocol.events import Effect
+from zephyr.protocol.model import Instant, Member, NodeId
+from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
 FIRST_RING_WAIT_S = 2.0
 """Time that the nodes of a new cluster have to appear before the first ring is made."""

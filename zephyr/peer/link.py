@@ -31,13 +31,14 @@ import random
 from contextlib import suppress
 from typing import Any
 
-from zephyr.clock import monotonic_s
 from zephyr.config import parse_address
-from zephyr.events import PeerConnected, PeerDisconnected, PeerRefused, SendPeer
-from zephyr.model import Member
-from zephyr.peer.connection import WRITE_CHUNK_BYTES, Connection, Shared, error_name
-from zephyr.peer.wire import ALLOWANCE_MS_MAX, LENGTH_BYTES, TOLD_CALL_ID, Frame, Hello, Reply, encode_request
-from zephyr.tasks import spawn
+from zephyr.peer.connection import WRITE_CHUNK_BYTES, Connection, Shared
+from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused, SendPeer
+from zephyr.protocol.model import Member
+from zephyr.protocol.peer import ALLOWANCE_MS_MAX, LENGTH_BYTES, TOLD_CALL_ID, Frame, Hello, Reply, encode_request
+from zephyr.system.clock import monotonic_s
+from zephyr.system.errors import error_name
+from zephyr.system.tasks import spawn
 
 CONNECT_TIMEOUT_S = 1.0
 """Limit for resolving a name and connecting. Within a cluster, both take milliseconds. One second is enough for one

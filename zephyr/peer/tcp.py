@@ -31,12 +31,7 @@ from typing import Any
 from msgspec import ValidationError
 from msgspec.structs import replace
 
-from zephyr.addresses import open_listener
-from zephyr.clock import monotonic_s
 from zephyr.config import Settings, format_address
-from zephyr.events import CONTROL_CALL_ID_MIN, SendPeer
-from zephyr.limits import transfer_s
-from zephyr.model import Address, Member, NodeId
 from zephyr.peer.connection import (
     SERVED_CONNECTIONS_MAX,
     Answer,
@@ -46,9 +41,14 @@ from zephyr.peer.connection import (
     Shared,
 )
 from zephyr.peer.link import Link
-from zephyr.peer.wire import Operation, Reply, Status, checked
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, SendPeer
+from zephyr.protocol.limits import transfer_s
+from zephyr.protocol.model import Address, Member, NodeId
+from zephyr.protocol.peer import Operation, Reply, Status, checked
 from zephyr.store.record import node_tag
-from zephyr.tasks import spawn
+from zephyr.system.addresses import open_listener
+from zephyr.system.clock import monotonic_s
+from zephyr.system.tasks import spawn
 
 SWEEP_INTERVAL_S = 1.0
 """Interval at which links forget calls after their deadline, and close idle connections."""

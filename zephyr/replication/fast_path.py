@@ -14,9 +14,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from zephyr.events import Effect, SendPeer
-from zephyr.model import Instant, NodeId, Outcome, ReadRequest, Version, WriteRequest
-from zephyr.peer.wire import Operation
+from zephyr.protocol.events import Effect, SendPeer
+from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, Version, WriteRequest
+from zephyr.protocol.peer import Operation
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.replica import Answer
 from zephyr.replication.requests import DEADLINE, HEDGE, NOT_STARTED, OK, Machine, Pending, Running, Shared

@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from itertools import count
 from math import inf
 
-from zephyr.events import CONTROL_CALL_ID_MIN, CompleteRequest, Effect, PeerAnswered, SendPeer
-from zephyr.model import Failure, FlushRequest, Instant, NodeId, Outcome
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, CompleteRequest, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.model import Failure, FlushRequest, Instant, NodeId, Outcome
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_after, version_unix_ms

@@ -10,10 +10,10 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Any
 
-from zephyr.events import CONTROL_CALL_ID_MIN, SendPeer
-from zephyr.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
-from zephyr.model import Instant, NodeId, RingVersion
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, SendPeer
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.replica import Answer, is_pair
 
 GATHERED = frozenset(map(int, (Operation.WRITE, Operation.READ, Operation.DIGEST)))

@@ -11,7 +11,7 @@ a record is its ballot.
 
 from __future__ import annotations
 
-from zephyr.model import Version
+from zephyr.protocol.model import Version
 
 PROMISES_MAX = 10_000
 """Limit of keys with a promise. They take about 1.5 MB."""

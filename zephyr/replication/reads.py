@@ -21,9 +21,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from zephyr.events import Effect, SendPeer
-from zephyr.model import Failure, Instant, NodeId, Outcome, Version
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import Effect, SendPeer
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, Version
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.replica import Answer
 from zephyr.replication.requests import HEDGE, OK, Machine, Running, described
 from zephyr.store.record import VERSION_BYTES, record_is_valid

@@ -21,11 +21,11 @@ from math import inf
 from typing import Any, TypeAlias
 
 from zephyr.config import KEY_BYTES_MAX, Settings
-from zephyr.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
-from zephyr.model import NO_RING, Applied, Instant, NodeId, RingVersion, Version
-from zephyr.peer.wire import Key, Operation, Status, checked
-from zephyr.replication.hints import Hints
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
+from zephyr.protocol.model import NO_RING, Applied, Instant, NodeId, RingVersion, Version
+from zephyr.protocol.peer import Key, Operation, Status, checked
 from zephyr.replication.promises import Promises
+from zephyr.replication.repair.hints import Hints
 from zephyr.ring.ring import Owners, Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing

@@ -27,10 +27,10 @@ from operator import itemgetter
 from typing import Any, ClassVar, Literal, TypeAlias
 
 from zephyr.config import Settings
-from zephyr.events import Effect, SendPeer
-from zephyr.limits import memory_shares
-from zephyr.model import NO_RING, Failure, Instant, NodeId, Outcome, Request, RingVersion, TracedCall
-from zephyr.peer.wire import Operation, Status, status_name
+from zephyr.protocol.events import Effect, SendPeer
+from zephyr.protocol.limits import memory_shares
+from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, Outcome, Request, RingVersion, TracedCall
+from zephyr.protocol.peer import Operation, Status, status_name
 from zephyr.replication.replica import Answer, Replica
 from zephyr.replication.routes import Routes
 from zephyr.replication.skew import Skew

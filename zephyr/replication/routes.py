@@ -16,7 +16,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 
-from zephyr.model import ClusterView, Instant, NodeId
+from zephyr.protocol.model import ClusterView, Instant, NodeId
 
 PHI_SUSPICIOUS = 1.0
 """Replicas with at least this phi are asked after the others. One in ten such silences is a death."""

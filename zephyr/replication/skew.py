@@ -12,7 +12,7 @@ from __future__ import annotations
 from math import inf
 from statistics import median_low
 
-from zephyr.model import Instant, NodeId
+from zephyr.protocol.model import Instant, NodeId
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS
 
 SKEW_MAX_MS = 250

@@ -36,9 +36,9 @@ from msgspec import Meta, ValidationError
 from msgspec.structs import replace
 
 from zephyr.config import SLOTS, Settings
-from zephyr.events import CONTROL_CALL_ID_MIN, CompleteSurvey, Effect, PeerAnswered, SendPeer
-from zephyr.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
-from zephyr.model import (
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, CompleteSurvey, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.model import (
     NO_RING,
     Explanation,
     Failure,
@@ -51,7 +51,7 @@ from zephyr.model import (
     ScanRequest,
     Version,
 )
-from zephyr.peer.wire import Key, Operation, Slot, Status, checked
+from zephyr.protocol.peer import Key, Operation, Slot, Status, checked
 from zephyr.replication.replica import Answer, Replica
 from zephyr.replication.requests import Pending
 from zephyr.ring.slots import key_slot

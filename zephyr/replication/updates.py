@@ -34,10 +34,10 @@ from msgspec import Meta
 from msgspec.structs import astuple
 
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.events import Effect
-from zephyr.limits import FRAME_OVERHEAD_BYTES
-from zephyr.model import Condition, Failure, Instant, NodeId, Outcome, UpdateRequest
-from zephyr.peer.wire import Operation, checked
+from zephyr.protocol.events import Effect
+from zephyr.protocol.limits import FRAME_OVERHEAD_BYTES
+from zephyr.protocol.model import Condition, Failure, Instant, NodeId, Outcome, UpdateRequest
+from zephyr.protocol.peer import Operation, checked
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.replica import Answer
 from zephyr.replication.requests import FAILURES, OK, UPDATES_IN_LINE_MAX, Machine, Running, described, refused

@@ -4,7 +4,7 @@
 2. The write succeeds after W acknowledgements.
 3. If an owner has a newer record, the coordinator repeats the write with a version above it. The client's write
    therefore really is the last. The write of an update is not repeated, because it depends on the earlier record.
-4. Owners that did not acknowledge have *missed* the write, and get a hint (`zephyr.replication.hints`).
+4. Owners that did not acknowledge have *missed* the write, and get a hint (`zephyr.replication.repair.hints`).
 
 No round begins after the deadline. The client may have given up and written again by then, for example while this
 process was paused.
@@ -23,9 +23,9 @@ from collections.abc import Container
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from zephyr.events import Effect
-from zephyr.model import Failure, Instant, NodeId, Outcome, Version, WriteRequest
-from zephyr.peer.wire import Operation, Status
+from zephyr.protocol.events import Effect
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, Version, WriteRequest
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.replica import Answer
 from zephyr.replication.requests import FAILURES, OK, UNSENT, Machine, Running, Shared, described, refused
 from zephyr.store.record import VERSION_BYTES, pack_record, record_version

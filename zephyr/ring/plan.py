@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from zephyr.config import SLOTS
-from zephyr.model import NodeId
+from zephyr.protocol.model import NodeId
 from zephyr.ring.ring import Ring, RingBuilder, RingMember
 
 SLICE_SLOTS = 512

@@ -41,8 +41,8 @@ from msgspec import Struct
 
 from zephyr.config import MEMBERS_MAX, SLOTS, SPECS
 from zephyr.errors import ConfigError
-from zephyr.model import NodeId
-from zephyr.wire import WEIGHT_MAX, WEIGHT_MIN
+from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
+from zephyr.protocol.model import NodeId
 
 STEP_TOKENS_MAX = 4096
 """Limit of tokens that one step of a builder makes in several runs. They take about 1.5 ms to hash and sort."""

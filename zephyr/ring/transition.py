@@ -1,6 +1,6 @@
 """The owners of slots during a change of the ring.
 
-A change has several steps (`zephyr.membership.record`). In each step, reads go to one group of owners, and a second
+A change has several steps (`zephyr.ring.record`). In each step, reads go to one group of owners, and a second
 group may have to acknowledge writes too. A settled ring has no second group, so requests then have no extra cost.
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from zephyr.model import NodeId
+from zephyr.protocol.model import NodeId
 from zephyr.ring.ring import Owners, Ring, RingMember
 
 

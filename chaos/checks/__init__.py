@@ -1,0 +1,1 @@
+"""Histories of runs, and the checkers that judge them."""

@@ -1,0 +1,1 @@
+"""Load, observation and timing for faults in running clusters."""

@@ -1,0 +1,1 @@
+"""The simulator: real nodes in virtual time, and their random scenarios."""

@@ -1,0 +1,470 @@
+"""Random runs that test the promises of the data plane on whole nodes. One seed is one run.
+
+Several clients read, write and delete a few keys through all nodes. Meanwhile nodes are killed and started again,
+paused, and cut off in one or both directions. Nodes leave the cluster, and join it again. Packets get lost, clocks
+differ by up to 400 ms, and sometimes one clock is far ahead. Each seed draws its kinds of faults, so some runs have
+only one kind. In some runs, hints expire so early that most are lost, the nodes have so little memory that they evict
+entries, or copying takes seconds, as with much data. Then all faults end, and every node gets in sync again. The
+clients read everything through every node, and a survey records what each node holds. `checkers` judges the history.
+
+With even seeds, one more client scans and flushes (`bulk_client`). Each flush is a new ring record, so the odd seeds
+cover long times without one.
+
+An acknowledged write survives the loss of one replica until the other replicas have copied it. So a node is killed only
+while all nodes are in sync. Pauses and cuts come at any time. A node that is evicted meanwhile loses its data, and the
+checkers count that.
+
+A replica that missed a write gets it from the hints of its coordinator, or because owners compare their slots
+(docs/guarantees.md, 2). So one survey follows a round of comparisons, and another one follows the last reads.
+"""
+
+from __future__ import annotations
+
+import random
+import traceback
+from collections import Counter
+from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from zephyr.chaos.checks.checkers import Facts, Report, Verdict, check
+from zephyr.chaos.checks.history import Run
+from zephyr.chaos.sim.bulk_client import BulkClient
+from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
+from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
+from zephyr.config import Settings
+from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
+from zephyr.replication.repair.anti_entropy import ROUND_S
+
+NODES = (5, 6, 7)
+"""Sizes of the cluster. The seed selects one."""
+WARM_S = 5.0
+"""Start of the clients. All nodes are in the ring by then."""
+FAULTS_END_S = 50.0
+"""End of all faults."""
+CALM_S = 5.0
+"""Time for which the clients continue after the faults."""
+CATCH_UP_WITHIN_S = 60.0
+"""Longest time from the last fault until every node is in sync."""
+REPAIR_S = ROUND_S + 15.0
+"""Time from then until the first survey. It is enough for hints and a round of comparisons."""
+PROCESSES = 8
+THINK_S = 0.08
+"""Average time between two requests of a process."""
+PLAIN_KEYS = 5
+"""Number of keys that are written, but never deleted."""
+DELETED_KEYS = 5
+"""Number of keys that are also deleted."""
+FLEETING_KEYS = 2
+"""Number of keys that are also deleted, and whose writes have a deadline half of the time."""
+HOT_KEYS = PLAIN_KEYS + DELETED_KEYS + FLEETING_KEYS
+BATCH_SHARE = 0.05
+"""Share of a process's steps that also send a batch."""
+BATCH_REQUESTS = 4
+COLD_SHARE = 0.03
+"""Share of requests that write a new key, which is read only at the end. Only hints repair a missed write of it."""
+SLOPPY_SHARE = 0.05
+"""Share of sloppy writes."""
+SKEW_MAX_MS = 200
+"""Largest error of a clock, except for one that is far ahead."""
+FAR_AHEAD_MS = (1_000, 60_000, 3_600_000)
+FAULT_EVERY_S = 2.5
+"""Average time between two faults."""
+LASTS_S = (0.3, 1.0, 3.0, 12.0, 18.0)
+"""Durations of pauses and cuts."""
+LOSSES = (0.02, 0.1, 0.3)
+DOWN_S = (2 * SKEW_MAX_MS / 1000, 0.5, 2.0, 6.0, 12.0)
+"""Time until a killed node starts again: from the largest difference of two clocks to longer than a lease. After a
+shorter time, a write may get an older version than one that the node acknowledged before (docs/guarantees.md)."""
+KILL_SHARE = 0.2
+"""Probability that a node is killed at each step of `KILL_EVERY_S`."""
+KILL_EVERY_S = 0.5
+KINDS = (
+    "pause", "split", "isolation", "pair", "one-way", "loss", "clock step", "clock ahead", "etcd", "watch", "leave",
+)  # fmt: skip
+FLEETING_MS = (1000, 2000, 4000)
+"""Times to live."""
+LOST_HINTS_SHARE = 0.4
+"""Share of runs in which most hints are lost, so that only comparisons repair what a replica missed."""
+HINT_WINDOW_SHORT_S = 0.5
+EVICTING_SHARE = 0.15
+"""Share of runs that also have too little memory for all keys."""
+assert EVICTING_SHARE < LOST_HINTS_SHARE
+MEMORY_SMALL_BYTES = 256 << 10
+VALUE_LARGE_BYTES = 6000
+"""Length of the values in these runs. A node has room for half of its keys, and for the marks of all evicted ones. A
+node that forgets such marks may serve an older value, as docs/guarantees.md says."""
+SLOW_COPY_SHARE = 0.3
+"""Share of runs in which new owners need seconds to copy their slots."""
+COPY_MAX_S = 0.5
+"""Longest time for one page of slots in these runs. An owner with few keys needs eight pages."""
+
+
+def node_count(seed: int) -> int:
+    """Return the number of nodes for a seed."""
+    return NODES[seed % len(NODES)]
+
+
+def settings_of(seed: int) -> Settings:
+    """Return the settings for a seed: the usual ones, or a short time for hints, in some runs also little memory."""
+    share = random.Random(f"settings/{seed}").random()
+    if share >= LOST_HINTS_SHARE:
+        return SETTINGS
+    memory = MEMORY_SMALL_BYTES if share < EVICTING_SHARE else SETTINGS.memory
+    return replace(SETTINGS, hint_window=HINT_WINDOW_SHORT_S, memory=memory)
+
+
+def copy_s_of(seed: int) -> float:
+    """Return the time that a page of slots needs in the run of a seed."""
+    rng = random.Random(f"copy/{seed}")
+    return rng.uniform(0, COPY_MAX_S) if rng.random() < SLOW_COPY_SHARE else 0.0
+
+
+class ClaimsRun(FaultyCluster):
+    """One seed: a plan from the simulation's random source, and its history."""
+
+    def __init__(self, seed: int, nodes: int = 0) -> None:
+        """`nodes` 0 selects `node_count` of the seed."""
+        count = nodes or node_count(seed)
+        ids = [f"n{number}" for number in range(1, count + 1)]
+        settings = settings_of(seed)
+        run = Run(
+            scenario="claims",
+            nodes=tuple(ids),
+            replicas=SETTINGS.replicas,
+            unix_ms_at_zero=0,
+            clock_skew_max_ms=SKEW_MAX_MS,
+            request_timeout_s=SETTINGS.request_timeout,
+            settle_s=SETTLE_S,
+            ring_within_s=HEAL_MAX_S,
+            evicts=settings.memory < SETTINGS.memory,
+            seed=seed,
+            replay=replay_command(seed, count),
+        )
+        self.simulation: RecordedSimulation = RecordedSimulation(seed, settings=settings, run=run)
+        self.simulation.copy_s = copy_s_of(seed)
+        super().__init__(self.simulation, ids, FAULTS_END_S)
+        rng = self.simulation.rng
+        chosen = rng.sample(KINDS, rng.randrange(len(KINDS) + 1))
+        self.kinds = [kind for kind in KINDS if kind in chosen]
+        self.kills = not self.kinds or rng.random() < 0.7
+        self.keys = [b"plain-%d" % number for number in range(PLAIN_KEYS)]
+        self.keys += [b"deleted-%d" % number for number in range(DELETED_KEYS)]
+        self.keys += [b"fleeting-%d" % number for number in range(FLEETING_KEYS)]
+        self._bulk = BulkClient(self.simulation)
+        self._written = 0
+        self._value_bytes = VALUE_LARGE_BYTES if run.evicts else 0
+        self._losses: list[float] = []
+        self._fast_id: NodeId = ""
+        """Node whose clock is sometimes far ahead."""
+        self._blocked: Counter[tuple[NodeId, NodeId]] = Counter()
+        """Number of faults that cut each pair (from, to)."""
+        self._etcd_blocked: Counter[NodeId] = Counter()
+
+    def run(self) -> Report:
+        """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
+        simulation = self.simulation
+        simulation.tick_etcd(0.5, FAULTS_END_S + CATCH_UP_WITHIN_S + REPAIR_S + 60)
+        simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
+        for number, node_id in enumerate(self.ids):
+            simulation.clock_offsets_ms[node_id] = self._skew_ms()
+            simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
+        for number in range(PROCESSES):
+            simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
+        if simulation.seed % 2 == 0:
+            self._bulk.start(WARM_S, FAULTS_END_S + CALM_S)
+        if self.kinds:
+            simulation.at(WARM_S + 1, self._next_fault)
+        if self.kills:
+            simulation.at(WARM_S + 1, self._next_kill)
+        simulation.run_until(FAULTS_END_S + 1)
+        self._heal()
+        self._wait_until_in_sync()
+        simulation.run_until(simulation.now_s + REPAIR_S)
+        assert simulation.is_in_sync(self.ids), "the nodes were in sync, but are not any more"
+        simulation.take_stock(self.keys)
+        self._read_back()
+        simulation.take_stock(self.keys)
+        simulation.history.sort()
+        report = check(simulation.history)
+        report.verdicts += self._bulk_verdicts()
+        return report
+
+    def _bulk_verdicts(self) -> list[Verdict]:
+        facts = Facts(self.simulation.history)
+
+        def keeps_data(from_s: float, until_s: float) -> bool:
+            return not facts.run.evicts and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
+
+        def has_one_ring(from_s: float, until_s: float) -> bool:
+            return not any(began_s <= until_s and from_s <= ended_s for began_s, ended_s in facts.divided)
+
+        return self._bulk.verdicts(keeps_data=keeps_data, has_one_ring=has_one_ring)
+
+    def _wait_until_in_sync(self) -> None:
+        simulation = self.simulation
+        while not simulation.is_in_sync(self.ids):
+            if simulation.now_s > FAULTS_END_S + CATCH_UP_WITHIN_S:
+                missing = {node_id: self.simulation.nodes[node_id].node.readiness() for node_id in self.ids}
+                raise AssertionError(f"not in sync {CATCH_UP_WITHIN_S:g} s after the last fault: {missing}")
+            simulation.run_until(simulation.now_s + 0.5)
+
+    def _read_back(self) -> None:
+        simulation = self.simulation
+        for node_id in self.ids:
+            for key in self.keys:
+                simulation.ask(f"last-{node_id}", node_id, ReadRequest(key))
+            simulation.run_until(simulation.now_s + 0.1)
+        simulation.run_until(simulation.now_s + CLIENT_TIMEOUT_S + 1)
+
+    # --- clients ------------------------------------------------------------------------------------------
+
+    def _act(self, process: str) -> None:
+        """Send a request of a process, and schedule its next one."""
+        simulation, rng = self.simulation, self.simulation.rng
+        if simulation.now_s > FAULTS_END_S + CALM_S:
+            return
+        node_id = rng.choice(self.ids)
+        if rng.random() < BATCH_SHARE:
+            simulation.ask_together(process, node_id, [self._request() for _ in range(BATCH_REQUESTS)])
+
+        def go_on() -> None:
+            simulation.at(simulation.now_s + rng.expovariate(1 / THINK_S), lambda: self._act(process))
+
+        simulation.ask(process, node_id, self._request(), go_on)
+
+    def _request(self) -> ReadRequest | WriteRequest:
+        rng = self.simulation.rng
+        if rng.random() < COLD_SHARE:
+            self.keys.append(b"cold-%d" % len(self.keys))
+            return WriteRequest(self.keys[-1], self._new_value())
+        key = rng.choice(self.keys[:HOT_KEYS])
+        quorum = rng.choices((None, "1", "all"), (88, 8, 4))[0]
+        if rng.random() < 0.5:
+            return ReadRequest(key, quorum)
+        request = WriteRequest(key, None, quorum=quorum, is_sloppy=rng.random() < SLOPPY_SHARE)
+        if key.startswith(b"plain") or rng.random() < 0.7:
+            request.value = self._new_value()
+            if key.startswith(b"fleeting") and rng.random() < 0.5:
+                request.ttl_ms = rng.choice(FLEETING_MS)
+        return request
+
+    def _new_value(self) -> bytes:
+        self._written += 1
+        return (b"v%d" % self._written).ljust(self._value_bytes)
+
+    # --- faults -------------------------------------------------------------------------------------------
+
+    def _next_fault(self) -> None:
+        """Start a fault of this run's kinds, and schedule the next one."""
+        simulation, rng = self.simulation, self.simulation.rng
+        begin: dict[str, Callable[[float], None]] = {
+            "pause": self._pause_one,
+            "split": self._split_for,
+            "isolation": self._isolate,
+            "pair": self._cut_pair,
+            "one-way": self._cut_way,
+            "loss": self._lose,
+            "clock step": self._step_clock,
+            "clock ahead": self._set_clock_ahead,
+            "etcd": self._stop_etcd,
+            "watch": lambda _lasts_s: self._delay_watch(),
+            "leave": self._leave_for,
+        }
+        lasts_s = min(rng.choice(LASTS_S), FAULTS_END_S - simulation.now_s)
+        begin[rng.choice(self.kinds)](lasts_s)
+        next_s = simulation.now_s + rng.expovariate(1 / FAULT_EVERY_S)
+        if next_s < FAULTS_END_S:
+            simulation.at(next_s, self._next_fault)
+
+    def _note(self, fault: str, nodes: Iterable[NodeId], lasts_s: float, detail: str = "") -> None:
+        """Record a fault in the history and in the log."""
+        now_s, names = self.simulation.now_s, tuple(nodes)
+        self.simulation.fault(fault, names, now_s, now_s + lasts_s, detail)
+        self.simulation.record(",".join(names) or "all", f"{fault} for {lasts_s:.1f} s {detail}".rstrip())
+
+    def _after(self, lasts_s: float, action: Callable[[], None]) -> None:
+        self.simulation.at(self.simulation.now_s + lasts_s, action)
+
+    def _next_kill(self) -> None:
+        """Kill a node now and then, but only while all nodes are in sync, so that one replica is lost at most."""
+        simulation, rng = self.simulation, self.simulation.rng
+        if simulation.now_s > FAULTS_END_S - KILL_EVERY_S:
+            return
+        if rng.random() < KILL_SHARE and simulation.is_in_sync(self.ids):
+            node_id = rng.choice(self.ids)
+            simulation.crash(node_id)
+            down_s = min(rng.choice(DOWN_S), FAULTS_END_S - simulation.now_s)
+            self._after(down_s, lambda: simulation.start(node_id))
+        self._after(KILL_EVERY_S, self._next_kill)
+
+    def _pause_one(self, lasts_s: float) -> None:
+        node_id = self._pick()
+        if node_id is not None and self._runs(node_id):
+            self.simulation.pause(node_id, lasts_s)
+
+    def _leave_for(self, lasts_s: float) -> None:
+        """Let a node leave the cluster. It starts again that long after its process has ended.
+
+        Another node must be ready, because all data is gone when every node has left.
+        """
+        simulation, node_id = self.simulation, self._pick()
+        if node_id is None or not self._runs(node_id):
+            return
+        others = [item for item in simulation.nodes if item != node_id and self._runs(item)]
+        if all(simulation.nodes[item].node.readiness() for item in others):
+            return
+        leaving = simulation.nodes[node_id]
+        simulation.leave(node_id)
+
+        def start_again() -> None:
+            if simulation.nodes.get(node_id) is leaving:
+                simulation.crash(node_id)
+                simulation.start(node_id)
+
+        def look() -> None:
+            if simulation.nodes.get(node_id) is leaving:
+                self._after(lasts_s if leaving.stopped else 1.0, start_again if leaving.stopped else look)
+
+        look()
+
+    def _block(self, pairs: Sequence[tuple[NodeId, NodeId]], without_etcd: Sequence[NodeId], lasts_s: float) -> None:
+        """Drop all packets on these ways, and between these nodes and etcd, for a while."""
+        simulation = self.simulation
+        self._blocked.update(pairs)
+        simulation.cuts.update(dict.fromkeys(pairs, True))
+        self._etcd_blocked.update(without_etcd)
+        simulation.cut_from_etcd.update(dict.fromkeys(without_etcd, True))
+        simulation.break_watches()
+
+        def end() -> None:
+            self._blocked.subtract(pairs)
+            self._etcd_blocked.subtract(without_etcd)
+            for pair in pairs:
+                if not self._blocked[pair]:
+                    simulation.cuts.pop(pair, None)
+            for node_id in without_etcd:
+                if not self._etcd_blocked[node_id]:
+                    simulation.cut_from_etcd.pop(node_id, None)
+
+        self._after(lasts_s, end)
+
+    def _split_for(self, lasts_s: float) -> None:
+        """Split the cluster in two. One side, both or none can reach etcd."""
+        rng = self.simulation.rng
+        side = rng.sample(self.ids, rng.randrange(1, len(self.ids)))
+        pairs = [(one, other) for one in self.ids for other in self.ids if (one in side) != (other in side)]
+        reached = rng.choice(["both", "side", "rest", "none"])
+        rest = [node_id for node_id in self.ids if node_id not in side]
+        without = {"both": [], "side": rest, "rest": side, "none": self.ids}[reached]
+        self._note("partition", self.ids, lasts_s, f"{','.join(sorted(side))} from the rest; etcd reached by {reached}")
+        self._block(pairs, without, lasts_s)
+
+    def _isolate(self, lasts_s: float) -> None:
+        """Cut one node from all others in one or both directions, with or without etcd."""
+        rng = self.simulation.rng
+        node_id = rng.choice(self.ids)
+        ways = rng.choice(["both", "from", "to"])
+        others = [item for item in self.ids if item != node_id]
+        pairs = [(node_id, other) for other in others] if ways != "to" else []
+        pairs += [(other, node_id) for other in others] if ways != "from" else []
+        without = [node_id] if rng.random() < 0.5 else []
+        self._note("isolation", self.ids, lasts_s, f"{node_id}, {ways}; {'without' if without else 'with'} etcd")
+        self._block(pairs, without, lasts_s)
+
+    def _cut_pair(self, lasts_s: float) -> None:
+        one, other = self.simulation.rng.sample(self.ids, 2)
+        self._note("partition", (one, other), lasts_s)
+        self._block([(one, other), (other, one)], [], lasts_s)
+
+    def _cut_way(self, lasts_s: float) -> None:
+        one, other = self.simulation.rng.sample(self.ids, 2)
+        self._note("one-way", (one, other), lasts_s, f"{one} does not reach {other}")
+        self._block([(one, other)], [], lasts_s)
+
+    def _lose(self, lasts_s: float) -> None:
+        share = self.simulation.rng.choice(LOSSES)
+        self._note("loss", (), lasts_s, f"{share}")
+        self._losses.append(share)
+        self.simulation.loss = max(self._losses)
+
+        def end() -> None:
+            self._losses.remove(share)
+            self.simulation.loss = max(self._losses, default=0.0)
+
+        self._after(lasts_s, end)
+
+    def _skew_ms(self) -> int:
+        return self.simulation.rng.randint(-SKEW_MAX_MS, SKEW_MAX_MS)
+
+    def _step_clock(self, _lasts_s: float) -> None:
+        """Change a node's clock within `SKEW_MAX_MS`."""
+        node_id = self.simulation.rng.choice(self.ids)
+        if abs(self.simulation.clock_offsets_ms[node_id]) <= SKEW_MAX_MS:
+            self.simulation.clock_offsets_ms[node_id] = self._skew_ms()
+            self.simulation.record(node_id, f"clock at {self.simulation.clock_offsets_ms[node_id]} ms")
+
+    def _set_clock_ahead(self, lasts_s: float) -> None:
+        """Set a node's clock far ahead for a while. Each run always uses the same node.
+
+        Nodes refuse a version that is far ahead, but not if two clocks agree on it. Two nodes in turn could do that as
+        well, because a write stays under way while its receiver is paused.
+        """
+        simulation = self.simulation
+        node_id = self._fast_id = self._fast_id or simulation.rng.choice(self.ids)
+        if abs(simulation.clock_offsets_ms[node_id]) > SKEW_MAX_MS:
+            return
+        ahead_ms = simulation.rng.choice(FAR_AHEAD_MS)
+        self._note("clock", (node_id,), lasts_s, f"{ahead_ms} ms ahead")
+        simulation.clock_offsets_ms[node_id] = ahead_ms
+        self._after(lasts_s, lambda: simulation.clock_offsets_ms.update({node_id: self._skew_ms()}))
+
+    def _stop_etcd(self, lasts_s: float) -> None:
+        """Stop etcd for all nodes for a while."""
+        if self.simulation.etcd_up:
+            self._note("etcd", (), lasts_s)
+            self._toggle_etcd()
+            self._after(lasts_s, self._toggle_etcd)
+
+
+def replay_command(seed: int, node_count: int) -> str:
+    """Return the command that repeats a run and prints its event log."""
+    return f"python -m zephyr.chaos.simulate --scenario claims --seed {seed} --nodes {node_count} --log"
+
+
+class Played(NamedTuple):
+    """Result of one seed."""
+
+    seed: int
+    node_count: int
+    log_digest: str
+    report: Report | None
+    """None: the run itself failed."""
+    failure: str
+    """The promises or assertions that failed. Empty: none did."""
+
+    def figures(self) -> dict[str, float]:
+        """Return the figures for a table of many runs: how much each check judged, and the violations that it found."""
+        values: dict[str, float] = {}
+        if self.report is not None:
+            values = {"operations": self.report.operations, "served": self.report.served}
+            for verdict in self.report.verdicts:
+                values |= {
+                    f"judged {verdict.name}": verdict.judged,
+                    f"violations {verdict.name}": verdict.violation_count,
+                }
+        return values
+
+
+def play_seed(seed: int, nodes: int = 0) -> Played:
+    """Play one seed. An exception becomes part of the result."""
+    run = ClaimsRun(seed, nodes)
+    report, failure = None, ""
+    try:
+        report = run.run()
+        failure = "; ".join(f"{item.name} {item.violation_count}x: {item.violations[0].text}" for item in report.red)
+    except Exception as error:  # noqa: BLE001  # any failure of a run is its result
+        place = traceback.extract_tb(error.__traceback__)[-1]
+        failure = f"{type(error).__name__}: {error} ({place.name}:{place.lineno})"
+    return Played(seed, len(run.ids), log_digest(run.simulation.log), report, failure)

@@ -1,0 +1,559 @@
+"""A simulated cluster: many real `Node`s in one process and in virtual time, with a simulated network and etcd.
+
+The nodes are the core of the product. Only the clock, the network and etcd (`etcd_model`) are simulated. All random
+choices come from one seed, and nothing depends on the hash order or the wall clock. So the same seed gives the same
+event log, byte for byte. A run of one minute takes a fraction of a second.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import random
+from collections.abc import Callable
+from dataclasses import dataclass, field
+
+from zephyr.chaos.sim.etcd_model import EtcdModel
+from zephyr.config import Settings
+from zephyr.gossip.wire import Envelope
+from zephyr.node import Node
+from zephyr.peer.tcp import COPYING
+from zephyr.protocol.events import (
+    CONTROL_CALL_ID_MIN,
+    CompleteRequest,
+    CompleteSurvey,
+    DatagramReceived,
+    Effect,
+    EtcdCallFailed,
+    EtcdEffect,
+    EtcdEvent,
+    EtcdWatched,
+    EtcdWatchEnded,
+    Event,
+    GossipEffect,
+    LeaveRequested,
+    Note,
+    OpenStream,
+    PeerAnswered,
+    PeerConnected,
+    PeerDisconnected,
+    PeerRefused,
+    PublishView,
+    ReplyStream,
+    ResolveSeeds,
+    SeedsResolved,
+    SendBroadcasts,
+    SendDatagram,
+    SendPeer,
+    SetPeers,
+    Started,
+    Stop,
+    StreamFailed,
+    StreamReceived,
+    StreamReplied,
+    TimerFired,
+    TransactKey,
+    WatchKeys,
+)
+from zephyr.protocol.model import (
+    Explanation,
+    FlushRequest,
+    Instant,
+    Member,
+    NodeId,
+    Outcome,
+    ReadRequest,
+    Request,
+    ScanPage,
+    ScanRequest,
+    UpdateRequest,
+    WriteRequest,
+)
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.frames import GATHERED
+from zephyr.replication.requests import Pending
+from zephyr.replication.updates import encode_outcome
+from zephyr.ring.record import decode_record
+
+EPOCH_UNIX_MS = 1_700_000_000_000
+"""Unix time in ms at virtual second 0."""
+RECONNECT_S = 0.5
+"""Period in which a node tries to restore its lost connections."""
+TIMER_STEP_S = 1e-6
+"""Smallest time between two timer calls of a node, because even a deadline of *now* takes some time."""
+
+
+@dataclass
+class SimulatedNode:
+    """One life of one node, with the state that its shell would keep."""
+
+    node: Node
+    host: str
+    """Name of the machine in faults and in `Simulation.nodes`: the node's id, unless two nodes have the same id."""
+    address: str
+    envelope: Envelope
+    peers: tuple[Member, ...] = ()
+    connected: dict[NodeId, tuple[str, int]] = field(default_factory=dict)
+    """Open connections: peer -> its host and its epoch when the connection was made."""
+    streams: dict[int, Callable[[tuple[bytes, ...]], None]] = field(default_factory=dict)
+    """Gossip streams that wait for this node's answer."""
+    forwarded: dict[int, Callable[[Outcome], None]] = field(default_factory=dict)
+    """Requests from peers -> the function that answers each."""
+    calls: list[SendPeer] = field(default_factory=list)
+    """Calls to peers of this instant. Those to one peer share a frame."""
+    timer_s: float = float("inf")
+    watch_id: int = 0
+    stopped: str = ""
+    """Reason why this life has ended by itself. Empty while it runs."""
+    etcd_line_s: float = 0.0
+    """Arrival time of the last watch event. Later events must not overtake it, because a stream keeps its order."""
+    resumes_s: float = 0.0
+    """Virtual second at which a pause ends. Events wait until then. Infinite: until `resume`."""
+    waiting: list[tuple[float, Callable[[], None]]] = field(default_factory=list)
+    """Actions that wait for `resume`, in the order of arrival: (seconds after it, action)."""
+
+
+class Simulation:
+    """The simulated world. Attributes and methods cause and end faults, and `run_until` lets time pass."""
+
+    def __init__(self, seed: int, *, settings: Settings) -> None:
+        self.rng = random.Random(seed)
+        self.settings = settings
+        self.seed = seed
+        self.now_s = 0.0
+        self.log: list[str] = []
+        self.nodes: dict[str, SimulatedNode] = {}
+        """Running nodes by host."""
+        self.etcd = EtcdModel()
+        self.etcd_up = True
+        self.cut_from_etcd: dict[NodeId, bool] = {}
+        self.cuts: dict[tuple[NodeId, NodeId], bool] = {}
+        """Pairs (from, to) whose packets vanish."""
+        self.udp_blocked: dict[NodeId, bool] = {}
+        """Nodes whose datagrams vanish in both directions. TCP still works."""
+        self.loss = 0.0
+        """Share of messages between peers that vanish."""
+        self.copy_s = 0.0
+        """Time that each page of slots needs, in addition to the latency, as if the nodes had much data."""
+        self.clock_offsets_ms: dict[NodeId, int] = {}
+        """How far the wall clock of each node is ahead. The monotonic clocks are exact."""
+        self.outcomes: dict[tuple[str, int], Outcome] = {}
+        """Results of requests, by (address of the life that was asked, request id)."""
+        self.surveys: dict[tuple[str, int], ScanPage | Explanation] = {}
+        """Results of listings and explanations, with the same keys."""
+        self._lives = 0
+        self._streams = 0
+        self._queue: list[tuple[float, int, Callable[[], None]]] = []
+        self._sequence = 0
+
+    # --- time -----------------------------------------------------------------------------------------
+
+    def at(self, at_s: float, action: Callable[[], None]) -> None:
+        """Schedule an action for a virtual second."""
+        self._sequence += 1
+        heapq.heappush(self._queue, (max(at_s, self.now_s), self._sequence, action))
+
+    def run_until(self, end_s: float) -> None:
+        """Let time pass. Check the invariants of a node after each of its events."""
+        while self._queue and self._queue[0][0] <= end_s:
+            self.now_s, _, action = heapq.heappop(self._queue)
+            action()
+        self.now_s = end_s
+
+    def instant(self, node_id: NodeId = "") -> Instant:
+        """Return both clocks as a node reads them, or the exact ones without a node."""
+        return Instant(self.now_s, EPOCH_UNIX_MS + int(self.now_s * 1000) + self.clock_offsets_ms.get(node_id, 0))
+
+    def record(self, who: str, what: str) -> None:
+        """Write a line to the event log."""
+        self.log.append(f"{self.now_s:.6f} {who} {what}")
+
+    def _latency_s(self) -> float:
+        return self.rng.uniform(0.0002, 0.005)
+
+    # --- nodes ----------------------------------------------------------------------------------------
+
+    def start(self, node_id: NodeId, host: str = "") -> None:
+        """Start a node, also again after a crash: empty and with a new epoch. `host` defaults to the id."""
+        self._lives += 1
+        number = self._lives
+        host = host or node_id
+        address = f"{host}:{number}"
+        now = self.instant(host)
+        member = Member(node_id, f"{host}:80", f"{host}:79", address, now.unix_ms + number)
+        settings = self.settings_of(node_id)
+        rng = random.Random(f"{self.seed}/{node_id}/{number}")
+        envelope = Envelope(settings.cluster, node_id, None, rng.randbytes)
+        simulated = SimulatedNode(Node(settings, member, rng, now), host, address, envelope)
+        self.nodes[host] = simulated
+        self.record(host, f"started epoch={member.epoch}")
+        self._handle(simulated, Started())
+        self.at(self.now_s + RECONNECT_S, lambda: self._look_after_connections(simulated))
+
+    def settings_of(self, node_id: NodeId) -> Settings:
+        """Return the settings of a node: those of the cluster, with its id."""
+        names = {name: getattr(self.settings, name) for name in Settings.__slots__}
+        return Settings(**{**names, "id": node_id})
+
+    def crash(self, host: str) -> None:
+        """End a node as kill -9 does. Its connections end, and its lease stays."""
+        ended = self.nodes.pop(host)
+        ended.stopped = "crashed"
+        self.etcd.watchers.pop(host, None)
+        self.record(host, "crashed")
+        node_id = ended.node.settings.id
+        for other in list(self.nodes.values()):
+            connected_host, epoch = other.connected.get(node_id, ("", 0))
+            if connected_host == host:
+                del other.connected[node_id]
+                self._handle(other, PeerDisconnected(node_id, "connection ended"))
+                self._handle(other, PeerRefused(node_id, epoch))
+
+    def pause(self, node_id: NodeId, duration_s: float) -> None:
+        """Pause a node as SIGSTOP does, and resume it after that time."""
+        self.nodes[node_id].resumes_s = self.now_s + duration_s
+        self.record(node_id, f"paused for {duration_s:.1f} s")
+
+    def stop(self, node_id: NodeId) -> None:
+        """Pause a node as SIGSTOP does, until `resume`."""
+        self.nodes[node_id].resumes_s = math.inf
+        self.record(node_id, "stopped for now")
+
+    def resume(self, node_id: NodeId) -> None:
+        """Resume a node that `stop` has paused."""
+        simulated = self.nodes[node_id]
+        simulated.resumes_s = self.now_s
+        self.record(node_id, "goes on")
+        waiting, simulated.waiting = simulated.waiting, []
+        for after_s, action in waiting:
+            self.at(self.now_s + after_s, action)
+
+    def is_running(self, node_id: NodeId) -> bool:
+        """Return whether a node runs and is not paused."""
+        simulated = self.nodes.get(node_id)
+        return simulated is not None and not simulated.stopped and self.now_s >= simulated.resumes_s
+
+    def _is_paused(self, simulated: SimulatedNode, action: Callable[[], None], after_s: float = 0.0) -> bool:
+        """Return whether a node is paused. If so, schedule the action for its end, in the order of arrival."""
+        if self.now_s >= simulated.resumes_s:
+            return False
+        if math.isinf(simulated.resumes_s):
+            simulated.waiting.append((after_s, action))
+        else:
+            self.at(simulated.resumes_s + after_s, action)
+        return True
+
+    def leave(self, node_id: NodeId) -> None:
+        """Ask a node to leave gracefully."""
+        self._handle(self.nodes[node_id], LeaveRequested(self.settings.shutdown_delay))
+
+    def submit(self, node_id: NodeId, request: Request | ScanRequest | FlushRequest) -> Outcome | tuple[str, int]:
+        """Give a client's request to a node. Return its outcome, or the key under which `outcomes` will have it.
+
+        The result of a listing goes to `surveys`.
+        """
+        simulated = self.nodes[node_id]
+        node, now = simulated.node, self.instant(node_id)
+        match request:
+            case ReadRequest():
+                result = node.begin_read(request, now)
+            case WriteRequest():
+                result = node.begin_write(request, now)
+            case UpdateRequest():
+                result = node.begin_update(request, now)
+            case ScanRequest():
+                result = node.begin_scan(request, now)
+            case FlushRequest():
+                result = node.begin_flush(request, now)
+        if isinstance(result, Outcome):
+            return result
+        self._carry_out(simulated, result.effects)
+        self._arm(simulated)
+        return simulated.address, result.request_id
+
+    def _handle(self, simulated: SimulatedNode, event: Event) -> None:
+        if not simulated.stopped and not self._is_paused(simulated, lambda: self._handle(simulated, event)):
+            self._carry_out(simulated, simulated.node.handle(event, self.instant(simulated.host)))
+            simulated.node.check_invariants()
+            self._arm(simulated)
+
+    def _arm(self, simulated: SimulatedNode) -> None:
+        """Set the single timer of a node to its deadline."""
+        deadline_s = max(simulated.node.deadline(), self.now_s + TIMER_STEP_S)
+        if deadline_s < simulated.timer_s:
+            simulated.timer_s = deadline_s
+            self.at(deadline_s, lambda: self._fire(simulated, deadline_s))
+
+    def _fire(self, simulated: SimulatedNode, deadline_s: float) -> None:
+        # The shell handles all data that has arrived before a timer fires.
+        if self._is_paused(simulated, lambda: self._fire(simulated, deadline_s), TIMER_STEP_S):
+            return
+        if simulated.timer_s == deadline_s:
+            simulated.timer_s = float("inf")
+            self._handle(simulated, TimerFired())
+
+    # --- effects --------------------------------------------------------------------------------------
+
+    def _carry_out(self, simulated: SimulatedNode, effects: list[Effect]) -> None:
+        host = simulated.host
+        for effect in effects:
+            match effect:
+                case SendPeer():
+                    self._send(simulated, effect)
+                case CompleteRequest() | CompleteSurvey():
+                    self._complete(simulated, effect)
+                case SetPeers(members):
+                    simulated.peers = members
+                    kept = {member.id for member in members}
+                    simulated.connected = {key: to for key, to in simulated.connected.items() if key in kept}
+                    self.at(self.now_s, lambda: self._connect_all(simulated))
+                case PublishView(view):
+                    self.record(host, f"view {view.authority} {view.version.hex()} {','.join(view.owners)}")
+                case Note(entry):
+                    self.record(host, f"note {entry.kind} {entry.member} {entry.detail}")
+                case Stop(exit_code, reason):
+                    self.record(host, f"stopped {exit_code} {reason}")
+                    simulated.stopped = reason
+                case SendDatagram() | SendBroadcasts() | OpenStream() | ReplyStream() | ResolveSeeds():
+                    self._gossip(simulated, effect)
+                case _:
+                    self._call_etcd(simulated, effect)
+
+    def _complete(self, simulated: SimulatedNode, effect: CompleteRequest | CompleteSurvey) -> None:
+        """Keep the result of a client's request, or answer the peer that forwarded it."""
+        match effect:
+            case CompleteRequest(request_id, outcome) if request_id in simulated.forwarded:
+                simulated.forwarded.pop(request_id)(outcome)
+            case CompleteRequest(request_id, outcome):
+                self.outcomes[simulated.address, request_id] = outcome
+            case CompleteSurvey(request_id, result):
+                self.surveys[simulated.address, request_id] = result
+
+    def _call_etcd(self, simulated: SimulatedNode, effect: EtcdEffect) -> None:
+        """Call etcd with a latency in each direction. If etcd cannot be reached, the call fails at its deadline."""
+        host, sent_s = simulated.host, self.now_s
+        if isinstance(effect, TransactKey) and effect.tag == "ring":
+            _check_proposal(simulated.node, effect)
+        if isinstance(effect, WatchKeys):
+            simulated.watch_id = effect.watch_id
+            self.etcd.watchers.pop(host, None)
+
+        def deliver(event: EtcdEvent) -> None:
+            if not isinstance(event, EtcdWatched):  # Only the watch is a stream, which keeps its order.
+                self.at(self.now_s + self._latency_s(), lambda: self._handle(simulated, event))
+                return
+            simulated.etcd_line_s = max(simulated.etcd_line_s, self.now_s + self._latency_s())
+            self.at(simulated.etcd_line_s, lambda: self._handle(simulated, event))
+
+        def arrive() -> None:
+            if simulated.stopped or (isinstance(effect, WatchKeys) and effect.watch_id != simulated.watch_id):
+                return  # The node gave up this watch before it began.
+            if self.etcd_reachable(host):
+                answer = self.etcd.execute(host, effect, sent_s, self.now_s, deliver)
+                if answer is not None:
+                    deliver(answer)
+            elif isinstance(effect, WatchKeys):
+                deliver(EtcdWatchEnded(effect.watch_id, "etcd is unreachable"))
+            else:
+                failure = EtcdCallFailed(effect, "etcd is unreachable", definite=False)
+                self.at(sent_s + self.settings.etcd_timeout, lambda: self._handle(simulated, failure))
+
+        self.at(self.now_s + self._latency_s(), arrive)
+
+    def etcd_reachable(self, node_id: NodeId) -> bool:
+        """Return whether a call of this node reaches etcd now."""
+        return self.etcd_up and node_id not in self.cut_from_etcd
+
+    def break_watches(self) -> None:
+        """End the watch of each node that cannot reach etcd any more."""
+        for node_id, simulated in list(self.nodes.items()):
+            if not self.etcd_reachable(node_id) and node_id in self.etcd.watchers:
+                del self.etcd.watchers[node_id]
+                self._handle(simulated, EtcdWatchEnded(simulated.watch_id, "stream ended"))
+
+    def tick_etcd(self, period_s: float, end_s: float) -> None:
+        """End leases whose time is over, periodically and while etcd is up."""
+        if self.etcd_up:
+            self.etcd.expire(self.now_s)
+        if self.now_s < end_s:
+            self.at(self.now_s + period_s, lambda: self.tick_etcd(period_s, end_s))
+
+    # --- gossip ---------------------------------------------------------------------------------------
+
+    def _gossip(self, simulated: SimulatedNode, effect: GossipEffect) -> None:
+        match effect:
+            case SendDatagram(address, messages):
+                self._send_packet(simulated, address.partition(":")[0], messages, simulated.node.member.gossip)
+            case SendBroadcasts(node_ids, messages):
+                for node_id in node_ids:
+                    if node_id in simulated.connected:
+                        self._send_packet(simulated, simulated.connected[node_id][0], messages, "")
+            case OpenStream():
+                self._open_stream(simulated, effect)
+            case ReplyStream(stream_id, messages):
+                simulated.streams.pop(stream_id)(messages)
+            case ResolveSeeds(seeds):
+                self.at(self.now_s + self._latency_s(), lambda: self._handle(simulated, SeedsResolved(seeds, ())))
+
+    def _send_packet(self, sender: SimulatedNode, receiver: str, messages: tuple[bytes, ...], source: str) -> None:
+        """Seal a packet. The life that runs at the other host when it arrives opens it."""
+        me = sender.host
+        is_blocked = source and (me in self.udp_blocked or receiver in self.udp_blocked)
+        if is_blocked or not self._passes(me, receiver):
+            return
+        packet = sender.envelope.seal(messages, sender.node.member.epoch)
+
+        def arrive() -> None:
+            target = self.nodes.get(receiver)
+            if target is None or target.stopped or self._is_paused(target, arrive):
+                return
+            self._handle(target, DatagramReceived(source, target.envelope.open(packet)))
+
+        self.at(self.now_s + self._latency_s(), arrive)
+
+    def _open_stream(self, sender: SimulatedNode, effect: OpenStream) -> None:
+        """Send a request and its answer, each with a latency. Without an answer, the stream fails at its deadline."""
+        me, receiver = sender.host, effect.address.partition(":")[0]
+        packet = sender.envelope.seal_stream(effect.messages, sender.node.member.epoch)
+        outcome: list[StreamReplied] = []
+
+        def end() -> None:
+            if not outcome:
+                self._handle(sender, StreamFailed(effect.stream_id, "silent"))
+
+        def arrive() -> None:
+            target = self.nodes.get(receiver)
+            if target is None or target.stopped or self._is_paused(target, arrive):
+                return
+
+            def reply(messages: tuple[bytes, ...]) -> None:
+                answer = target.envelope.seal_stream(messages, target.node.member.epoch)
+                if self._passes(receiver, me):
+                    self.at(self.now_s + self._latency_s(), lambda: receive(answer))
+
+            self._streams += 1
+            target.streams[self._streams] = reply
+            self._handle(target, StreamReceived(self._streams, target.envelope.open_stream(packet)))
+
+        def receive(answer: bytes) -> None:
+            if not outcome and not sender.stopped and not self._is_paused(sender, lambda: receive(answer)):
+                outcome.append(StreamReplied(effect.stream_id, sender.envelope.open_stream(answer)))
+                self._handle(sender, outcome[0])
+
+        self.at(self.now_s + effect.timeout_s, end)
+        if self._passes(me, receiver):
+            self.at(self.now_s + 2 * self._latency_s(), arrive)
+
+    # --- peers ----------------------------------------------------------------------------------------
+
+    def _passes(self, sender: NodeId, receiver: NodeId, operation: int = 0) -> bool:
+        lost = self.loss > 0 and self.rng.random() < self.loss
+        is_cut = (sender, receiver) in self.cuts and not self._has_detour(sender, receiver, operation)
+        return not lost and not is_cut
+
+    def _has_detour(self, sender: NodeId, receiver: NodeId, operation: int) -> bool:
+        """Return whether a third node passes on a request that copies data, as `zephyr.peer.tcp` does."""
+        return operation in COPYING and any(
+            self.cuts.keys().isdisjoint([(sender, other), (other, sender), (other, receiver), (receiver, other)])
+            for other in self.nodes
+            if other not in (sender, receiver)
+        )
+
+    def _send(self, caller: SimulatedNode, effect: SendPeer) -> None:
+        """Send a call, after the connections that the same effects ask for have been made."""
+        if effect.operation not in GATHERED:
+            self.at(self.now_s, lambda: self._depart(caller, effect))
+            return
+        if not caller.calls:
+            self.at(self.now_s, lambda: self._send_calls(caller))
+        caller.calls.append(effect)
+
+    def _send_calls(self, caller: SimulatedNode) -> None:
+        calls, caller.calls = caller.calls, []
+        for call in caller.node.coordinator.gather(calls, self.instant(caller.host)):
+            self._depart(caller, call)
+
+    def _depart(self, caller: SimulatedNode, effect: SendPeer) -> None:
+        host = _host_of(caller, effect.node_id)
+        if effect.node_id not in caller.connected and not self._has_detour(caller.host, host, effect.operation):
+            if caller.stopped:
+                return
+            if effect.call_id >= CONTROL_CALL_ID_MIN:
+                self._handle(caller, PeerAnswered(effect.call_id))
+                return
+            now = self.instant(caller.host)
+            failed = caller.node.peer_failed(effect.call_id, "no connection", now, sent=False)
+            self._carry_out(caller, failed)
+        elif self._passes(caller.host, host, effect.operation):
+            version = effect.ring_version or caller.node.view.version
+            self.at(self.now_s + self._latency_s(), lambda: self._arrive(caller, effect, version))
+
+    def _arrive(self, caller: SimulatedNode, effect: SendPeer, version: bytes) -> None:
+        target = self.nodes.get(_host_of(caller, effect.node_id))
+        if target is None or target.stopped or self._is_paused(target, lambda: self._arrive(caller, effect, version)):
+            return
+        now = self.instant(target.host)
+        reply = target.node.serve_peer(effect.operation, effect.arguments, version, now)
+        if isinstance(reply, Pending):
+            # The answer follows when the forwarded request has ended.
+            target.forwarded[reply.request_id] = lambda outcome: self._answer(
+                caller, effect, (Status.OK, encode_outcome(outcome))
+            )
+            self._carry_out(target, reply.effects)
+        else:
+            self._answer(caller, effect, reply)
+        self._arm(target)
+
+    def _answer(self, caller: SimulatedNode, effect: SendPeer, reply: tuple[int, tuple[object, ...]]) -> None:
+        if self._passes(_host_of(caller, effect.node_id), caller.host, effect.operation):
+            copy_s = self.copy_s if effect.operation == Operation.PULL else 0.0
+            self.at(self.now_s + copy_s + self._latency_s(), lambda: self._return(caller, effect.call_id, reply))
+
+    def _return(self, caller: SimulatedNode, call_id: int, reply: tuple[int, tuple[object, ...]]) -> None:
+        if caller.stopped or self._is_paused(caller, lambda: self._return(caller, call_id, reply)):
+            return
+        if call_id >= CONTROL_CALL_ID_MIN:
+            self._handle(caller, PeerAnswered(call_id, *reply))
+            return
+        now = self.instant(caller.host)
+        self._carry_out(caller, caller.node.peer_replied(call_id, *reply, now))
+        self._arm(caller)
+
+    def _look_after_connections(self, simulated: SimulatedNode) -> None:
+        if not simulated.stopped:
+            if self.now_s >= simulated.resumes_s:
+                self._connect_all(simulated)
+            self.at(self.now_s + RECONNECT_S, lambda: self._look_after_connections(simulated))
+
+    def _connect_all(self, simulated: SimulatedNode) -> None:
+        """Make all possible connections. A cut connection stays until one side ends it."""
+        me = simulated.host
+        for peer in simulated.peers:
+            host = peer.peer.partition(":")[0]
+            target = self.nodes.get(host)
+            standing = simulated.connected.get(peer.id)
+            if target is None or target.stopped or target.address != peer.peer:
+                if simulated.connected.pop(peer.id, None) is not None:
+                    self._handle(simulated, PeerDisconnected(peer.id, "connection ended"))
+            elif standing is None and (me, host) not in self.cuts and (host, me) not in self.cuts:
+                simulated.connected[peer.id] = (host, target.node.member.epoch)
+                self._handle(simulated, PeerConnected(target.node.member))
+
+
+def _host_of(caller: SimulatedNode, node_id: NodeId) -> str:
+    """Return the host to which a caller's connection to a member leads."""
+    return caller.connected.get(node_id, (node_id, 0))[0]
+
+
+def _check_proposal(node: Node, effect: TransactKey) -> None:
+    """Check that a member that gossip hears is removed only at its own request or by an operator."""
+    known, proposed = node.cluster.record, decode_record(effect.value)
+    removed = [item for item in known.ids if item not in proposed.ids] if known is not None else []
+    members = node.swim.table.members
+    leaving = {item for item, record in members.items() if record.member.state == "leaving"}
+    if node.etcd is not None:
+        leaving |= {item for item, known in node.etcd.registrations.items() if known.member.state == "leaving"}
+    leaving |= set(proposed.orders.drained)
+    for node_id in removed:
+        if node_id in members and members[node_id].state == "alive" and node_id not in leaving:
+            assert node.cluster.proposer.is_ordered(node_id), f"{node.settings.id} removes {node_id}, which it hears"

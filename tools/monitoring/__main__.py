@@ -1,0 +1,27 @@
+"""Writes every file that is generated from code: `make monitoring`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tools.monitoring.boards import BOARDS
+from tools.monitoring.metrics_page import metrics_page
+from tools.monitoring.panels import dashboard_json
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def generated() -> dict[str, str]:
+    """Return the text of each file by its path in the repository."""
+    boards = {f"deploy/monitoring/dashboards/{board.name}.json": dashboard_json(board) for board in BOARDS}
+    return {"docs/metrics.md": metrics_page(), **boards}
+
+
+def main() -> None:
+    """Write all files."""
+    for path, text in generated().items():
+        (ROOT / path).write_text(text)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,58 @@
+"""Generates docs/metrics.md from the catalogue of metrics."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from zephyr.config import MEMBERS_MAX
+from zephyr.telemetry.metrics import CATALOGUE, Spec
+
+_HEAD = """\
+# Metrics
+
+Each node serves its metrics at `GET /metrics`, in Prometheus' text format or as OpenMetrics. No label contains a key of
+the cache. A value that a node does not know yet is left out. [monitoring.md](monitoring.md) explains how to collect and
+show the metrics.
+
+`make monitoring` generates this file from `zephyr/telemetry/metrics.py`.
+"""
+_PROCESS = (
+    (
+        "process_cpu_seconds_total",
+        "CPU time. The event loop is one thread, so it can use 1 s per second at most.",
+    ),
+    ("process_resident_memory_bytes", "Resident memory (RSS)."),
+    ("process_virtual_memory_bytes", "Address space of the process."),
+    ("process_start_time_seconds", "Start time of the process."),
+    ("process_open_fds", "Open files and sockets of the process."),
+    ("process_max_fds", "File descriptor limit."),
+)
+
+
+def metrics_page() -> str:
+    """Return the whole page."""
+    return "\n".join(_lines()) + "\n"
+
+
+def _lines() -> Iterator[str]:
+    yield _HEAD
+    series = sum(spec.series_max for section in CATALOGUE.values() for spec in section.values()) + len(_PROCESS)
+    yield f"A node has at most {series:,} series, and a cluster of {MEMBERS_MAX} nodes {series * MEMBERS_MAX:,}."
+    for title, section in CATALOGUE.items():
+        yield from ("", f"## {title}", "", "| metric | type | labels | meaning | series |", "|---|---|---|---|---|")
+        for name, spec in section.items():
+            labels = ", ".join(f"`{label}`" for label in spec.labels)
+            yield f"| `{_shown(name, spec)}` | {_kind(spec)} | {labels} | {spec.text} | {spec.series_max} |"
+    yield ""
+    yield "prometheus-client adds these metrics:"
+    yield from ("", "| metric | meaning |", "|---|---|")
+    for name, text in _PROCESS:
+        yield f"| `{name}` | {text} |"
+
+
+def _kind(spec: Spec) -> str:
+    return str(spec.family.__name__).removesuffix("MetricFamily").lower()
+
+
+def _shown(name: str, spec: Spec) -> str:
+    return f"{name}_total" if _kind(spec) == "counter" else name

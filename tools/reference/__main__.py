@@ -1,0 +1,25 @@
+"""Write docs/settings.md and docs/commands.md from the code: `make reference`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tools.reference.commands_page import commands_page
+from tools.reference.settings_page import settings_page
+
+ROOT = Path(__file__).resolve().parents[2]
+
+
+def generated() -> dict[str, str]:
+    """Return the text of each page, by its path in the repository."""
+    return {"docs/settings.md": settings_page(), "docs/commands.md": commands_page()}
+
+
+def main() -> None:
+    """Write them all."""
+    for path, text in generated().items():
+        (ROOT / path).write_text(text)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""The admin endpoints and the debug page, served by aiohttp."""

@@ -1,0 +1,267 @@
+"""The JSON documents of the pages for people and tools: a node's state, its view of the cluster, and its events.
+
+Each function only formats values of the node. The names in the documents are an interface: new names may be added, but
+no name may change. `Move`, `TimelineEntry` and the evidence in a certificate appear with the names of their fields. A
+key is a percent-encoded string. Unknown values are null.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from dataclasses import asdict
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from zephyr import __version__
+from zephyr.api.http.contract import key_text
+from zephyr.gossip.certificate import Certificate, Stub
+from zephyr.node import Node
+from zephyr.protocol.model import ClusterView, Explanation, Instant, MemberView, TimelineEntry
+from zephyr.ring.plan import Move
+from zephyr.ring.slots import key_slot
+from zephyr.store.hotkeys import KEYS_MAX
+from zephyr.telemetry.metrics import disagreements
+from zephyr.telemetry.request_counts import RequestCounts
+
+HOT_KEYS = 5
+"""Number of hot keys in `/info`, each with a lower bound of its share of the uses."""
+DIGEST_BYTES = 6
+"""Bytes of a ring's version that identify the ring in pages."""
+
+
+def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
+    """Return the identity of this process, its data, and its request counts."""
+    store, left_s = node.store, node.catch_up.seconds_left(now)
+    return {
+        "id": node.settings.id,
+        "version": __version__,
+        "pid": pid,
+        "uptime_s": _age_s(started.monotonic_s, started, now),
+        "cluster": node.settings.cluster,
+        "epoch": node.member.epoch,
+        "zone": node.settings.zone,
+        "weight": node.settings.weight,
+        "replicas": node.settings.replicas,
+        "ready": not node.readiness(),
+        "items": store.items,
+        "bytes": store.bytes_used,
+        "bytes_max": store.bytes_max,
+        "tombstones": store.tombstones,
+        "tombstone_bytes": store.tombstone_bytes,
+        "ghosts": store.ghosts,
+        "slots_pending": node.catch_up.pending,
+        "copied_in_s": None if left_s is None else round(left_s, 1),
+        "hints": {**node.hints.counts, "pending": node.hints.pending},
+        "requests_in_flight": node.coordinator.requests.unanswered_count,
+        "requests": counts.by_operation(),
+        "hits": counts.hits,
+        "misses": counts.misses,
+        "durations": counts.by_duration(),
+        "hot_keys": {key_text(key): round(share, 3) for key, share in store.hot_keys.top(HOT_KEYS)},
+    }
+
+
+def hot_keys_page(node: Node) -> dict[str, Any]:
+    """Return the most used keys of this node, each with a lower bound of its share of the uses."""
+    hottest = node.store.hot_keys.top(KEYS_MAX)
+    return {"node": node.settings.id, "keys": [{"key": key_text(key), "share": share} for key, share in hottest]}
+
+
+def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
+    """Return the state of each member by each witness, and the verdict. `lag_s` is the lag of the event loop."""
+    view = node.view
+    etcd = view.etcd if node.etcd is None else node.etcd.status()
+    revision, expiry_s = (0, None) if node.etcd is None else (node.etcd.revision, node.etcd.lease_deadline_s)
+    return {
+        "node": node.settings.id,
+        "cluster": node.settings.cluster,
+        "now_unix_ms": now.unix_ms,
+        "authority": view.authority,
+        "authority_since_s": _age_s(view.authority_since_s, started, now),
+        "etcd": {
+            "state": etcd.state,
+            "revision": revision,
+            "lease_ttl_s": None if expiry_s is None else round(max(0.0, expiry_s - now.monotonic_s), 3),
+            "reason": etcd.reason,
+        },
+        "gossip": {
+            "health": node.swim.health,
+            "probe_interval_s": node.swim.probe_interval_s,
+            "event_loop_lag_s": lag_s and round(lag_s, 6),
+        },
+        "ring": _ring(node),
+        "disagreements": disagreements(view),
+        "members": [_member(node, row, started, now) for row in view.members],
+    }
+
+
+def _ring(node: Node) -> dict[str, Any]:
+    """Return a summary of the ring's record: its number, the member that made it, and the reason."""
+    view, record = node.view, node.record
+    return {
+        "epoch": str(view.number),
+        "digest": _digest(view),
+        "owners": list(view.owners),
+        "step": record.step if record is not None else "",
+        "by": record.by if record is not None else "",
+        "why": record.why if record is not None else "",
+        "drained": list(record.orders.drained) if record is not None else [],
+    }
+
+
+def ring_page(node: Node) -> dict[str, Any]:
+    """Return each owner's share of the slots.
+
+    This fills the ring's table. Fill it in slices first, if the loop must not block.
+    """
+    ring, view = node.ring, node.view
+    shares = ring.shares()
+    return {
+        "epoch": str(view.number),
+        "digest": _digest(view),
+        "virtual_nodes": ring.virtual_nodes,
+        "owners": [
+            {
+                "id": member.id,
+                "share": shares[member.id][0],
+                "replica_share": shares[member.id][1],
+                "tokens": max(1, round(ring.virtual_nodes * member.weight)),
+            }
+            for member in ring.members
+        ],
+        "pending": [row.member.id for row in view.members if row.verdict == "pending" and not row.in_ring],
+    }
+
+
+def plan_page(node: Node, moves: Sequence[Move]) -> dict[str, Any]:
+    """Return the slots that a change of the ring would move. The bytes are an estimate from this node's own slots."""
+    own_slots = next((move.slots_before for move in moves if move.id == node.settings.id), 0)
+    slot_bytes = node.store.bytes_used / own_slots if own_slots else None
+    members = [
+        {**move._asdict(), "bytes_gained": None if slot_bytes is None else round(move.gained * slot_bytes)}
+        for move in moves
+    ]
+    gained = sum(move.gained for move in moves)
+    return {
+        "node": node.settings.id,
+        "epoch": str(node.view.number),
+        "replicas": node.ring.replicas,
+        "gained": gained,
+        "bytes_gained": None if slot_bytes is None else round(gained * slot_bytes),
+        "members": members,
+    }
+
+
+def ring_key_page(node: Node, key: bytes) -> dict[str, Any]:
+    """Return the owners of one key, in order of preference."""
+    slot = key_slot(key)
+    return {"key": key_text(key), "slot": slot, "owners": list(node.ring.owners(slot))}
+
+
+def explain_page(explanation: Explanation) -> dict[str, Any]:
+    """Return the state of one key at each node. A version is the value's ETag without the quotes."""
+    return {
+        "key": key_text(explanation.key),
+        "slot": explanation.slot,
+        "owners": list(explanation.owners),
+        "replicas": [
+            {
+                "node": replica.node_id,
+                "owner": replica.is_owner,
+                "in_sync": replica.is_in_sync,
+                "state": replica.state,
+                "version": replica.version.hex() or None,
+                "expires_unix_ms": replica.expires_unix_ms or None,
+                "hinted": list(replica.hinted),
+            }
+            for replica in explanation.replicas
+        ],
+    }
+
+
+def timeline_page(node: Node, since_unix_ms: int) -> dict[str, Any]:
+    """Return the timeline from a moment on, the oldest entry first."""
+    numbered = enumerate(node.timeline, node.timeline_end - len(node.timeline))
+    events = [timeline_event(number, entry) for number, entry in numbered if entry.at_unix_ms >= since_unix_ms]
+    return {"events": events}
+
+
+def timeline_event(number: int, entry: TimelineEntry) -> dict[str, Any]:
+    """Return one entry of the timeline. After its number, `/debug/events` can continue."""
+    return {**msgspec.structs.asdict(entry), "sequence": number}
+
+
+def view_event(view: ClusterView) -> dict[str, Any]:
+    """Return a view in one line."""
+    return {"authority": view.authority, "digest": _digest(view), "disagreements": disagreements(view)}
+
+
+def certificate_page(held: Certificate | Stub) -> dict[str, Any]:
+    """Return the report on a member's last death, or the URL of the report if another node made it."""
+    url = f"http://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
+    stub = {
+        "member": held.member.id,
+        "accuser": held.accuser,
+        "accuser_url": url if held.accuser_http else None,
+        "declared_at_unix_ms": held.declared_unix_ms,
+    }
+    if isinstance(held, Stub):
+        return stub
+    report = {
+        **stub,
+        "epoch": held.member.epoch,
+        "incarnation": held.incarnation,
+        "cause": held.cause,
+        "suspected_at_unix_ms": held.suspected_unix_ms,
+        "accusers": held.accusers,
+        "probes": held.probes,
+        "exit": held.exit,
+        "suspicion": {
+            "min_s": held.min_s,
+            "max_s": held.max_s,
+            "confirmations_expected": held.confirmations_expected,
+            "timeouts": held.timeouts,
+            "timeout_s": held.timeout_s,
+            "own_pause_s": held.own_pause_s,
+        },
+        **asdict(held.verdict),
+    }
+    # msgspec writes the evidence with its own names. People need no more than three decimal places.
+    return dict(json.loads(msgspec.json.encode(report), parse_float=lambda number: round(float(number), 3)))
+
+
+def _member(node: Node, row: MemberView, started: Instant, now: Instant) -> dict[str, Any]:
+    member = row.member
+    record = node.swim.table.members.get(member.id)
+    return {
+        **msgspec.structs.asdict(member),
+        "gossip": {
+            "state": row.gossip,
+            "incarnation": None if row.gossip == "unknown" else [member.epoch, row.incarnation],
+            "since_s": None if row.gossip_since_s is None else _age_s(row.gossip_since_s, started, now),
+            "phi": None if record is None else round(node.swim.phi(record, now), 3),
+            "rtt_ms": None if record is None or not record.rtt_s else round(record.rtt_s * 1000, 3),
+        },
+        "etcd": {
+            "state": row.etcd,
+            "revision": row.etcd_revision,
+            "since_s": _age_s(row.etcd_since_s, started, now),
+        },
+        "in_ring": row.in_ring,
+        "routable": row.routable,
+        "verdict": row.verdict,
+        "reason": row.told(now),
+    }
+
+
+def _digest(view: ClusterView) -> str:
+    """Return the end of the ring's version. It is a digest, and shows at a glance whether two rings differ."""
+    return view.version[-DIGEST_BYTES:].hex()
+
+
+def _age_s(since_s: float, started: Instant, now: Instant) -> float:
+    """Return the age of a state that began at `since_s`. No state is older than the process."""
+    return round(now.monotonic_s - max(since_s, started.monotonic_s), 3)

@@ -1,0 +1,64 @@
+"""The event stream of `/debug/events` (Server-Sent Events, WHATWG HTML, section 9.2).
+
+Each entry of the node's timeline is one event, and its number is the event's id. A client therefore continues after
+`Last-Event-ID` when it connects again. A changed view is an event without an id.
+
+A stream has no queue. It reads the node's timeline, whose length is the limit. A client that falls further behind
+receives an `overflow` event with the number of lost entries.
+"""
+
+from __future__ import annotations
+
+import json
+from itertools import islice
+from typing import Any
+
+from zephyr.api.admin.debug import timeline_event, view_event
+from zephyr.node import Node
+from zephyr.protocol.model import ClusterView
+
+ENTRIES_MAX = 100
+"""Limit of entries in one piece. They are tens of kilobytes, and take under 5 ms."""
+HEARTBEAT = b": still here\n\n"
+"""A heartbeat. It is a comment, so clients skip it."""
+
+
+class Follower:
+    """The position of one client in the timeline."""
+
+    __slots__ = ("_next", "_node", "_view")
+
+    def __init__(self, node: Node, last_id: int | None) -> None:
+        """Start after `last_id`, the last event that the client has seen. None skips all earlier events.
+
+        If this process never gave out `last_id`, the id is from an earlier process. The client then receives all kept
+        entries.
+        """
+        self._node = node
+        self._view: ClusterView | None = None
+        if last_id is None:
+            self._next = node.timeline_end
+        else:
+            self._next = last_id + 1 if node.timeline_first <= last_id < node.timeline_end else node.timeline_first
+
+    def take(self) -> bytes:
+        """Return the next events. Empty if the client has received them all."""
+        node = self._node
+        pieces: list[bytes] = []
+        oldest = node.timeline_end - len(node.timeline)
+        if self._next < oldest:
+            pieces.append(_event("overflow", {"lost": oldest - self._next}))
+            self._next = oldest
+        for entry in islice(node.timeline, self._next - oldest, self._next - oldest + ENTRIES_MAX):
+            pieces.append(_event(entry.kind, timeline_event(self._next, entry), self._next))
+            self._next += 1
+        if self._next == node.timeline_end and node.view is not self._view:
+            self._view = node.view
+            pieces.append(_event("view", view_event(node.view)))
+        return b"".join(pieces)
+
+
+def _event(kind: str, data: dict[str, Any], number: int | None = None) -> bytes:
+    """Write one event. Its JSON has no line breaks."""
+    identity = "" if number is None else f"id: {number}\n"
+    return f"{identity}event: {kind}\ndata: {json.dumps(data)}\n\n".encode()

@@ -1,0 +1,258 @@
+"""Gather the state of all members for one answer.
+
+A browser can therefore show the whole cluster with requests to a single node.
+
+The node asks all members for `/debug/views` and `/info` at the same time. This module chooses the members to ask,
+limits the time and the size of their answers, and selects the parts to pass on.
+
+It does not trust the answers:
+
+- Addresses come only from the member list, and redirects are not followed.
+- The size of an answer is limited before it is parsed.
+- Only fields that `/openapi.json` describes enter the document, if they have the type that it gives.
+
+Many open pages cost no more than one. Requests that arrive during a round, or shortly after it, share its answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple, TypeAlias
+from urllib.parse import quote
+
+import aiohttp
+from yarl import URL
+
+from zephyr.api.admin.health import doubts
+from zephyr.api.http.openapi import CERTIFICATE, INFO, VIEWS
+from zephyr.config import format_address, parse_address
+from zephyr.protocol.model import Address, ClusterView, MemberView, NodeId
+from zephyr.system.clock import monotonic_s
+
+PEERS_MAX = 64
+"""Limit of members to ask. A longer table would be unreadable, and each answer grows with the number of members."""
+ANSWER_MAX_S = 1.0
+"""Deadline for both answers of one member. A healthy node needs milliseconds, and a person waits for all of them."""
+ANSWER_BYTES_MAX = 512 * 1024
+"""Limit of the size of one answer. It is three times the answer of a node in a full ring of 200 members."""
+KEPT_S, KEPT_PER_PEER_S = 0.5, 0.03
+"""An answer is reused for `KEPT_S`, or for `KEPT_PER_PEER_S` per member asked if that is longer. Each round costs every
+member some work."""
+ITEMS_MAX = 256
+"""Limit of a list. A full ring has fewer members, and there is room for some that have left or died."""
+TEXT_CHARACTERS_MAX = 300
+"""Limit of one text. Reasons are half as long."""
+NUMBER_MAX = 2**53
+"""Larger integers are not exact in a browser."""
+
+Document: TypeAlias = dict[str, Any]
+
+
+class Gathered(NamedTuple):
+    """The answers of all members at one moment."""
+
+    document: bytes
+    """All answers in one JSON document."""
+    nodes: list[Document]
+    """The same answers by id, without the members about which another node has no doubts. All would take MBs."""
+    not_asked: list[NodeId]
+
+
+class Gatherer:
+    """Asks the other members for one node. Call `close` at the end."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._node_id = node_id
+        self._session: aiohttp.ClientSession | None = None
+        self._running: asyncio.Task[Gathered] | None = None
+        self._fresh_until_s = 0.0
+        """Monotonic second until which the last answer is reused."""
+
+    async def cluster(self, view: ClusterView, own: Callable[[], Document]) -> Gathered:
+        """Return the answers of all members of the view.
+
+        `own` returns the `views` and the `info` of this node. It is called when the others are asked, so that all data
+        is from one moment. The call takes slightly more than `ANSWER_MAX_S` at most. A member without an answer by then
+        has a reason instead.
+        """
+        if self._running is None or (self._running.done() and monotonic_s() >= self._fresh_until_s):
+            self._running = asyncio.create_task(self._ask_all(view, own))
+        return await asyncio.shield(self._running)  # The first caller may be cancelled while others still wait.
+
+    async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Document | None:
+        """Return the accuser's report on a member's death, or None if it is not available now."""
+        try:
+            async with asyncio.timeout(ANSWER_MAX_S):
+                address = _http_of(view, accuser)
+                document = await self._get(address, f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
+        except (_NoAnswerError, TimeoutError):
+            return None
+        # Only the report of the accuser itself has a cause.
+        is_told = document["member"] == node_id and document["accuser"] == accuser and document["cause"] is not None
+        return document if is_told else None
+
+    async def close(self) -> None:
+        """Cancel open requests, and close the session."""
+        if self._running is not None:
+            self._running.cancel()
+            await asyncio.gather(self._running, return_exceptions=True)
+        if self._session is not None:
+            await self._session.close()
+
+    async def _ask_all(self, view: ClusterView, own: Callable[[], Document]) -> Gathered:
+        began_s = monotonic_s()
+        asked, left_out = _chosen(view, self._node_id)
+        mine = {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+        try:
+            said = await asyncio.gather(*(self._ask(row.member.id, row.member.http) for row in asked))
+            # Each part became JSON when it arrived. With many members, all at once would block the loop.
+            said = sorted([(mine, json.dumps(mine)), *said], key=lambda entry: entry[0]["id"])
+            now_unix_ms, took_ms = mine["views"]["now_unix_ms"], _ms_since(began_s)
+            rest = {"node": self._node_id, "now_unix_ms": now_unix_ms, "took_ms": took_ms, "not_asked": left_out}
+            document = f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(text for _, text in said)}]}}\n'.encode()
+            return Gathered(document, [entry for entry, _ in said], left_out)
+        finally:
+            self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * len(asked))
+
+    async def _ask(self, node_id: NodeId, address: Address) -> tuple[Document, str]:
+        """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
+        began_s = monotonic_s()
+        said = _silence(node_id, address)
+        try:
+            async with asyncio.timeout(ANSWER_MAX_S):
+                views = await self._get(address, "/debug/views", VIEWS)
+                if views["node"] != node_id:
+                    raise _NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
+                said |= {"answered": True, "views": views}
+                said["info"] = await self._get(address, "/info", INFO)
+        except (TimeoutError, _NoAnswerError) as error:
+            if not said["answered"]:
+                said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
+        said["took_ms"] = _ms_since(began_s)
+        text = json.dumps(said)
+        if said["answered"]:
+            doubted = doubts(said)
+            views["members"] = [row for row in views["members"] if row["id"] in doubted]
+        return said, text
+
+    async def _get(self, address: Address, path: str, schema: Document) -> Document:
+        """Return the parts of a page that match this schema. Raises `_NoAnswerError` or TimeoutError."""
+        try:
+            host, port = parse_address(address)
+            url = URL(f"http://{format_address(host, port)}{path}", encoded=True)
+        except ValueError:
+            raise _NoAnswerError("its address is not known") from None
+        try:
+            async with self._opened().get(url, allow_redirects=False) as response:
+                if response.status != 200:
+                    raise _NoAnswerError(f"answers {response.status}")
+                body = bytearray()
+                async for piece in response.content.iter_any():
+                    body += piece
+                    if len(body) > ANSWER_BYTES_MAX:
+                        raise _NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
+        except aiohttp.ClientError as error:
+            raise _NoAnswerError(_told(error)) from None
+        try:
+            document = json.loads(body)
+        except (ValueError, RecursionError):
+            document = None
+        if not isinstance(document, dict):
+            raise _NoAnswerError("its answer cannot be read")
+        return _taken(document, schema)  # type: ignore[no-any-return]  # an object's schema gives an object
+
+    def _opened(self) -> aiohttp.ClientSession:
+        """Return the session. It is created at the first use, inside the running loop."""
+        if self._session is None:
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=PEERS_MAX),
+                cookie_jar=aiohttp.DummyCookieJar(),
+                headers={"Accept-Encoding": "identity"},
+                auto_decompress=False,  # A few bytes can decompress to gigabytes.
+                timeout=aiohttp.ClientTimeout(total=None),  # The caller sets the deadline.
+            )
+        return self._session
+
+
+class _NoAnswerError(Exception):
+    """A member gave no usable answer. The text is the reason in a few words."""
+
+
+def _chosen(view: ClusterView, node_id: NodeId) -> tuple[list[MemberView], list[NodeId]]:
+    """Return the members to ask, and the ids of those left out because of `PEERS_MAX`.
+
+    Members that have left or died are in neither list. Owners come first, and then members that gossip calls alive.
+    """
+    rows = [row for row in view.members if row.member.id != node_id and not _is_gone(row)]
+    rows.sort(key=lambda row: (not row.in_ring, row.gossip != "alive", row.member.id))
+    return rows[:PEERS_MAX], sorted(row.member.id for row in rows[PEERS_MAX:])
+
+
+def _is_gone(row: MemberView) -> bool:
+    return row.gossip in ("dead", "left") and not row.in_ring and row.etcd != "registered"
+
+
+def _silence(node_id: NodeId, http: Address) -> Document:
+    """Return the entry of a node that has not answered yet."""
+    return {"id": node_id, "http": http, "answered": False, "reason": "", "took_ms": 0.0, "views": None, "info": None}
+
+
+def _http_of(view: ClusterView, node_id: NodeId) -> Address:
+    return next((row.member.http for row in view.members if row.member.id == node_id), "")
+
+
+def _told(error: aiohttp.ClientError) -> str:
+    """Return the reason for a failed request in a few words."""
+    match error:
+        case aiohttp.ClientConnectorDNSError():
+            return "its name cannot be resolved"
+        case aiohttp.ClientConnectorError(os_error=OSError() as reason):
+            return os.strerror(reason.errno).lower() if reason.errno else "cannot be reached"
+        case aiohttp.ClientConnectionError() | aiohttp.ClientPayloadError():
+            return "the connection ended"
+        case _:
+            return "its answer cannot be read"
+
+
+def _ms_since(began_s: float) -> float:
+    return round((monotonic_s() - began_s) * 1000, 1)
+
+
+# --- the parts to pass on ---------------------------------------------------------------------------------
+
+
+def _taken(value: Any, schema: Document) -> Any:
+    """Return the parts of a decoded value that match a schema of `zephyr.api.http.openapi`.
+
+    The result has every name of the schema. A missing value, or one of another type, becomes null, or an empty object
+    or list. Unknown names are left out, and lists are cut at their limit.
+    """
+    if "properties" in schema:
+        known = value if isinstance(value, dict) else {}
+        return {name: _taken(known.get(name), inner) for name, inner in schema["properties"].items()}
+    if "additionalProperties" in schema:
+        pairs = list(value.items())[:ITEMS_MAX] if isinstance(value, dict) else []
+        counts = {name[:TEXT_CHARACTERS_MAX]: _scalar(count, schema["additionalProperties"]) for name, count in pairs}
+        return {name: count for name, count in counts.items() if count is not None}
+    if "items" in schema:
+        items = [_taken(item, schema["items"]) for item in value[:ITEMS_MAX]] if isinstance(value, list) else []
+        # An item without a valid id cannot be shown.
+        return [item for item in items if (item.get("id", "") if isinstance(item, dict) else item) is not None]
+    return _scalar(value, schema)
+
+
+def _scalar(value: Any, schema: Document) -> str | float | None:
+    """Return a text, number or flag of the schema's type, or None."""
+    schema = schema.get("anyOf", [schema])[0]  # The second one is null.
+    kind = schema.get("type", "string")  # An enumeration has no type. A later version may have more words in it.
+    if isinstance(value, str):
+        is_valid = kind == "string" and ("pattern" not in schema or re.fullmatch(schema["pattern"], value))
+        return value[:TEXT_CHARACTERS_MAX] if is_valid else None
+    if isinstance(value, bool):
+        return value if kind == "boolean" else None
+    is_number = kind in {"integer", "number"} and isinstance(value, int | float)
+    return value if is_number and abs(value) <= NUMBER_MAX else None  # NaN fails this comparison.

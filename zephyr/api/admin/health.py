@@ -1,0 +1,110 @@
+"""The health of the whole cluster, from the answers of all nodes, for `/cluster/health` and `zephyr health --cluster`.
+
+This module decides which states are problems, and describes each problem in one sentence. It reads the entries of
+`/debug/cluster`, in which any value from a peer may be null. A live node without an answer is a problem itself, because
+the data that it must still copy is unknown. The module is pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Any, TypeAlias
+
+from zephyr.protocol.model import NodeId
+from zephyr.telemetry.metrics import VERDICT_AGREED
+
+NO_ETCD = "unconfirmed"
+"""Verdict on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""
+
+Said: TypeAlias = dict[str, Any]
+"""One node's entry in `/debug/cluster`."""
+
+
+def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[NodeId]) -> dict[str, Any]:
+    """Return the summary of all entries, as seen by the node `node_id`. The others may lack members without doubts."""
+    own = next(node for node in nodes if node["id"] == node_id)
+    ring = own["views"]["ring"]
+    answered = [node for node in nodes if node["answered"]]
+    copying = {node["id"]: pending for node in answered if (pending := _info(node).get("slots_pending"))}
+    problems = [*_of_the_ring(own, answered), *_of_members(own, answered), *_of_nodes(own, nodes)]
+    return {
+        "node": node_id,
+        "healthy": not problems,
+        "problems": problems,
+        "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
+        "copies_missing": sum(copying.values()),
+        "copying": copying,
+        "drained": ring["drained"],
+        "answered": [node["id"] for node in answered],
+        "silent": [node["id"] for node in nodes if not node["answered"]],
+        "not_asked": list(not_asked),
+    }
+
+
+def doubts(node: Said) -> dict[NodeId, str]:
+    """Return the members about which a node's witnesses disagree, each with the reason."""
+    is_cut = node["views"]["etcd"]["state"] == "unreachable"
+    return {
+        row["id"]: row["reason"] or "no reason is known"
+        for row in node["views"]["members"]
+        if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
+    }
+
+
+def _info(node: Said) -> dict[str, Any]:
+    return node["info"] or {}
+
+
+def _of_the_ring(own: Said, answered: Iterable[Said]) -> Iterable[str]:
+    mine = _ring(own)
+    if mine[0] == "0":
+        yield f"{own['id']} knows no ring yet"
+    for other in answered:
+        theirs = _ring(other)
+        if theirs != mine:
+            yield f"{other['id']} has {_named(theirs, mine)}, {own['id']} has {_named(mine, theirs)}"
+
+
+def _ring(node: Said) -> tuple[str, str]:
+    """Return the number and the digest of a node's ring. The number is 0 without a ring."""
+    ring = node["views"]["ring"]
+    return ring["epoch"] or "0", ring["digest"] or ""
+
+
+def _named(ring: tuple[str, str], other: tuple[str, str]) -> str:
+    number, digest = ring
+    if number == "0":
+        return "no ring"
+    return f"ring {number}" if number != other[0] else f"ring {number} ({digest})"
+
+
+def _of_members(own: Said, answered: Iterable[Said]) -> Iterable[str]:
+    """Yield one sentence for each member on which a node's witnesses disagree, in this node's words if possible."""
+    told = doubts(own)
+    yield from (f"{member}: {reason}" for member, reason in told.items())
+    for other in answered:
+        for member, reason in doubts(other).items():
+            if member not in told:
+                told[member] = reason
+                yield f"{member}, as {other['id']} sees it: {reason}"
+
+
+def _of_nodes(own: Said, nodes: Iterable[Said]) -> Iterable[str]:
+    gone = {row["id"] for row in own["views"]["members"] if row["gossip"]["state"] in ("dead", "left")}
+    for node in nodes:
+        name, info = node["id"], _info(node)
+        if not node["answered"]:
+            if name not in gone:  # It is expected that a dead member does not answer.
+                yield f"{name} did not answer: {node['reason']}"
+            continue
+        etcd, pending = node["views"]["etcd"], info.get("slots_pending")
+        if etcd["state"] == "unreachable":
+            yield f"{name} cannot reach etcd: {etcd['reason'] or 'no reason is known'}"
+        if pending is None:
+            yield f"{name} did not say what it has still to copy"
+        elif pending:
+            left_s = info["copied_in_s"]
+            left = "" if left_s is None else f", in about {max(1, round(left_s))} s"
+            yield f"{name} has still to copy {pending} slots{left}"
+        elif not info["ready"]:
+            yield f"{name} is not ready"

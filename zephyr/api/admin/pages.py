@@ -1,0 +1,377 @@
+"""Pages: all paths of a node except requests for keys. This is an ordinary aiohttp application.
+
+Its client is a `Page` (`zephyr.api.http.connection`). Like a proxy, a page stands between this application and the
+client's connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+from typing import Any, cast
+
+import structlog
+from aiohttp import web
+
+from zephyr.api.admin import debug
+from zephyr.api.admin.assets import PAGE_PATH, assets
+from zephyr.api.admin.events import HEARTBEAT, Follower
+from zephyr.api.admin.gather import Gathered, Gatherer
+from zephyr.api.admin.health import health_page
+from zephyr.api.backend import Backend
+from zephyr.api.http import contract, errors, openapi
+from zephyr.api.http.connection import CLOSE, HttpLimits, Page
+from zephyr.api.http.contract import Contract, Target
+from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.response import Response
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
+from zephyr.gossip.certificate import Stub
+from zephyr.node import Node
+from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.ring.plan import Plan, newcomers
+from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.metrics import Metrics
+from zephyr.telemetry.request_counts import OTHER, PAGE
+from zephyr.text.readers import split_list
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+EXPLAIN_PREFIX = "/cluster/explain/"
+"""Path of explanations. A key follows, as under `/kv/`."""
+PATH_BYTES_MAX = len(EXPLAIN_PREFIX) + 3 * KEY_BYTES_MAX
+"""The longest path of any page. aiohttp's router takes quadratic time in the number of slashes."""
+_EVENT_STREAM = {
+    "Content-Type": "text/event-stream",
+    "Cache-Control": "no-store",
+    "X-Content-Type-Options": "nosniff",
+    "X-Accel-Buffering": "no",  # Without it, nginx holds events back until its buffer is full.
+}
+
+
+@dataclass(eq=False)
+class Pages:
+    """The pages of one node."""
+
+    settings: Settings
+    backend: Backend
+    answers: Contract
+    dispatch: Callable[[OperatorEvent], None]
+    now: Callable[[], Instant]
+    metrics: Metrics
+    limits: HttpLimits
+    node: Node | None = None
+    """None while the node is starting."""
+    is_draining: bool = False
+    streams: dict[Page, asyncio.Event] = field(default_factory=dict)
+    """The endless answers in progress. Each has an event that wakes it."""
+
+    def __post_init__(self) -> None:
+        self._started = self.now()
+        self._openapi_document: dict[str, Any] = {}
+        self.gatherer = Gatherer(self.settings.id)
+        self.application = web.Application(middlewares=[self._answer])
+        self.application.on_response_prepare.append(_hide_server)
+        # The connection has already checked the size of the headers.
+        line_bytes_max = self.limits.header_bytes_max + len("If-None-Match: \r\n")
+        self._runner = web.AppRunner(
+            self.application, access_log=None, handler_cancellation=True, max_line_size=line_bytes_max,
+            max_field_size=line_bytes_max,
+        )  # fmt: skip
+        self.application.add_routes(
+            [
+                web.get("/", self._root),
+                web.get("/healthz", self._alive),
+                web.get("/livez", self._alive),
+                web.get("/readyz", self._ready),
+                web.get("/info", self._info),
+                web.get("/metrics", self._show_metrics),
+                *(web.get(path.decode(), self._asset) for path in assets()),
+                web.get("/debug/cluster", self._cluster),
+                web.get("/cluster/health", self._health),
+                web.get("/cluster/plan", self._plan),
+                web.get("/debug/cluster/certificate/{id:[^/]*}", self._cluster_certificate),
+                web.get("/openapi.json", self._openapi),
+                web.get("/debug/views", self._views),
+                web.get("/debug/ring", self._ring),
+                web.get("/debug/timeline", self._timeline),
+                web.get("/debug/hotkeys", self._hot_keys),
+                web.get("/debug/certificate/{id:[^/]*}", self._certificate),
+                web.get("/debug/events", self._events),
+                web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
+                web.post("/cluster/evict/{id:[^/]*}", self._evict),
+                web.post("/cluster/drain/{id:[^/]*}", self._drain),
+                web.delete("/cluster/drain/{id:[^/]*}", self._drain),
+            ]
+        )
+
+    async def start(self) -> None:
+        """Start to answer requests."""
+        await self._runner.setup()
+
+    async def close(self) -> None:
+        """Stop to answer requests."""
+        await self.gatherer.close()
+        await self._runner.cleanup()
+
+    def connection(self) -> asyncio.Protocol:
+        """Return a new protocol that answers one request."""
+        assert self._runner.server is not None
+        return self._runner.server()
+
+    def end_streams(self) -> None:
+        """End all endless answers."""
+        self.is_draining = True
+        self.happened()
+
+    def happened(self) -> None:
+        """Wake the streams, because the node's timeline or view has changed."""
+        for news in self.streams.values():
+            news.set()
+
+    # --- all answers --------------------------------------------------------------------------------
+
+    @web.middleware
+    async def _answer(
+        self, request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
+    ) -> web.StreamResponse:
+        """Answer errors as problems of the contract, and count the answer."""
+        began_s = monotonic_s()
+        resource = request.match_info.route.resource
+        try:
+            # The router decodes a path before it compares. Only the last part of a path may be spelled in several ways.
+            if resource is not None and not request.raw_path.startswith(resource.canonical.partition("{")[0]):
+                raise web.HTTPNotFound  # noqa: TRY301  # refused like the rest
+            response = await handler(request)
+        except web.HTTPMethodNotAllowed as error:
+            allowed = tuple(method for method in contract.KV_METHODS if method in error.allowed_methods)
+            response = _written(self.answers.refusal(errors.method_not_allowed(allowed)))
+        except web.HTTPNotFound:
+            hint = "; keys are at /kv/KEY, and a flush is DELETE /kv/?prefix=TEXT" if request.path == "/kv" else ""
+            response = _written(self.answers.problem(errors.UNKNOWN_PAGE, f"there is no page at this path{hint}"))
+        except RefusedError as refused:
+            response = _written(self.answers.refusal(refused))
+        except ConnectionError:
+            raise  # The client has disconnected.
+        except Exception:
+            log.exception("request-failed", method=request.method)
+            response = _written(self.answers.problem(errors.INTERNAL_ERROR, "the node's log says more"))
+        self.metrics.requests.observe(OTHER if resource is None else PAGE, response.status, monotonic_s() - began_s)
+        return response
+
+    def served_node(self) -> Node:
+        """Return the node. Raises `RefusedError` (503) while it is starting."""
+        if self.node is None:
+            raise RefusedError(errors.NOT_READY, "the node is starting")
+        return self.node
+
+    async def _root(self, _request: web.Request) -> web.Response:
+        """Redirect a browser to the debug page, and tell a user of curl where to go."""
+        text = b"ZephyrCache: %b shows the cluster, /kv/{key} holds the values, /openapi.json describes the API.\n"
+        response = self._page(text % PAGE_PATH, b"text/plain; charset=utf-8", 302)
+        response.headers["Location"] = PAGE_PATH.decode()
+        return response
+
+    async def _alive(self, _request: web.Request) -> web.Response:
+        """Answer without conditions. The answer shows that the event loop works."""
+        return self._page(b"ok\n", b"text/plain; charset=utf-8")
+
+    async def _ready(self, _request: web.Request) -> web.Response:
+        missing = list(self.served_node().readiness())
+        if self.is_draining:
+            missing.append("draining")
+        if missing:
+            raise RefusedError(errors.NOT_READY, "; ".join(missing))
+        is_drained = self.served_node().is_drained
+        text = b"ready; drained: this node coordinates requests and owns nothing\n" if is_drained else b"ready\n"
+        return self._page(text, b"text/plain; charset=utf-8")
+
+    async def _asset(self, request: web.Request) -> web.Response:
+        """Serve a file of the debug page. The page loads its data itself, so it works while the node starts."""
+        asset = assets()[request.path.encode()]
+        return _written(asset.response(request.headers.get("If-None-Match", "").encode("utf-8", "surrogateescape")))
+
+    async def _cluster(self, _request: web.Request) -> web.Response:
+        return self._page((await self._gathered()).document, b"application/json")
+
+    async def _health(self, _request: web.Request) -> web.Response:
+        _, nodes, not_asked = await self._gathered()
+        return self._json(health_page(self.settings.id, nodes, not_asked))
+
+    async def _gathered(self) -> Gathered:
+        node = self.served_node()
+        return await self.gatherer.cluster(node.view, lambda: {"views": self._own_views(), "info": self._own_info()})
+
+    async def _cluster_certificate(self, request: web.Request) -> web.Response:
+        """Answer with the accuser's own report if it is available, otherwise like `_certificate`."""
+        node, node_id = self.served_node(), _named(request)
+        held = node.swim.certificates.of(node_id)
+        if isinstance(held, Stub) and (told := await self.gatherer.certificate(node.view, held.accuser, node_id)):
+            return self._json(told)
+        return await self._certificate(request)
+
+    def _own_info(self) -> dict[str, Any]:
+        return debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+
+    def _own_views(self) -> dict[str, Any]:
+        return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())
+
+    async def _info(self, _request: web.Request) -> web.Response:
+        return self._json(self._own_info())
+
+    async def _show_metrics(self, request: web.Request) -> web.Response:
+        body, content_type = self.metrics.exposition(request.headers.get("Accept", ""))
+        return self._page(body, content_type.encode())
+
+    async def _openapi(self, _request: web.Request) -> web.Response:
+        if not self._openapi_document:
+            self._openapi_document = openapi.document(self.settings)
+        return self._json(self._openapi_document)
+
+    async def _views(self, _request: web.Request) -> web.Response:
+        return self._json(self._own_views())
+
+    async def _ring(self, request: web.Request) -> web.Response:
+        node = self.served_node()
+        raw_key = contract.lenient_parameter(_target(request).query, "key")
+        if raw_key is not None:
+            key = contract.checked_key(raw_key)
+            return self._json({**debug.ring_key_page(node, key), "explain": EXPLAIN_PREFIX + contract.key_text(key)})
+        while not node.ring.fill():  # noqa: ASYNC110  # it works and waits for nothing: slice by slice: filling it at once would stall the loop
+            await asyncio.sleep(0)
+        return self._json(debug.ring_page(node))
+
+    async def _plan(self, request: web.Request) -> web.Response:
+        """Show the slots that a change of the ring would move. The plan is computed in slices, like a new ring."""
+        node = self.served_node()
+        added = contract.parse_count("add", request.query["add"], MEMBERS_MAX) if "add" in request.query else 0
+        names = [name for text in request.query.getall("remove", ()) for name in split_list(text) or [text]]
+        removed = dict.fromkeys(map(contract.parse_node_id, names))
+        if not added and not removed:
+            raise RefusedError(
+                errors.BAD_PARAMETER, "say what to plan: add=NUMBER of new members, remove=ID of one, or both"
+            )
+        present = node.ring.members
+        if not present:
+            raise RefusedError(errors.NOT_READY, "this node knows no ring yet")
+        unknown = [item for item in removed if all(member.id != item for member in present)]
+        if unknown:
+            raise RefusedError(errors.UNKNOWN_MEMBER, f"{', '.join(unknown)}: not in the ring")
+        members = [member for member in present if member.id not in removed]
+        members += newcomers(members, added)
+        if not 0 < len(members) <= MEMBERS_MAX:
+            raise RefusedError(
+                errors.BAD_PARAMETER, f"a ring has 1 to {MEMBERS_MAX} members; this one would have {len(members)}"
+            )
+        plan = Plan(node.ring, members)
+        while (moves := plan.step()) is None:  # noqa: ASYNC110  # it works and waits for nothing, as in `_ring`
+            await asyncio.sleep(0)
+        return self._json(debug.plan_page(node, moves))
+
+    async def _hot_keys(self, _request: web.Request) -> web.Response:
+        return self._json(debug.hot_keys_page(self.served_node()))
+
+    async def _timeline(self, request: web.Request) -> web.Response:
+        node = self.served_node()
+        since = request.query.get("since")
+        return self._json(debug.timeline_page(node, contract.parse_unix_ms(since) if since else 0))
+
+    async def _certificate(self, request: web.Request) -> web.Response:
+        node_id = _named(request)
+        held = self.served_node().swim.certificates.of(node_id)
+        if held is None:
+            raise RefusedError(errors.NO_CERTIFICATE, f"this node has no report of a death of {node_id}")
+        return self._json(debug.certificate_page(held))
+
+    async def _explain(self, request: web.Request) -> web.Response:
+        key = contract.parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
+        self.served_node()
+        explanation = await self.backend.explain(key)
+        if explanation.failure is not None:
+            raise RefusedError(errors.FAILURES[explanation.failure], explanation.detail)
+        return self._json(debug.explain_page(explanation))
+
+    async def _events(self, request: web.Request) -> web.StreamResponse:
+        """Stream the events as they happen."""
+        node = self.served_node()
+        if len(self.streams) >= self.limits.streams_max:
+            raise RefusedError(errors.TOO_MANY_STREAMS, f"the most is {self.limits.streams_max}")
+        response = web.StreamResponse(headers=_EVENT_STREAM)
+        if request.method == "HEAD":
+            return response
+        follower = Follower(node, contract.parse_event_id(request.headers.get("Last-Event-ID")))
+        page = cast("Page", request.transport)
+        page.header = CLOSE
+        news = self.streams[page] = asyncio.Event()
+        page.on_half_close = news.set
+        try:
+            await response.prepare(request)
+            while (piece := follower.take()) or not (self.is_draining or page.connection.is_half_closed):
+                await response.write(piece or await self._next(news))
+        finally:
+            del self.streams[page]
+        return response
+
+    async def _next(self, news: asyncio.Event) -> bytes:
+        """Wait for an event. Return the heartbeat to send if there is none for some time."""
+        news.clear()
+        try:
+            async with asyncio.timeout(self.limits.stream_idle_s):
+                await news.wait()
+        except TimeoutError:
+            return HEARTBEAT
+        return b""
+
+    # --- operators' requests ------------------------------------------------------------------------
+
+    async def _evict(self, request: web.Request) -> web.Response:
+        node_id, node = _named(request), self.served_node()
+        objection = node.eviction_objection(node_id)
+        if objection:
+            is_unknown = node_id not in node.view.owners
+            raise RefusedError(errors.UNKNOWN_MEMBER if is_unknown else errors.CANNOT_EVICT, objection)
+        self.dispatch(EvictionRequested(node_id))
+        return self._json({"member": node_id, "proposed": True}, 202)
+
+    async def _drain(self, request: web.Request) -> web.Response:
+        """Propose to drain a member, or to end that, unless the ring's record already says so."""
+        is_drained, node_id, node = request.method == "POST", _named(request), self.served_node()
+        drained = node.record.orders.drained if node.record is not None else ()
+        if node_id not in drained and (not is_drained or all(row.member.id != node_id for row in node.view.members)):
+            what = "no such member is known here" if is_drained else f"{node_id} is not drained"
+            raise RefusedError(errors.UNKNOWN_MEMBER, what)
+        is_new = is_drained != (node_id in drained)
+        if is_new and (objection := node.drain_objection(node_id, is_drained=is_drained)):
+            raise RefusedError(errors.CANNOT_DRAIN, objection)
+        if is_new:
+            self.dispatch(DrainRequested(node_id, is_drained))
+        return self._json({"member": node_id, "drained": is_drained, "proposed": is_new}, 202)
+
+    def _json(self, document: dict[str, Any], status: int = 200) -> web.Response:
+        return self._page(json.dumps(document).encode() + b"\n", b"application/json", status)
+
+    def _page(self, body: bytes, content_type: bytes, status: int = 200) -> web.Response:
+        return _written(self.answers.page(body, content_type, status))
+
+
+def _written(response: Response) -> web.Response:
+    headers = {name.decode(): value.decode("latin-1") for name, value in response.headers}
+    return web.Response(status=response.status, headers=headers, body=response.body or None)
+
+
+async def _hide_server(_request: web.Request, response: web.StreamResponse) -> None:
+    """Remove the header with the versions of Python and aiohttp, which clients need not know."""
+    response.headers.popall("Server", None)
+
+
+def _target(request: web.Request) -> Target:
+    """Return the target as the client wrote it. aiohttp would decode keys as text."""
+    return cast("Page", request.transport).target
+
+
+def _named(request: web.Request) -> NodeId:
+    """Return the id at the end of a path. Raises `RefusedError` (404)."""
+    return contract.parse_node_id(request.match_info["id"])

@@ -1,0 +1,329 @@
+"""Many operations in one request: read them from JSON, put them in order, and write their results as JSON.
+
+This module does not carry out the operations. The caller asks `due` for the next ones, starts them, and passes the
+outcomes to `take`. The module is pure: it does no I/O and never waits.
+
+- Operations on the same key run one after another, in the order of the batch. Operations on different keys run at the
+  same time.
+- The answer has one row for each operation, in the same order.
+- A malformed operation only fails its own row. A body that is not a list of operations fails the whole request.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from base64 import b64encode
+from collections import Counter, defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, TypeAlias
+
+import msgspec
+
+from zephyr.api.http import contract, errors
+from zephyr.api.http.contract import Contract, Target
+from zephyr.api.http.errors import Problem, RefusedError
+from zephyr.api.http.response import Response
+from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.store.record import record_content_type, record_value, record_version
+from zephyr.text import readers
+
+OPERATIONS_MAX = 1000
+BODY_BYTES_MAX = 8 << 20
+"""Limit of the size of a request."""
+VALUES_BYTES_MAX = 16 << 20
+"""Limit of the values in one answer, before base64. A value beyond it must be read by its own request."""
+AT_ONCE_MAX = 128
+"""Limit of operations that start together, in one frame to each peer. They take about 2 ms of the event loop. With the
+largest values of the default size, 128 MiB are in flight."""
+FIELDS = {
+    "get": {"op", "key", "as"},
+    "delete": {"op", "key"},
+    "put": {"op", "key", "value", "text", "ttl", "content_type"},
+}
+"""The fields that each operation may have. A field that is null counts as absent."""
+FORMS = ("base64", "text")
+"""The forms in which a get can ask for its value."""
+TEXT_CONTENT_TYPE = b"text/plain; charset=utf-8"
+"""Default content type of a value that is given as `text`."""
+SHORT_BODY_BYTES_MAX = 128 << 10
+"""Bodies up to this size are parsed in a few ms, whatever JSON they contain. Longer ones are checked first."""
+TOKENS_MAX = 64 * OPERATIONS_MAX
+"""Limit of strings and punctuation in a long body. An operation with all its fields has 29. Without the limit, a
+million nested lists would block the loop for 0.1 s, and take a hundred times their size in memory."""
+
+BATCH_TOO_LARGE = Problem("batch-too-large", 413, "The batch is too large")
+ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
+BAD_OPERATION = Problem("bad-operation", 400, "The operation cannot be read")
+
+_TOO_LARGE = errors.problem_members(ANSWER_TOO_LARGE, "read it by itself")
+_SYNONYMS = {"set": "put", "del": "delete"}
+_Operation: TypeAlias = tuple[int, ReadRequest | WriteRequest]
+"""The place of an operation in the batch, and its request."""
+
+
+class _Number(msgspec.Struct, gc=False):
+    """A JSON number as it was written, so that a numeric key loses no digit."""
+
+    text: str
+
+
+def check_length(body_bytes: int) -> None:
+    """Refuse a body that is too large (413), before or while it is read."""
+    if body_bytes > BODY_BYTES_MAX:
+        raise RefusedError(BATCH_TOO_LARGE, f"the most is {BODY_BYTES_MAX} bytes")
+
+
+class Batch:
+    """One client's batch."""
+
+    def __init__(self, answers: Contract, target: Target, timeout_s: float) -> None:
+        """Read the query. `timeout_s` is the cluster's deadline of one operation.
+
+        Raises `RefusedError` (400) for a bad parameter.
+        """
+        self._options = answers.options("/batch", target.query)
+        self._answers = answers
+        self.timeout_s = self._options.timeout or timeout_s
+        """The client's deadline for the whole batch, or else the cluster's for each operation."""
+        self._rows: list[bytes] = []
+        self._waiting: defaultdict[bytes, list[_Operation]] = defaultdict(list)
+        """Operations that have not started by key, in their order."""
+        self._running: dict[bytes, _Operation] = {}
+        """Started operations by key."""
+        self._text_places: set[int] = set()
+        """Places of the gets that ask for text."""
+        self._values_bytes = 0
+        self.hits = 0
+        """Number of gets that found a value."""
+        self.misses = 0
+
+    # --- the request --------------------------------------------------------------------------------
+
+    def read(self, body: bytes) -> None:
+        """Read the operations.
+
+        Raises `RefusedError`: 400 if the body is not a JSON list, 413 if the list is too long.
+        """
+        items = _items(body)
+        if len(items) > OPERATIONS_MAX:
+            raise RefusedError(BATCH_TOO_LARGE, f"the most is {OPERATIONS_MAX} operations")
+        self._rows = [b""] * len(items)
+        for place, item in enumerate(items):
+            try:
+                request = self._request(item)
+                if "as" in item and _word("as", item["as"], FORMS) == "text":
+                    self._text_places.add(place)
+                self._waiting[request.key].append((place, request))
+            except RefusedError as refused:
+                problem = refused.problem if refused.problem is errors.VALUE_TOO_LARGE else BAD_OPERATION
+                self._rows[place] = _row(_shown_key(item), errors.problem_members(problem, refused.detail))
+
+    def _request(self, item: Any) -> ReadRequest | WriteRequest:
+        """Read one operation. Raises `RefusedError`."""
+        if isinstance(item, RefusedError):
+            raise item
+        if not isinstance(item, dict):
+            raise RefusedError(BAD_OPERATION, "an operation is a JSON object")
+        name = _word("op", item.get("op"), FIELDS, _SYNONYMS)
+        if unknown := item.keys() - FIELDS[name]:
+            raise RefusedError(BAD_OPERATION, f"{name} takes no {contract.shown(min(unknown))}")
+        key = contract.parse_key(_encoded("key", _literal(item.get("key"))), prefix=b"")  # Encoded as in a path.
+        if name == "get":
+            return ReadRequest(key, self._options.r)
+        write = WriteRequest(key, None, quorum=self._options.w, is_sloppy=self._options.sloppy)
+        if name == "put":
+            write.value = _value(item)
+            self._answers.check_length(len(write.value))
+            if "content_type" in item:
+                write.content_type = contract.parse_content_type(_encoded("content_type", item["content_type"]))
+            elif "text" in item:
+                write.content_type = TEXT_CONTENT_TYPE
+            if "ttl" in item:
+                write.ttl_ms = _ttl_ms(item["ttl"])
+        return write
+
+    # --- the operations -----------------------------------------------------------------------------
+
+    def due(self, elapsed_s: float) -> list[ReadRequest | WriteRequest]:
+        """Return the operations to start together, `elapsed_s` after the batch began. Empty when all rows are complete.
+
+        Each of them has a different key. The caller must pass all their outcomes to `take` before the next call.
+        """
+        assert not self._running
+        # Without `timeout`, each operation still has the cluster's deadline.
+        remaining_s = (self._options.timeout or contract.TIMEOUT_S_MAX) - elapsed_s
+        is_usual = self._options.timeout is None and remaining_s >= self.timeout_s
+        for key, operations in self._waiting.items():
+            while operations and key not in self._running and len(self._running) < AT_ONCE_MAX:
+                place, request = operations.pop(0)
+                if remaining_s <= 0:
+                    unavailable = errors.FAILURES[Failure.UNAVAILABLE]
+                    self._finish(place, key, errors.problem_members(unavailable, "the time of the batch was over"))
+                elif isinstance(request, ReadRequest) and self._values_bytes >= VALUES_BYTES_MAX:
+                    self._finish(place, key, _TOO_LARGE)
+                else:
+                    request.timeout_s = None if is_usual else remaining_s
+                    self._running[key] = place, request
+        return [request for _, request in self._running.values()]
+
+    def take(self, outcomes: Sequence[Outcome]) -> None:
+        """Store the outcomes of the started operations, in the same order."""
+        running, self._running = self._running, {}
+        for (key, (place, request)), outcome in zip(running.items(), outcomes, strict=True):
+            members: dict[str, Any] = {}  # They have the names of the headers for `/kv/`.
+            if outcome.hinted:
+                members["hinted"] = list(outcome.hinted)
+            if outcome.is_unconfirmed:
+                members["authority"] = "unconfirmed"
+            self._finish(place, key, members | self._result(place, request, outcome))
+
+    def _result(self, place: int, request: ReadRequest | WriteRequest, outcome: Outcome) -> dict[str, Any]:
+        """Return the status of an operation, and the other members of its row that depend on the status."""
+        if outcome.failure is not None:
+            problem = errors.FAILURES[outcome.failure]
+            return errors.problem_members(problem, outcome.detail or problem.title)
+        if isinstance(request, WriteRequest):
+            if request.value is None:
+                return {"status": 204}
+            return {"status": 204 if outcome.existed else 201, "etag": contract.entity_tag(outcome.version).decode()}
+        if outcome.record is None:
+            self.misses += 1
+            return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
+        self.hits += 1
+        value = record_value(outcome.record)
+        is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
+        text = _json_text(value) if is_text_wanted else None
+        self._values_bytes += len(value if text is None else text)  # Escapes can make a text six times as long.
+        if self._values_bytes > VALUES_BYTES_MAX:
+            return _TOO_LARGE
+        content_type, _, kept = record_content_type(outcome.record).partition(b"\r\nContent-Encoding: ")
+        found: dict[str, Any] = {
+            "status": 200,
+            "value": b64encode(value).decode() if text is None else None,
+            "etag": contract.entity_tag(record_version(outcome.record)).decode(),
+            "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
+        }
+        if text is not None:
+            found["text"] = msgspec.Raw(text)
+        if kept:
+            found["content_encoding"] = kept.partition(b"\r\n")[0].decode()
+        return found
+
+    def _finish(self, place: int, key: bytes, members: dict[str, Any]) -> None:
+        self._rows[place] = _row(contract.key_text(key), members)
+
+    # --- the answer ---------------------------------------------------------------------------------
+
+    def response(self) -> Response:
+        """Return the answer, after all operations have their rows."""
+        assert all(self._rows)
+        return self._answers.page(b"[%b]\n" % b",\n".join(self._rows), b"application/json")
+
+
+def _items(body: bytes) -> list[Any]:
+    """Read a JSON list. Raises `RefusedError` (400)."""
+    try:
+        text = readers.decode_text(body, bytes_max=BODY_BYTES_MAX)
+        if len(body) > SHORT_BODY_BYTES_MAX and _has_too_many_tokens(text):
+            detail = f"a batch has at most {OPERATIONS_MAX} operations and {TOKENS_MAX} JSON tokens"
+            raise RefusedError(errors.MALFORMED, detail)
+        # As a constant, `int` refuses NaN and Infinity, which Python accepts, but which are not JSON.
+        items = json.loads(text, object_pairs_hook=_object, parse_int=_Number, parse_float=_Number, parse_constant=int)
+    except (ValueError, RecursionError) as error:
+        reason = str(error) if isinstance(error, json.JSONDecodeError) else "it is no JSON in UTF-8"
+        raise RefusedError(errors.MALFORMED, f"a batch is a JSON list of operations: {reason}") from None
+    if not isinstance(items, list):
+        raise RefusedError(errors.MALFORMED, "a batch is a JSON list of operations")
+    return items
+
+
+def _has_too_many_tokens(text: str) -> bool:
+    """Count the strings and punctuation of any text, valid JSON or not, in a fixed number of passes."""
+    unescaped = text.replace("\\\\", "").replace('\\"', "")
+    strings = unescaped.count('"') // 2
+    if strings > TOKENS_MAX:
+        return True
+    between_strings = "".join(unescaped.split('"')[::2])
+    return strings + sum(map(between_strings.count, "[]{},:")) > TOKENS_MAX
+
+
+def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any] | RefusedError:
+    """Return a JSON object without its nulls, or the refusal of an operation that contains a name twice."""
+    names = dict(pairs)
+    if len(names) == len(pairs):
+        return {name: value for name, value in pairs if value is not None} if None in names.values() else names
+    ((repeated, _),) = Counter(name for name, _ in pairs).most_common(1)
+    return RefusedError(BAD_OPERATION, f"{contract.shown(repeated)} is given twice")
+
+
+def _literal(value: Any) -> Any:
+    """Turn a number into the text that the client wrote. Other values stay as they are."""
+    return value.text if isinstance(value, _Number) else value
+
+
+def _word(name: str, text: Any, choices: Collection[str], synonyms: Mapping[str, str] | None = None) -> str:
+    if isinstance(text, str):
+        if text in choices:
+            return text
+        with contextlib.suppress(ValueError):
+            return readers.parse_word(text, choices, synonyms)
+    raise RefusedError(BAD_OPERATION, f"{name} is one of {', '.join(choices)}")
+
+
+def _encoded(name: str, text: Any) -> bytes:
+    if not isinstance(text, str):
+        raise RefusedError(BAD_OPERATION, f"{name} is a string")
+    try:
+        return text.encode()
+    except UnicodeEncodeError:
+        raise RefusedError(BAD_OPERATION, f"{name} holds half a character") from None
+
+
+def _value(item: dict[str, Any]) -> bytes:
+    if ("value" in item) == ("text" in item):
+        raise RefusedError(BAD_OPERATION, "put takes either value (base64) or text")
+    if "text" in item:
+        return _encoded("text", _literal(item["text"]))
+    if not isinstance(item["value"], str):
+        raise RefusedError(BAD_OPERATION, "value is a string in base64; use the field text for plain text")
+    try:
+        return readers.parse_base64(item["value"], may_be_plain=True)
+    except readers.UnclearError as error:
+        detail = f"value is ambiguous; use the field text for plain text, or {error}"
+        raise RefusedError(BAD_OPERATION, detail) from None
+    except ValueError:
+        raise RefusedError(BAD_OPERATION, "value is not base64; use the field text for plain text") from None
+
+
+def _json_text(value: bytes) -> bytes | None:
+    """Return a value as a JSON string, or None if it is not UTF-8."""
+    try:
+        return msgspec.json.encode(value.decode())
+    except UnicodeDecodeError:
+        return None
+
+
+def _ttl_ms(ttl: Any) -> int | None:
+    """Read a TTL: a text as in a query, or a number of seconds."""
+    text = f"{float(ttl.text):.9f}" if isinstance(ttl, _Number) else ttl
+    if not isinstance(text, str):
+        raise RefusedError(BAD_OPERATION, "ttl is a text such as 500ms, or a number of seconds")
+    return contract.parse_optional_ttl_ms(text)
+
+
+def _row(key: str | None, members: dict[str, Any]) -> bytes:
+    """Write one row as JSON. Small pieces never block the loop for long, and take less memory than the objects."""
+    return msgspec.json.encode({"key": key, "status": None, "value": None, "etag": None, **members})
+
+
+def _shown_key(item: Any) -> str | None:
+    """Return the key of an invalid operation as the client wrote it, with `?` for half a character.
+
+    None if it has no usable key.
+    """
+    key = _literal(item.get("key")) if isinstance(item, dict) else None
+    if not isinstance(key, str) or len(key) > 3 * KEY_BYTES_MAX:
+        return None
+    return key.encode(errors="replace").decode()

@@ -1,0 +1,121 @@
+"""Errors for clients: each type has a name, a status and a title that never change (RFC 9457).
+
+`docs/http.md` lists them, and OpenAPI names those of each request.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from zephyr.errors import RequestError
+from zephyr.protocol.model import Failure
+
+PROBLEM_TYPE_PREFIX = "urn:zephyr:problem:"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A type of error. `name` is the stable last part of its URN."""
+
+    name: str
+    status: int
+    title: str
+    retryable: bool = False
+    """Whether the same request may succeed if it is sent again. That is safe, because nothing was applied, or because
+    applying it twice has the same effect as once."""
+    retry_after_s: int = 1
+    """Time that a client should wait before it sends the request again (429 and 503). In about a second, a queue
+    empties, or a connection is made again."""
+
+
+MALFORMED = Problem("malformed-request", 400, "The request cannot be read")
+BAD_KEY = Problem("malformed-key", 400, "The key cannot be read")
+BAD_PARAMETER = Problem("bad-parameter", 400, "A parameter is wrong")
+BAD_HEADER = Problem("bad-header", 400, "A header is wrong")
+CROSS_ORIGIN = Problem("cross-origin", 403, "A web page of another origin asks for a change")
+UNKNOWN_PAGE = Problem("unknown-page", 404, "There is no such page")
+UNKNOWN_MEMBER = Problem("unknown-member", 404, "There is no such member")
+NO_CERTIFICATE = Problem("no-certificate", 404, "This node has no report of that member's death")
+NOT_FOUND = Problem("not-found", 404, "The key is not here")
+METHOD_NOT_ALLOWED = Problem("method-not-allowed", 405, "The method is not allowed here")
+TOO_SLOW = Problem("too-slow", 408, "The request arrived too slowly", retryable=True)
+CANNOT_EVICT = Problem("cannot-evict", 409, "This node cannot propose the eviction")
+CANNOT_DRAIN = Problem("cannot-drain", 409, "That member cannot be drained now")
+PRECONDITION_FAILED = Problem("precondition-failed", 412, "The current value does not meet the condition")
+VALUE_TOO_LARGE = Problem("value-too-large", 413, "The value is too large")
+KEY_TOO_LONG = Problem("key-too-long", 414, "The key is too long")
+UNSUPPORTED_ENCODING = Problem("unsupported-encoding", 415, "The encoding of the body is not supported")
+EXPECTATION_FAILED = Problem("expectation-failed", 417, "The expectation cannot be met")
+TOO_MANY_BODIES = Problem(
+    "too-many-bodies", 429, "The node is receiving too much at once; nothing was done", retryable=True
+)
+HEADERS_TOO_LARGE = Problem("headers-too-large", 431, "The header block is too large")
+INTERNAL_ERROR = Problem("internal-error", 500, "The node failed to answer")
+NOT_SUPPORTED = Problem("not-supported", 501, "This is not supported yet")
+CANNOT_FLUSH = Problem("cannot-flush", 503, "Keys cannot be removed by prefix now; nothing was removed", retryable=True)
+TOO_MANY_FLUSHES = Problem(
+    "too-many-flushes", 429, "Too many prefixes were flushed lately; nothing was done", retryable=True,
+    retry_after_s=60,
+)  # fmt: skip
+FLUSH_UNCONFIRMED = Problem(
+    "flush-unconfirmed", 504, "It is not known that every member has removed the keys", retryable=True
+)
+NOT_READY = Problem("not-ready", 503, "The node is not ready", retryable=True)
+DEADLINE_PASSED = Problem(
+    "deadline-passed", 503, "The request waited in a paused node beyond its deadline; nothing was applied",
+    retryable=True,
+)  # fmt: skip
+TOO_MANY_STREAMS = Problem("too-many-streams", 503, "Too many clients watch this node", retryable=True)
+TOO_MANY_CONNECTIONS = Problem("too-many-connections", 503, "Too many connections are busy", retryable=True)
+
+FAILURES: dict[Failure, Problem] = {
+    Failure(problem.name): problem
+    for problem in (
+        Problem("unavailable", 503, "Too few replicas can be reached; nothing was applied", retryable=True),
+        Problem("outcome-unknown", 504, "Too few replicas answered in time; the outcome is unknown", retryable=True),
+        Problem("memory-bound", 507, "The item is larger than the memory bound"),
+        Problem("overloaded", 429, "The node is overloaded", retryable=True),
+        Problem("clock-skew", 503, "The clocks of the nodes differ too much; nothing was applied", retryable=True),
+        PRECONDITION_FAILED,
+        Problem("conflict", 409, "Another write won the race", retryable=True),
+        Problem("not-a-number", 409, "The value is not an integer of 64 bits, or the sum would not be one"),
+        NOT_FOUND,
+    )
+}
+"""Each failure of a request has the name of its problem."""
+FLUSH_FAILURES: dict[Failure, Problem] = {
+    Failure.UNAVAILABLE: CANNOT_FLUSH,
+    Failure.OVERLOADED: TOO_MANY_FLUSHES,
+    Failure.UNKNOWN: FLUSH_UNCONFIRMED,
+}
+WAIT_STATUSES = (429, 503)
+"""Statuses with a `Retry-After` header."""
+
+
+class RefusedError(RequestError):
+    """The request is refused, and nothing was applied."""
+
+    def __init__(self, problem: Problem, detail: str, lines: bytes = b"") -> None:
+        """`lines` are additional headers of the answer."""
+        super().__init__(detail)
+        self.problem = problem
+        self.detail = detail
+        self.lines = lines
+
+
+def method_not_allowed(allowed: tuple[str, ...]) -> RefusedError:
+    """Build the refusal of a method. It names the allowed ones."""
+    text = ", ".join(allowed)
+    return RefusedError(METHOD_NOT_ALLOWED, f"allowed here: {text}", f"Allow: {text}\r\n".encode())
+
+
+def problem_members(problem: Problem, detail: str) -> dict[str, Any]:
+    """Return the members of a problem document (RFC 9457), and `retryable`."""
+    return {
+        "type": PROBLEM_TYPE_PREFIX + problem.name,
+        "title": problem.title,
+        "status": problem.status,
+        "detail": detail,
+        "retryable": problem.retryable,
+    }

@@ -1,0 +1,523 @@
+"""The OpenAPI 3.1 document of the HTTP API, at `/openapi.json`.
+
+The document describes the modules `contract`, `batch`, `scan`, `debug` and `http`. It takes every problem and limit
+from the module that defines it. Later releases may add names to the objects of pages, so the schemas allow unknown
+names. The module is pure.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Any, Literal, get_type_hints
+
+import msgspec
+from msgspec import Meta
+
+from zephyr import __version__
+from zephyr.api.http import batch, cache_control, contract, errors, scan
+from zephyr.api.http.contract import PARAMETERS
+from zephyr.api.http.errors import FAILURES, Problem
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
+from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
+from zephyr.ring.plan import Move
+
+DURATION_PATTERN = r"^(0*[1-9][0-9]*(\.[0-9]+)?|0*\.0*[1-9][0-9]*)((ms|s|m|h|d|w)([0-9]+(\.[0-9]+)?(ms|s|m|h|d))*)?$"
+"""The canonical spellings of a duration above 0."""
+ETAG_PATTERN = r'^"[0-9a-f]{32}"$'
+
+Json = dict[str, Any]
+
+_EVERYWHERE = (
+    errors.MALFORMED, errors.TOO_SLOW, errors.KEY_TOO_LONG, errors.HEADERS_TOO_LARGE,
+    errors.TOO_MANY_CONNECTIONS, errors.DEADLINE_PASSED,
+)  # fmt: skip
+"""Refusals that any request may get before the node knows its purpose."""
+_WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)
+_ON_READ = tuple(FAILURES[kind] for kind in (Failure.UNAVAILABLE, Failure.UNKNOWN, Failure.OVERLOADED))
+_ON_WRITE = (*_ON_READ, *(FAILURES[kind] for kind in (Failure.TOO_LARGE, Failure.CLOCK_SKEW)))
+_ON_KEY = (
+    errors.BAD_KEY, errors.BAD_PARAMETER, errors.BAD_HEADER, errors.UNKNOWN_PAGE, errors.NOT_SUPPORTED,
+    errors.NOT_READY, errors.PRECONDITION_FAILED,
+)  # fmt: skip
+"""Refusals of any request under `/kv/`, whatever its method."""
+
+
+def document(settings: Settings) -> Json:
+    """Return the document of a node with these settings, ready for JSON."""
+    return {
+        "openapi": "3.1.0",
+        "info": {
+            "title": "ZephyrCache",
+            "version": __version__,
+            "summary": "A distributed cache; any node answers any request.",
+            "description": _DESCRIPTION,
+            "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
+        },
+        "servers": [{"url": "/"}],
+        "tags": [
+            {"name": "values", "description": "One key."},
+            {"name": "many", "description": "Many keys."},
+            {"name": "probes", "description": "For load balancers and supervisors."},
+            {"name": "pages", "description": "What a node is, what it believes, and what happened."},
+            {"name": "orders", "description": "What operators may ask of a node."},
+        ],
+        "paths": {"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_orders()},
+        "components": {"parameters": _parameters(settings), "headers": _headers(), "schemas": _schemas()},
+    }
+
+
+_DESCRIPTION = """\
+Keys are any bytes, 1 to 1,024 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
+a key is a percent-encoded string. Values are opaque. Errors are problem+json (RFC 9457); 503 means that nothing was
+applied anywhere, 504 that the outcome is unknown. A parameter that is unknown, given twice or empty is refused under
+`/kv/`, `/batch` and `/scan`; pages ignore what they do not know. Any other method is answered 405, any other path 404.
+A request that a browser marks as sent by a page of another origin (`Sec-Fetch-Site`, `Origin`) changes nothing: 403.
+In a query, `+` is a space. The schemas give the canonical spelling of each value. Other common spellings of the same
+value are accepted too, such as `ALL`, `True`, `5 min`, base64url, or null for a field that is not used.
+"""
+
+
+# --- operations -----------------------------------------------------------------------------------------
+
+
+def _values(settings: Settings) -> Json:
+    conditions = ("If-Match", "If-None-Match", "X-Zephyr-Trace")
+    known = {method: (*names, *conditions) for method, names in PARAMETERS.items()}
+    value = {
+        "description": f"The value: any bytes, at most {settings.value_max}; its Content-Type is kept.",
+        "content": _content({"*/*": _BYTES, "application/octet-stream": _BYTES}),
+    }
+    found = _answer("The value, with the Content-Type that it was written with.", *_VALIDATORS, content={"*/*": _BYTES})
+    written = {"201": _answer("It was created.", *_CHANGED), "204": _answer("It replaced a value.", *_CHANGED)}
+    number = {"text/plain": Annotated[str, Meta(pattern="^-?[0-9]{1,19}$")]}
+    problems = (errors.CROSS_ORIGIN, *_ON_KEY, *_ON_WRITE, FAILURES[Failure.CONFLICT])
+    return {
+        "parameters": [_ref("parameters", "key")],
+        **_read(
+            "values", "readValue", "Read a value",
+            {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
+            *_ON_KEY, *_ON_READ, errors.NOT_FOUND, parameters=known["GET"],
+        ),
+        "put": _operation(
+            "values", "writeValue", "Write a value", written, *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE,
+            parameters=known["PUT"], requestBody=value,
+        ),
+        "post": _operation(
+            "values", "postValue", "Write a value, or with `incr` add to a number",
+            written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
+            *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER],
+            parameters=known["POST"], requestBody=value,
+            description="With `incr`, the request has no body, and the answer is the new number. An absent key starts "
+            "at 0, and only then `ttl` counts.",
+        ),
+        "delete": _operation(
+            "values", "deleteValue", "Delete a value, whether it is there or not",
+            {"204": _answer("There is no value now.", *_ORIGIN, "X-Zephyr-Hinted")}, *problems,
+            parameters=known["DELETE"],
+        ),
+        "patch": _operation(
+            "values", "setDeadline", "Set or remove the deadline of a value",
+            {"204": _answer("It has the deadline, and a new version.", *_CHANGED)},
+            *problems, *_WITH_BODY, errors.NOT_FOUND, parameters=("ttlOrNone", "w", "timeout", *conditions),
+        ),
+    }  # fmt: skip
+
+
+def _many_values() -> dict[str, Json]:
+    operations = {**_schema([_ref("schemas", "BatchOperation")]), "maxItems": batch.OPERATIONS_MAX}
+    body = {
+        "required": True,
+        "description": f"At most {batch.OPERATIONS_MAX} operations and {batch.BODY_BYTES_MAX} bytes. Operations on "
+        "one key are done in their order; a malformed one has status 400 of its own. The query holds for all; "
+        f"`timeout` for the whole. Values of more than {batch.VALUES_BYTES_MAX} bytes in all are not answered.",
+        "content": _content({"application/json": operations}),
+    }
+    rows = _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])
+    page = _json("Keys, and where to go on.", _ref("schemas", "ScanPage"))
+    flushed = _json("All keys with the prefix and an older version are removed.", _ref("schemas", "Flush"))
+    return {
+        "/batch": {
+            "post": _operation(
+                "many", "batch", "Many operations at once", {"200": rows}, errors.CROSS_ORIGIN, errors.BAD_PARAMETER,
+                errors.NOT_READY, errors.UNSUPPORTED_ENCODING, batch.BATCH_TOO_LARGE, *_WITH_BODY,
+                parameters=PARAMETERS["/batch"], requestBody=body,
+            )
+        },
+        "/scan": _read(
+            "many", "scan", "List keys", {"200": page}, errors.BAD_PARAMETER, errors.NOT_READY, *_ON_READ,
+            parameters=PARAMETERS["/scan"],
+            description="A key that exists during the whole listing is listed at least once. A page may have fewer "
+            "keys than requested, or none, and still a cursor.",
+        ),
+        "/kv/": {
+            "delete": _operation(
+                "many", "flush", "Remove all keys with a prefix, without a tombstone for each", {"200": flushed},
+                errors.CROSS_ORIGIN, errors.BAD_PARAMETER, errors.NOT_SUPPORTED, errors.NOT_READY, *_ON_WRITE,
+                *errors.FLUSH_FAILURES.values(), parameters=("flushPrefix", "timeout"),
+            )
+        },
+    }  # fmt: skip
+
+
+def _pages() -> dict[str, Json]:
+    def page(name: str, summary: str, schema: str, *problems: Problem, parameters: Sequence[str] = ()) -> Json:
+        answers = {"200": _json(summary + ".", _ref("schemas", schema))}
+        return _read("pages", name, summary, answers, errors.NOT_READY, *problems, parameters=parameters)
+
+    def text(description: str, *media: str) -> Json:
+        return {"200": _page(description, dict.fromkeys(media, str))}
+
+    alive = text("The event loop works.", "text/plain")
+    markup = {
+        "200": _answer("The page.", "ETag", "Cache-Control", content={"text/html": str}),
+        "304": _answer("The client already has the current version.", "ETag"),
+    }
+    itself = {"200": _json("This document.", {"type": "object", "required": ["openapi", "paths"]})}
+    redirect = {"302": _answer("Go to `/debug`.", "Location", "Cache-Control", content={"text/plain": str})}
+    return {
+        "/": _read("pages", "root", "The way to the page for people", redirect),
+        "/healthz": _read("probes", "healthz", "Whether the event loop works", alive),
+        "/livez": _read("probes", "livez", "Whether the event loop works", alive),
+        "/readyz": _read(
+            "probes", "readyz", "Whether this node is ready", text("Joined, in sync and not draining.", "text/plain"),
+            errors.NOT_READY,
+        ),
+        "/metrics": _read(
+            "pages", "metrics", "Metrics for Prometheus",
+            text("All metrics.", "text/plain", "application/openmetrics-text"),
+        ),
+        "/openapi.json": _read("pages", "openapi", "This document", itself),
+        "/info": page("info", "What this process is and holds", "Info"),
+        "/debug": _read("pages", "page", "The page for people", markup),
+        "/debug/cluster": page("cluster", "The answers of all nodes, gathered by this one", "Cluster"),
+        "/debug/cluster/certificate/{id}": page(
+            "clusterCertificate", "Why a member was last declared dead, as its accuser reports it", "Certificate",
+            errors.UNKNOWN_MEMBER, errors.NO_CERTIFICATE, parameters=("id",),
+        ),
+        "/debug/views": page("views", "The state of each member by each witness, and the verdict", "Views"),
+        "/debug/ring": page(
+            "ring", "Each owner's share of the slots, or with `key` the owners of that key", "RingOrKey",
+            errors.BAD_PARAMETER, errors.UNKNOWN_PAGE, parameters=("ringKey",),
+        ),
+        "/debug/timeline": page(
+            "timeline", "What happened, the oldest first", "Timeline", errors.BAD_PARAMETER, parameters=("since",)
+        ),
+        "/debug/hotkeys": page("hotKeys", "Which of this node's keys are used most", "HotKeys"),
+        "/debug/events": _read(
+            "pages", "events", "What happens, as it happens (Server-Sent Events)",
+            text("Events without an end.", "text/event-stream"), errors.NOT_READY, errors.TOO_MANY_STREAMS,
+            parameters=("Last-Event-ID",),
+        ),
+        "/debug/certificate/{id}": page(
+            "certificate", "Why a member was last declared dead", "Certificate", errors.UNKNOWN_MEMBER,
+            errors.NO_CERTIFICATE, parameters=("id",),
+        ),
+        "/cluster/health": page("health", "Whether the whole cluster is healthy, and its problems", "Health"),
+        "/cluster/plan": page(
+            "plan", "What would move if members joined or left", "Plan", errors.BAD_PARAMETER,
+            errors.UNKNOWN_MEMBER, parameters=("add", "remove"),
+        ),
+        "/cluster/explain/{key}": page(
+            "explain", "The state of a key at each node", "Explanation", errors.BAD_KEY, errors.UNKNOWN_PAGE,
+            FAILURES[Failure.OVERLOADED], parameters=("key",),
+        ),
+    }  # fmt: skip
+
+
+def _orders() -> dict[str, Json]:
+    """Describe operators' requests by path, then by method."""
+
+    def order(name: str, summary: str, done: Json, problem: Problem) -> Json:
+        answers = {"202": _json("The order was taken.", done)}
+        problems = (errors.CROSS_ORIGIN, errors.NOT_READY, errors.UNKNOWN_MEMBER, problem)
+        return _operation("orders", name, summary, answers, *problems, parameters=("id",))
+
+    evicted, drained = _object(member=_Id, proposed=Literal[True]), _object(member=_Id, drained=bool, proposed=bool)
+    evict = order("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
+    drain = order("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
+    end_drain = order("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
+    return {"/cluster/evict/{id}": {"post": evict}, "/cluster/drain/{id}": {"post": drain, "delete": end_drain}}
+
+
+def _operation(
+    tag: str, name: str, summary: str, answers: Json, *problems: Problem, parameters: Sequence[str] = (), **more: Any
+) -> Json:
+    """Describe one method of one path, by status, with the problems that any request may have."""
+    by_status: dict[int, list[Problem]] = {}
+    for problem in dict.fromkeys((*_EVERYWHERE, *problems)):
+        by_status.setdefault(problem.status, []).append(problem)
+    responses = answers | {str(status): _refusal(status, kinds) for status, kinds in by_status.items()}
+    return {
+        "operationId": name,
+        "tags": [tag],
+        "summary": summary,
+        "parameters": [_ref("parameters", parameter) for parameter in parameters],
+        "responses": dict(sorted(responses.items())),
+        **more,
+    }
+
+
+def _read(tag: str, name: str, summary: str, answers: Json, *problems: Problem, **more: Any) -> Json:
+    """Describe GET, and HEAD with the same answers without their bodies."""
+    get = _operation(tag, name, summary, answers, *problems, **more)
+    responses = {
+        status: {"description": answer["description"], "headers": answer["headers"]}
+        for status, answer in get["responses"].items()
+    }
+    summary = f"{summary}: the headers alone"
+    return {"get": get, "head": {**get, "operationId": f"{name}Head", "summary": summary, "responses": responses}}
+
+
+def _refusal(status: int, kinds: list[Problem]) -> Json:
+    types = [errors.PROBLEM_TYPE_PREFIX + kind.name for kind in kinds]
+    narrowed = {"properties": {"type": {"enum": types}, "status": {"const": status}}}
+    names = ("Cache-Control", "Retry-After") if status in errors.WAIT_STATUSES else ("Cache-Control",)
+    return _answer(
+        "; or ".join(f"{kind.title} (`{kind.name}`)" for kind in kinds) + ".",
+        *names,
+        content={"application/problem+json": {"allOf": [_ref("schemas", "Problem"), narrowed]}},
+    )
+
+
+def _answer(description: str, *headers: str, content: Mapping[str, Any] | None = None) -> Json:
+    """Describe an answer. `content` has the shape of its body by media type."""
+    answer: Json = {"description": description, "headers": {name: _ref("headers", name) for name in headers}}
+    return answer if content is None else {**answer, "content": _content(content)}
+
+
+def _content(shapes: Mapping[str, Any]) -> Json:
+    return {media: {"schema": _schema(shape)} for media, shape in shapes.items()}
+
+
+def _json(description: str, shape: Any) -> Json:
+    return _page(description, {"application/json": shape})
+
+
+def _page(description: str, content: Mapping[str, Any]) -> Json:
+    return _answer(description, "Cache-Control", "X-Zephyr-Coordinator", content=content)
+
+
+def _ref(kind: str, name: str) -> Json:
+    return {"$ref": f"#/components/{kind}/{name}"}
+
+
+_BYTES: Json = {}
+"""The schema of any bytes is empty (OpenAPI 3.1, section 4.8.14.4)."""
+_ORIGIN = ("X-Zephyr-Coordinator", "X-Zephyr-Replicas")
+_CHANGED = ("ETag", *_ORIGIN, "X-Zephyr-Hinted")
+_VALIDATORS = ("ETag", "Last-Modified", "Cache-Control", *_ORIGIN, "X-Zephyr-Authority", "X-Zephyr-Ttl")
+
+
+# --- parameters and headers -----------------------------------------------------------------------------
+
+
+def _parameters(settings: Settings) -> dict[str, Json]:
+    quorum = {"anyOf": [{"enum": ["quorum", "all"]}, {"type": "integer", "minimum": 1, "maximum": settings.replicas}]}
+    duration = {"type": "string", "pattern": DURATION_PATTERN}
+    ttl = {"anyOf": [{"const": "none"}, duration]}
+    tags = Annotated[str, Meta(pattern=r'^(\*|(W/)?"[!#-~]*"(, *(W/)?"[!#-~]*")*)$')]
+    key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
+    prefix = Annotated[str, Meta(max_length=KEY_BYTES_MAX)]
+    cursor = Annotated[str, Meta(max_length=scan.CURSOR_CHARACTERS_MAX)]
+    step = Annotated[int, Meta(ge=contract.STEP_MIN, le=contract.STEP_MAX)]
+    limit = {"type": "integer", "minimum": 1, "maximum": contract.SCAN_LIMIT_MAX, "default": contract.Options().limit}
+    deadline = "seconds (`30`, `1.5`) or with unit (`500ms`, `1.5s`, `5m`, `1h30m`, `7d`), above 0"
+    above_members = "503 if the cluster has fewer members now."
+    parameters = {
+        "key": _parameter("path", key, f"Any bytes, percent-encoded; 1 to {KEY_BYTES_MAX} once decoded."),
+        "id": _parameter("path", _Id, "Id of a member."),
+        "ttl": _parameter("query", ttl, f"How long the value is kept: {deadline}, at most ten years; or `none`."),
+        "ttlOrNone": _parameter(
+            "query", ttl, f"From now on: {deadline}, at most ten years; or `none`.", name="ttl", required=True,
+        ),
+        "r": _parameter("query", quorum, f"Replicas that must answer. {above_members}"),
+        "w": _parameter("query", quorum, f"Replicas that must acknowledge. {above_members}"),
+        "timeout": _parameter("query", duration, f"Deadline: {deadline}, at most {contract.TIMEOUT_S_MAX:.0f} s."),
+        "sloppy": _parameter(
+            "query", {"type": "boolean", "default": False},
+            "Other live nodes may keep the value and acknowledge for owners. Not with conditions or `incr`.",
+        ),
+        "incr": _parameter("query", step, "Number to add to the current value."),
+        "prefix": _parameter("query", prefix, "Prefix of the keys, percent-encoded.", allowEmptyValue=True),
+        "flushPrefix": _parameter(
+            "query", prefix, "Prefix of the keys, percent-encoded. Empty for all keys.", name="prefix",
+            allowEmptyValue=True, required=True,
+        ),
+        "limit": _parameter("query", limit, "Most keys of a page."),
+        "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
+        "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
+        "remove": _parameter("query", list[_Id], "Ids of members that leave; one or both are needed."),
+        "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),
+        "ringKey": _parameter("query", key, "A key.", name="key"),
+        "If-Match": _parameter("header", tags, "The current value must have one of these tags (RFC 9110, 13.1.1)."),
+        "If-None-Match": _parameter(
+            "header", tags, "The current value must have none of these tags (RFC 9110, 13.1.2)."
+        ),
+        "X-Zephyr-Trace": _parameter("header", str, "`1` asks for the header Server-Timing."),
+        "Last-Event-ID": _parameter("header", str, "The id of the last event that was read."),
+    }  # fmt: skip
+    return {name: {"name": name, **parameter} for name, parameter in parameters.items()}
+
+
+def _parameter(where: str, shape: Any, description: str, **more: Any) -> Json:
+    required = {"required": True} if where == "path" else {}
+    return {"in": where, "description": description, "schema": _schema(shape), **required, **more}
+
+
+def _headers() -> dict[str, Json]:
+    def header(description: str, pattern: str) -> Json:
+        return {"description": description, "schema": {"type": "string", "pattern": pattern}}
+
+    return {
+        "ETag": {**header("The version: the same on every replica.", ETAG_PATTERN), "required": True},
+        "Last-Modified": header("When this version was written.", " GMT$"),
+        "Cache-Control": header(
+            "Of a value: `no-cache`, or its writer's `max-age`, `private` or `no-store`; of all else: `no-store`.",
+            cache_control.SERVED_PATTERN,
+        ),
+        "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
+        "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
+        "Location": header("The page for people.", "^/debug$"),
+        "Retry-After": header("Seconds after which the client may try again.", "^[0-9]+$"),
+        "X-Zephyr-Coordinator": header("The node that answered.", "^[A-Za-z0-9._-]{1,64}$"),
+        "X-Zephyr-Replicas": header("Replicas that had answered, of those that were asked.", "^[0-9]+/[0-9]+$"),
+        "Server-Timing": header("Time of the request by part, in ms.", "^total;"),
+        "X-Zephyr-Hinted": header(
+            "Unavailable owners, for which another node keeps the record.", "^[A-Za-z0-9._, -]+$"
+        ),
+        "X-Zephyr-Authority": header("The replica is not confirmed as an owner of the key.", "^unconfirmed$"),
+    }
+
+
+# --- schemas --------------------------------------------------------------------------------------------
+
+
+def _schema(shape: Any) -> Json:
+    """Return the JSON schema of a Python type, or of a list with one shape for all items. A schema stays as it is."""
+    if isinstance(shape, list):
+        return {"type": "array", "items": _schema(shape[0])}
+    return shape if isinstance(shape, dict) else msgspec.json.schema(shape)
+
+
+def _object(base: Json | None = None, /, **shapes: Any) -> Json:
+    """Describe an object that has the names of `base` and all these, and may have others."""
+    properties = (base["properties"] if base else {}) | {name: _schema(shape) for name, shape in shapes.items()}
+    return {"type": "object", "required": list(properties), "properties": properties}
+
+
+_Id = Annotated[str, Meta(pattern=f"^{NODE_ID_PATTERN.pattern}$")]
+_Key = Annotated[str, Meta(min_length=1, description="Percent-encoded.")]
+_Slot = Annotated[int, Meta(ge=0, lt=SLOTS)]
+_Share = Annotated[float, Meta(ge=0, le=1)]
+_Version = Annotated[str, Meta(pattern="^[0-9a-f]{32}$")]
+_Tag = Annotated[str, Meta(pattern=ETAG_PATTERN)]
+_Incarnation = Annotated[list[int], Meta(min_length=2, max_length=2)]
+_ProblemType = Annotated[str, Meta(pattern=f"^{errors.PROBLEM_TYPE_PREFIX}[a-z-]+$")]
+_Retryable = Annotated[bool, Meta(description="The same request may be sent again, and may then succeed.")]
+
+_GOSSIP = _object(state=GossipWitness, since_s=float | None, phi=float | None, rtt_ms=float | None)
+_ETCD = _object(state=EtcdWitness, revision=int, since_s=float)
+_MEMBER = _object(
+    id=_Id, state=str, epoch=int, gossip=_GOSSIP, etcd=_ETCD, in_ring=bool, routable=bool, verdict=str, reason=str
+)
+VIEWS = _object(
+    node=_Id, cluster=str, now_unix_ms=int, authority=Authority, authority_since_s=float,
+    etcd=_object(state=EtcdState, revision=int, lease_ttl_s=float | None, reason=str),
+    gossip=_object(health=int, probe_interval_s=float, event_loop_lag_s=float | None),
+    ring=_object(epoch=str, digest=str, owners=list[_Id], step=str, by=str, why=str, drained=list[_Id]),
+    disagreements=int, members=[_MEMBER],
+)  # fmt: skip
+"""The part of `/debug/views` that other nodes pass on. They select it by this schema."""
+INFO = _object(
+    id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
+    bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
+    requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
+)  # fmt: skip
+"""The part of `/info` that other nodes pass on."""
+CERTIFICATE = _object(
+    member=_Id, epoch=int, incarnation=int, accuser=_Id, accuser_url=str | None, cause=str, suspected_at_unix_ms=int,
+    declared_at_unix_ms=int, accusers=list[_Id],
+    probes=[
+        _object(at_unix_ms=int, direct_timeout_s=float | None, helpers=list[_Id], nacks=list[_Id], tcp_tried=bool)
+    ],
+    exit=_object(refused=bool, udp_silent=bool, observers=list[_Id], timeout_s=float | None),
+    suspicion=_object(
+        min_s=float, max_s=float, confirmations_expected=int,
+        timeouts=[_object(at_unix_ms=int, accuser=_Id, timeout_s=float)], timeout_s=float, own_pause_s=float,
+    ),
+    phi=float, rtt_ms=float | None, local_health=int, event_loop_lag_s=float | None, members_live=int,
+)  # fmt: skip
+"""The accuser's report."""
+
+
+def _batch_operation() -> Json:
+    def operation(name: Any, optional: Json, **required: Any) -> Json:
+        schema = _object(op=name, key=_Key, **required)
+        return {**schema, "properties": schema["properties"] | optional, "additionalProperties": False}
+
+    seconds = {"type": "number", "exclusiveMinimum": 0}
+    ttl = {"anyOf": [{"type": "string", "pattern": DURATION_PATTERN}, seconds, {"enum": ["none", None]}]}
+    stored = {"ttl": ttl, "content_type": {"type": ["string", "null"], "maxLength": 255}}
+    form = {"enum": [*batch.FORMS, None], "description": "With `text`, a value in UTF-8 is returned in `text`."}
+    return {
+        "oneOf": [
+            operation(Literal["get"], {"as": form}),
+            operation(Literal["delete"], {}),
+            operation(Literal["put"], stored, value=bytes),
+            operation(Literal["put"], stored, text=Annotated[str, Meta(description="Stored as UTF-8.")]),
+        ]
+    }
+
+
+def _schemas() -> dict[str, Json]:
+    problem = _object(type=_ProblemType, title=str, status=int, detail=str, retryable=_Retryable)
+    row = _object(key=str | None, status=int, value=bytes | None, etag=_Tag | None)
+    more = _object(text=str, content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"])
+    row["properties"] = problem["properties"] | more["properties"] | row["properties"]
+    row["description"] = "An error also has the members of a problem."
+    key_owners = _object(key=_Key, slot=_Slot, owners=list[_Id])
+    gossip = _object(_GOSSIP, incarnation=_Incarnation | None)
+    member = _object(_MEMBER, http=str, peer=str, zone=str, weight=float, gossip=gossip)
+    owner = _object(id=_Id, share=_Share, replica_share=_Share, tokens=Annotated[int, Meta(ge=1)])
+    page = dict[str, Any] | None
+    said = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
+    return {
+        "Problem": problem,
+        "BatchOperation": _batch_operation(),
+        "BatchRow": row,
+        "Flush": _object(
+            prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version
+        ),
+        "ScanPage": _object(keys=Annotated[list[_Key], Meta(max_length=contract.SCAN_LIMIT_MAX)], cursor=str | None),
+        "Explanation": _object(
+            key_owners,
+            replicas=[
+                _object(
+                    node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
+                    version=_Version | None, expires_unix_ms=int | None, hinted=list[_Id],
+                )
+            ],
+        ),
+        "KeyOwners": _object(key_owners, explain=str),
+        "Info": _object(INFO, pid=int, cluster=str, tombstone_bytes=int, ghosts=int, hints=dict[str, int]),
+        "Views": _object(VIEWS, members=[member]),
+        "Cluster": _object(node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said]),
+        "Health": _object(
+            node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
+            copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
+            not_asked=list[_Id],
+        ),
+        "Plan": _object(
+            node=_Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
+            members=[_object(**get_type_hints(Move), bytes_gained=int | None)],
+        ),
+        "Ring": _object(epoch=str, digest=str, virtual_nodes=int, owners=[owner], pending=list[_Id]),
+        "RingOrKey": {"oneOf": [_ref("schemas", "Ring"), _ref("schemas", "KeyOwners")]},
+        "HotKeys": _object(node=_Id, keys=[_object(key=_Key, share=_Share)]),
+        "Timeline": _object(events=[_object(**get_type_hints(TimelineEntry), sequence=int)]),
+        "Certificate": {
+            **CERTIFICATE,
+            "required": ["member", "accuser", "accuser_url", "declared_at_unix_ms"],
+            "description": "The accuser's report. Another node only names the accuser.",
+        },
+    }  # fmt: skip

@@ -1,0 +1,152 @@
+"""Import paths of earlier releases.
+
+`SUCCESSORS` lists, for a module of a release, the modules that have its names today. Importing a module that is gone
+gives its first successor. A name that a listed module lacks is looked up in its successors, when it is first used.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Sequence
+from importlib import import_module
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.util import find_spec
+from types import CodeType, ModuleType
+from typing import Any
+
+PREFIX = "zephyr."
+SUCCESSORS: dict[str, tuple[str, ...]] = {
+    "address_settings": ("text.address_settings",),
+    "addresses": ("system.addresses",),
+    "api.assets": ("api.admin.assets",),
+    "api.batch": ("api.http.batch",),
+    "api.cache_control": ("api.http.cache_control",),
+    "api.conditions": ("api.http.conditions",),
+    "api.connection": ("api.http.connection",),
+    "api.contract": ("api.http.contract",),
+    "api.debug": ("api.admin.debug",),
+    "api.errors": ("api.http.errors",),
+    "api.events": ("api.admin.events",),
+    "api.gather": ("api.admin.gather",),
+    "api.health": ("api.admin.health",),
+    "api.http": ("api.http.server",),
+    "api.openapi": ("api.http.openapi",),
+    "api.pages": ("api.admin.pages",),
+    "api.parser": ("api.http.parser",),
+    "api.response": ("api.http.response",),
+    "api.scan": ("api.http.scan",),
+    "chaos.bulk_client": ("chaos.sim.bulk_client",),
+    "chaos.checkers": ("chaos.checks.checkers",),
+    "chaos.claims_scenarios": ("chaos.sim.claims_scenarios",),
+    "chaos.cluster_scenarios": ("chaos.sim.cluster_scenarios",),
+    "chaos.convergence": ("chaos.live.convergence",),
+    "chaos.etcd_model": ("chaos.sim.etcd_model",),
+    "chaos.faults": ("chaos.sim.faults",),
+    "chaos.gossip_scenarios": ("chaos.sim.gossip_scenarios",),
+    "chaos.gossip_world": ("chaos.sim.gossip_world",),
+    "chaos.history": ("chaos.checks.history",),
+    "chaos.load": ("chaos.live.load",),
+    "chaos.network": ("chaos.sim.network",),
+    "chaos.recorded": ("chaos.sim.recorded",),
+    "chaos.repeat": ("chaos.live.repeat",),
+    "chaos.simulator": ("chaos.sim.simulator",),
+    "chaos.watch": ("chaos.live.watch",),
+    "chaos.zones": ("chaos.checks.atomicity",),
+    "clock": ("system.clock",),
+    "container": ("system.cgroup",),
+    "demo": ("local.demo",),
+    "doctor": ("runtime.doctor",),
+    "etcd.embedded": ("local.etcd",),
+    "events": ("protocol.events",),
+    "gossip.dns": ("system.dns",),
+    "gossip.messages": ("protocol.gossip",),
+    "limits": ("protocol.limits",),
+    "log": ("telemetry.log",),
+    "machine": ("runtime.supervisor",),
+    "membership.record": ("ring.record",),
+    "metrics": ("telemetry.metrics",),
+    "model": ("protocol.model",),
+    "node": ("node.node",),
+    "pauses": ("system.pauses",),
+    "peer.wire": ("protocol.peer",),
+    "process": ("local.process",),
+    "readers": ("text.readers",),
+    "readiness": ("node.readiness",),
+    "redact": ("text.redact",),
+    "replication.catch_up": ("replication.repair.catch_up",),
+    "replication.compare": ("replication.repair.anti_entropy",),
+    "replication.departed": ("replication.repair.departed",),
+    "replication.hints": ("replication.repair.hints",),
+    "replication.transfer": ("replication.repair.transfer",),
+    "request_counts": ("telemetry.request_counts",),
+    "runtime": ("runtime.runtime",),
+    "signals": ("system.signals",),
+    "tasks": ("system.tasks",),
+    "tracing": ("telemetry.tracing",),
+    "wire": ("protocol.member",),
+}
+
+
+def _forward_missing_names(module: ModuleType, successors: Sequence[str]) -> None:
+    def find(name: str) -> Any:
+        # `from package import submodule` asks for an attribute first, and must not import the successors.
+        is_submodule = "__path__" in vars(module) and PathFinder.find_spec(name, module.__path__)
+        if not name.startswith("_") and not is_submodule:
+            for successor in successors:
+                names = vars(import_module(PREFIX + successor))
+                if name in names:
+                    return names[name]
+        raise AttributeError(f"module {module.__name__!r} has no attribute {name!r}")
+
+    vars(module)["__getattr__"] = find
+
+
+class _MovedLoader:
+    """Loads the successor of a module that is gone."""
+
+    def __init__(self, successors: Sequence[str]) -> None:
+        self._successors = successors
+
+    def create_module(self, _spec: ModuleSpec) -> None:
+        return None
+
+    def exec_module(self, module: ModuleType) -> None:
+        sys.modules[module.__name__] = successor = import_module(PREFIX + self._successors[0])
+        _forward_missing_names(successor, self._successors[1:])
+
+    def get_code(self, _name: str) -> CodeType:
+        """Return the code that `python -m` runs."""
+        spec: Any = find_spec(PREFIX + self._successors[0])
+        code: CodeType = spec.loader.get_code(spec.name)
+        return code
+
+
+class _SplitLoader:
+    """Loads a module that still exists, but has lost names to others."""
+
+    def __init__(self, loader: Any, successors: Sequence[str]) -> None:
+        self._loader = loader
+        self._successors = successors
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._loader, name)
+
+    def exec_module(self, module: ModuleType) -> None:
+        self._loader.exec_module(module)
+        _forward_missing_names(module, self._successors)
+
+
+class _Finder:
+    def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
+        successors = SUCCESSORS.get(name.removeprefix(PREFIX)) if name.startswith(PREFIX) else None
+        if successors is None:
+            return None
+        spec = PathFinder.find_spec(name, path) or ModuleSpec(name, None, origin=name)
+        loader: Any = _MovedLoader(successors) if spec.loader is None else _SplitLoader(spec.loader, successors)
+        spec.loader = loader
+        return spec
+
+
+def install() -> None:
+    """Make the old import paths work in this process."""
+    sys.meta_path.insert(0, _Finder())

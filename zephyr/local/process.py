@@ -1,0 +1,77 @@
+"""A node as a process of this machine: it starts `zephyr node`, sends it signals and ends it.
+
+The demonstration and the chaos drivers build their clusters from these processes.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, ClassVar
+
+from zephyr.protocol.model import NodeId
+from zephyr.system.children import die_with_parent
+
+
+def launch(command: Sequence[str], environment: dict[str, str], log: Path) -> subprocess.Popen[bytes]:
+    """Start a program that ends with this process, and append its output to a log."""
+    with log.open("ab") as output:
+        return subprocess.Popen(  # noqa: S603  # ourselves
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, env=environment,
+            # In its own session, the node does not get Ctrl-C from the terminal. This process decides when it ends.
+            preexec_fn=die_with_parent, start_new_session=True,  # noqa: PLW1509  # one call of prctl
+        )  # fmt: skip
+
+
+@dataclass
+class NodeProcess:
+    """One node: its process, its addresses and its log."""
+
+    id: NodeId
+    http: str
+    peer: str
+    gossip: str
+    log: Path
+    process: subprocess.Popen[bytes] | None = None
+    program: tuple[str, ...] = (sys.executable, "-m", "zephyr")
+    launch: ClassVar[Any] = staticmethod(launch)
+    """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
+
+    def start(self, *arguments: str) -> None:
+        """Start the process. A second start uses the same addresses."""
+        command = [*self.program, "node", "--id", self.id, "--http", self.http, "--peer", self.peer]
+        # No load balancer uses this node, so its shutdown needs no delay.
+        command += ["--gossip", self.gossip, "--shutdown-delay", "0s", *arguments]
+        # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+        self.process = self.launch(command, environment, self.log)
+
+    @property
+    def ended(self) -> bool:
+        """Whether the process has ended by itself."""
+        return self.process is not None and self.process.poll() is not None
+
+    def kill(self) -> None:
+        """End the process as `kill -9` and `docker kill` do. Do nothing when it does not run."""
+        if self.process is not None:
+            self.process.kill()
+            self.process.wait()
+            self.process = None
+
+    def terminate(self, timeout_s: float = 60) -> int:
+        """Send SIGTERM, wait for the process to leave the cluster, and return its exit code."""
+        assert self.process is not None
+        self.process.send_signal(signal.SIGTERM)
+        code = self.process.wait(timeout_s)
+        self.process = None
+        return code
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send the process a signal."""
+        assert self.process is not None
+        self.process.send_signal(number)

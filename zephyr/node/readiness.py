@@ -1,0 +1,164 @@
+"""Readiness: whether load balancers should send clients to this node.
+
+A node is ready if it can serve requests from the cluster's data. It stays ready while it copies data, because after a
+death all other nodes copy, and some of them must serve clients meanwhile.
+
+A stricter rule holds for a node that has just started, or that was removed and joined again. It becomes ready when it
+has its place in the ring, and every member holds its data. A rolling restart that waits for readiness therefore never
+loses a key. The node waits as long as copying makes progress, and at most `STALLED_MAX_S` without progress. It has no
+limit for the place in the ring, because each node that restarts without one takes its copies away. Only a node that
+cannot get a place for now is ready without one: while etcd is away or refuses to write, or while the node is drained.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zephyr.config import MEMBERS_MAX, SLOTS, Settings
+from zephyr.gossip.swim import Swim
+from zephyr.membership.cluster import Cluster
+from zephyr.membership.ownership import Ownership
+from zephyr.protocol.events import Effect
+from zephyr.protocol.model import ClusterView, Instant, NodeId
+from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.repair.catch_up import CatchUp
+
+LOOK_AROUND_FIRST_S = 0.05
+LOOK_AROUND_MAX_S = 0.5
+"""A new node asks the others whether they have copied their data. The pauses double from the first value to this one,
+because copying may take a moment or many minutes."""
+STALLED_MAX_S = 30.0
+"""A new node waits at most this long while no data is copied anywhere."""
+SLOTS_SAMPLED = 64
+"""Number of slots in the sample that shows whether the node can serve most keys."""
+_ADVICE = "check --gossip-keyring, and the gossip ports of all nodes"
+
+
+class Readiness:
+    """The conditions that a node must meet before clients are sent to it."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        swim: Swim,
+        cluster: Cluster,
+        ownership: Ownership,
+        *,
+        catch_up: CatchUp,
+        coordinator: Coordinator,
+        now: Instant,
+    ) -> None:
+        self._settings = settings
+        self._swim = swim
+        self._cluster = cluster
+        self._ownership = ownership
+        self._catch_up = catch_up
+        self._coordinator = coordinator
+        self._has_settled = False
+        """Whether every member has held its data once since this node started, or since it joined the ring again."""
+        self._due_s = inf
+        self._ask_s = -inf
+        """Monotonic second of the next question to the others."""
+        self._pause_s = LOOK_AROUND_FIRST_S
+        self._progress: tuple[int, ...] = ()
+        self._progress_s = self._event_s = now.monotonic_s
+        """Monotonic seconds of the last progress in copying, and of the last event."""
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._due_s
+
+    def restart(self) -> None:
+        """Apply the rule for new nodes again, because this node must refetch its data."""
+        self._has_settled = False
+        self._pause_s = LOOK_AROUND_FIRST_S
+
+    def poll(self, view: ClusterView, now: Instant) -> list[Effect]:
+        """After a start, find out when all members hold their data."""
+        self._event_s, self._due_s = now.monotonic_s, inf
+        if self._has_settled or not view.owners:
+            return []
+        if _awaits_place(self._settings.id, view):
+            self._progress_s = now.monotonic_s
+            return []
+        copying = self._copying(view)
+        progress = (self._catch_up.transfers.records_taken, self._catch_up.unsent, len(copying))
+        if progress != self._progress:
+            self._progress, self._progress_s = progress, now.monotonic_s
+        is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S
+        if (self._catch_up.is_done and not copying) or is_stalled:
+            self._has_settled = True
+            return []
+        self._due_s = self._progress_s + STALLED_MAX_S
+        if not self._catch_up.is_done:
+            return []
+        effects: list[Effect] = []
+        if now.monotonic_s >= self._ask_s:
+            self._ask_s = now.monotonic_s + self._pause_s
+            self._pause_s = min(2 * self._pause_s, LOOK_AROUND_MAX_S)
+            effects = self._swim.ping_all(now)
+        self._due_s = min(self._due_s, self._ask_s)
+        return effects
+
+    def missing(self, view: ClusterView) -> str:
+        """Return the first unmet condition. Empty if the node is ready."""
+        if not view.owners:
+            return f"no ring is known yet: {self._cluster.why_no_ring()}"
+        if self._cluster.is_isolated:
+            return f"none of the other members can be heard: {_ADVICE}"
+        if self._coordinator.skew.is_off:
+            return f"this node's clock is {abs(self._coordinator.skew.ms)} ms from its peers'"
+        served = self._slots_served()
+        if 2 * served < SLOTS_SAMPLED:
+            return f"too few owners can be reached: about {100 * served // SLOTS_SAMPLED} % of the keys can be served"
+        if self._has_settled:
+            return ""
+        if _awaits_place(self._settings.id, view):
+            return _why_no_place(self._swim.member.peer, view)
+        if not self._catch_up.is_done:
+            return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
+        return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
+
+    def _slots_served(self) -> int:
+        """Return how many of the sampled slots have enough reachable owners for the default quorums."""
+        settings, unreachable = self._settings, self._coordinator.routes.unreachable
+        ring = self._coordinator.replica.ring
+        is_owner = self._event_s < self._ownership.until_s
+        if is_owner and not unreachable:
+            return SLOTS_SAMPLED
+        served = 0
+        for slot in range(0, SLOTS, SLOTS // SLOTS_SAMPLED):
+            owners = ring.owners(slot)
+            need = max(settings.quorum(item, len(owners)) for item in (settings.read_quorum, settings.write_quorum))
+            reached = sum(is_owner if item == settings.id else item not in unreachable for item in owners)
+            served += reached >= need
+        return served
+
+    def _copying(self, view: ClusterView) -> list[NodeId]:
+        """Return the live members of the ring that have not yet reported that they hold all their data."""
+        members = self._swim.table.members
+        return [
+            node_id
+            for node_id in view.owners
+            if node_id in members
+            and members[node_id].live_index >= 0
+            and (members[node_id].is_copying or members[node_id].ring_version != view.version)
+        ]
+
+
+def _awaits_place(node_id: NodeId, view: ClusterView) -> bool:
+    """Return whether this node joins the ring with one of its next changes."""
+    own = next(row for row in view.members if row.member.id == node_id)
+    is_refused = own.verdict == "unregistered" and view.etcd.reason
+    return not own.in_ring and own.verdict in ("pending", "unregistered") and not is_refused
+
+
+def _why_no_place(peer: str, view: ClusterView) -> str:
+    if len(view.owners) >= MEMBERS_MAX:
+        return f"waiting for a place in the ring, which has reached its limit of {MEMBERS_MAX} members"
+    if any(row.in_ring and row.gossip in ("alive", "suspect") for row in view.members):
+        return f"waiting for a place in the ring: its members add this node when they can connect to it at {peer}"
+    return (
+        f"gossip hears no member of the ring ({', '.join(view.owners[:3])}), so this node gets no place in it: "
+        f"{_ADVICE}"
+    )

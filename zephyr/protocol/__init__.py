@@ -1,0 +1,1 @@
+"""What the parts of a node, and nodes among each other, exchange: types, messages and their limits."""

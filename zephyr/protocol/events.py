@@ -1,0 +1,413 @@
+"""All events and effects of a node: the inputs and outputs of `Node.handle`.
+
+An event is something that happened, such as a received packet or a lost connection. An effect is an order to the shell,
+such as a packet to send. Both are plain values. Names of events are in the past tense, names of effects in the
+imperative.
+
+Adapters only translate between these values and the network. Answers of etcd and packets of peers arrive undecided, and
+the core interprets them.
+
+Client requests use typed methods of `zephyr.node.node.Node` instead. Of the types here, they only use `SendPeer`,
+`CompleteRequest` and `CompleteSurvey`.
+"""
+
+from __future__ import annotations
+
+from typing import Any, TypeAlias
+
+from msgspec import Struct
+
+from zephyr.protocol.gossip import Packet
+from zephyr.protocol.model import (
+    Address,
+    ClusterView,
+    Explanation,
+    Member,
+    NodeId,
+    Outcome,
+    RingVersion,
+    ScanPage,
+    TimelineEntry,
+)
+
+CONTROL_CALL_ID_MIN = 1 << 62
+"""Calls of the control plane have ids from here on. Their answers are events. Answers to calls of client requests go
+through typed methods."""
+NO_ANSWER = -1
+"""In place of the status of an answer that will not come."""
+
+# --- events: the shell ------------------------------------------------------------------------------
+
+
+class Started(Struct, frozen=True):
+    """The shell has bound its sockets, and can carry out effects. This is the first event, and occurs exactly once."""
+
+
+class TimerFired(Struct, frozen=True):
+    """`Node.deadline()` has passed. An early event does no harm."""
+
+
+class LeaveRequested(Struct, frozen=True):
+    """This node was asked to leave the cluster in good order."""
+
+    serve_s: float
+    """Seconds for which the node continues to serve, so that load balancers notice."""
+
+
+class EvictionRequested(Struct, frozen=True):
+    """An operator wants to remove a member from the ring, whatever gossip says. `Node.eviction_objection` was empty."""
+
+    node_id: NodeId
+
+
+class DrainRequested(Struct, frozen=True):
+    """An operator wants a member to own nothing, or ends such an order. `Node.drain_objection` was empty."""
+
+    node_id: NodeId
+    is_drained: bool
+
+
+# --- events: etcd -----------------------------------------------------------------------------------
+
+
+class KeyValue(Struct, frozen=True):
+    """The current state of one key in etcd."""
+
+    key: bytes
+    value: bytes
+    mod_revision: int
+    lease_id: int
+
+
+class KeyChange(Struct, frozen=True):
+    """One change of one key. The value of a deletion is None."""
+
+    key: bytes
+    value: bytes | None
+    mod_revision: int
+    lease_id: int
+
+
+class EtcdSnapshotRead(Struct, frozen=True):
+    """A linearizable listing of all keys of the cluster arrived, as of `revision`."""
+
+    revision: int
+    pairs: tuple[KeyValue, ...]
+
+
+class EtcdKeysChecked(Struct, frozen=True):
+    """The linearizable check arrived: all keys as of `revision`, and the revision of each key's last change."""
+
+    revision: int
+    keys: tuple[tuple[bytes, int], ...]
+    """(key, mod_revision), sorted by key."""
+
+
+class EtcdWatched(Struct, frozen=True):
+    """The watch delivered all changes of one revision."""
+
+    watch_id: int
+    revision: int
+    changes: tuple[KeyChange, ...]
+
+
+class EtcdWatchEnded(Struct, frozen=True):
+    """The watch ended, because the stream broke or the start revision was compacted."""
+
+    watch_id: int
+    reason: str
+
+
+class LeaseGranted(Struct, frozen=True):
+    """etcd granted a lease."""
+
+    lease_id: int
+    ttl_s: int
+    sent_s: float
+    """Monotonic second at which the request was sent. The lease lives at least `ttl_s` from then on."""
+
+
+class LeaseKeptAlive(Struct, frozen=True):
+    """etcd answered a keep-alive. A `ttl_s` of 0 means that etcd does not know the lease."""
+
+    lease_id: int
+    ttl_s: int
+    sent_s: float
+
+
+class LeaseRevoked(Struct, frozen=True):
+    """etcd ended a lease and all its keys at this node's request."""
+
+    lease_id: int
+
+
+class EtcdTransactionDone(Struct, frozen=True):
+    """etcd decided a `TransactKey`. It applied the change at `revision`, or refused it because the key had changed."""
+
+    tag: str
+    succeeded: bool
+    revision: int
+
+
+class EtcdCallFailed(Struct, frozen=True):
+    """An etcd call got an error or no answer."""
+
+    effect: EtcdEffect
+    reason: str
+    definite: bool
+    """Whether etcd itself answered. Then the call certainly had no effect."""
+
+
+# --- events: peers ----------------------------------------------------------------------------------
+
+
+class PeerConnected(Struct, frozen=True):
+    """The permanent connection to a member is open, and the member has introduced itself."""
+
+    member: Member
+
+
+class PeerDisconnected(Struct, frozen=True):
+    """The permanent connection to a member ended, or could not be opened."""
+
+    node_id: NodeId
+    reason: str
+    is_goodbye: bool = False
+    """Whether one of the two sides closed the connection on purpose, and said so."""
+
+
+class PeerRefused(Struct, frozen=True):
+    """The permanent connection to a member ended without a goodbye, and the attempt to reconnect was refused."""
+
+    node_id: NodeId
+    epoch: int
+    """Boot epoch of the process at the other end of that connection."""
+
+
+class PeerAnswered(Struct, frozen=True):
+    """A `SendPeer` of the control plane (`CONTROL_CALL_ID_MIN`) has ended: the peer answered, or will not answer."""
+
+    call_id: int
+    status: int = NO_ANSWER
+    payload: tuple[Any, ...] = ()
+
+
+# --- events: gossip ---------------------------------------------------------------------------------
+
+
+class DatagramReceived(Struct, frozen=True):
+    """An authentic packet arrived by UDP, or over an open peer connection."""
+
+    source: Address
+    """Address for answers. Empty if the packet came over a peer connection."""
+    packet: Packet
+
+
+class StreamReceived(Struct, frozen=True):
+    """An authentic packet arrived over a gossip stream. The other side waits for a `ReplyStream`."""
+
+    stream_id: int
+    packet: Packet
+
+
+class StreamReplied(Struct, frozen=True):
+    """The answer to an `OpenStream` arrived."""
+
+    stream_id: int
+    packet: Packet
+
+
+class StreamFailed(Struct, frozen=True):
+    """An `OpenStream` got no authentic answer within its deadline."""
+
+    stream_id: int
+    reason: str
+
+
+class SeedsResolved(Struct, frozen=True):
+    """A `ResolveSeeds` ended with these gossip addresses, in the order of the seeds, without duplicates."""
+
+    addresses: tuple[Address, ...]
+    failures: tuple[str, ...]
+    """One sentence for each seed without an address."""
+
+
+class LoopLagged(Struct, frozen=True):
+    """The event loop ran a task this much later than planned."""
+
+    lag_s: float
+
+
+EtcdEvent: TypeAlias = (
+    EtcdSnapshotRead
+    | EtcdKeysChecked
+    | EtcdWatched
+    | EtcdWatchEnded
+    | LeaseGranted
+    | LeaseKeptAlive
+    | LeaseRevoked
+    | EtcdTransactionDone
+    | EtcdCallFailed
+)
+PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | PeerAnswered
+GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
+OperatorEvent: TypeAlias = EvictionRequested | DrainRequested
+Event: TypeAlias = Started | TimerFired | LeaveRequested | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
+
+# --- effects: etcd ----------------------------------------------------------------------------------
+# Each effect is one call with a deadline (`Settings.etcd_timeout`), and one event answers it: its own, or
+# EtcdCallFailed. Only a watch has several answers: a stream of EtcdWatched, and one EtcdWatchEnded.
+
+
+class ReadSnapshot(Struct, frozen=True):
+    """List every key of the cluster, linearizably -> EtcdSnapshotRead."""
+
+
+class CheckKeys(Struct, frozen=True):
+    """List every key of the cluster without values, linearizably -> EtcdKeysChecked."""
+
+
+class WatchKeys(Struct, frozen=True):
+    """Watch every key of the cluster from `revision` on. Any earlier watch ends without an event."""
+
+    watch_id: int
+    revision: int
+
+
+class GrantLease(Struct, frozen=True):
+    """Ask for a lease -> LeaseGranted."""
+
+    ttl_s: int
+
+
+class KeepLeaseAlive(Struct, frozen=True):
+    """Renew a lease -> LeaseKeptAlive."""
+
+    lease_id: int
+
+
+class RevokeLease(Struct, frozen=True):
+    """End a lease and its keys -> LeaseRevoked."""
+
+    lease_id: int
+
+
+class TransactKey(Struct, frozen=True):
+    """Put `key` if its mod_revision is still `expected_mod_revision` (0: it must not exist) -> EtcdTransactionDone."""
+
+    tag: str
+    key: bytes
+    value: bytes
+    lease_id: int
+    """0 for no lease."""
+    expected_mod_revision: int
+
+
+EtcdEffect: TypeAlias = ReadSnapshot | CheckKeys | WatchKeys | GrantLease | KeepLeaseAlive | RevokeLease | TransactKey
+
+# --- effects: peers ---------------------------------------------------------------------------------
+
+
+class SetPeers(Struct, frozen=True):
+    """Keep connections to exactly these members. The list never contains this node."""
+
+    members: tuple[Member, ...]
+
+
+class SendPeer(Struct, gc=False):
+    """Send one request to a peer. Its answer arrives through `Node.peer_replied` or `Node.peer_failed`."""
+
+    node_id: NodeId
+    call_id: int
+    operation: int
+    """One of `zephyr.protocol.peer.Operation`."""
+    arguments: tuple[Any, ...]
+    """msgpack values, mostly bytes."""
+    deadline_s: float
+    """Monotonic second after which the answer is useless."""
+    ring_version: RingVersion = b""
+    """Version of the ring by which this peer was chosen. Empty: the ring in use when the call leaves."""
+
+
+class CompleteRequest(Struct, gc=False):
+    """Answer the client request with this id."""
+
+    request_id: int
+    outcome: Outcome
+
+
+class CompleteSurvey(Struct):
+    """Answer the listing or the explanation with this id."""
+
+    request_id: int
+    result: ScanPage | Explanation
+
+
+# --- effects: gossip --------------------------------------------------------------------------------
+# Messages are already encoded (`zephyr.gossip.wire.encode_message`), and fit into one packet together.
+
+
+class SendDatagram(Struct, frozen=True):
+    """Send one packet by UDP."""
+
+    address: Address
+    messages: tuple[bytes, ...]
+
+
+class SendBroadcasts(Struct, frozen=True):
+    """Send one packet over the peer connection to each of these members. Skip members without an open connection."""
+
+    node_ids: tuple[NodeId, ...]
+    messages: tuple[bytes, ...]
+
+
+class OpenStream(Struct, frozen=True):
+    """Connect to a gossip address by TCP, send one packet, and read one -> StreamReplied or StreamFailed."""
+
+    stream_id: int
+    address: Address
+    messages: tuple[bytes, ...]
+    timeout_s: float
+    """Limit for all these steps together."""
+
+
+class ReplyStream(Struct, frozen=True):
+    """Answer a `StreamReceived`, if its other side still waits."""
+
+    stream_id: int
+    messages: tuple[bytes, ...]
+
+
+class ResolveSeeds(Struct, frozen=True):
+    """Turn seeds (HOST:PORT, dns:NAME:PORT, srv:NAME) into gossip addresses -> SeedsResolved."""
+
+    seeds: tuple[str, ...]
+
+
+# --- effects: people --------------------------------------------------------------------------------
+
+
+class PublishView(Struct, frozen=True):
+    """Publish the new cluster view."""
+
+    view: ClusterView
+
+
+class Note(Struct, frozen=True):
+    """Log this entry. The timeline already contains it."""
+
+    entry: TimelineEntry
+
+
+class Stop(Struct, frozen=True):
+    """End the program. The exit code is 0 after a normal leave, and not 0 if the node cannot continue."""
+
+    exit_code: int
+    reason: str
+
+
+PeerEffect: TypeAlias = SetPeers | SendPeer
+GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
+Effect: TypeAlias = (
+    EtcdEffect | PeerEffect | GossipEffect | CompleteRequest | CompleteSurvey | PublishView | Note | Stop
+)

@@ -1,0 +1,171 @@
+"""Limits that depend on each other: the sizes of frames between peers, and the shares of `--memory`.
+
+A frame carries either one record, or many small items. `--value-max` limits the record, and `SHARED_BYTES_MAX` limits
+the items, whatever the settings. `FRAME_OVERHEAD_BYTES` is for names, versions and msgpack's headers.
+
+A node can therefore read each frame of a peer with the same settings. The assertions below compare each limit with
+these two.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SPECS, Settings
+from zephyr.protocol.member import MEMBER_CHARACTERS_MAX
+
+# --- frames ---------------------------------------------------------------------------------------------
+
+SHARED_BYTES_MAX = 512 << 10
+"""Limit of keys, records and members that share a frame. A single larger record has a frame of its own."""
+FRAME_OVERHEAD_BYTES = 64 << 10
+"""Room in a frame for other data: names, versions, conditions and msgpack's headers."""
+FRAME_BYTES_MAX_HIGH = (1 << 32) - 1
+"""Highest number of the length prefix."""
+HELLO_BYTES_MAX = 4096
+"""Limit of a hello. Its names and addresses take less than 1 KiB, and the rest is room for fields of newer programs.
+Unknown clients get no larger buffer."""
+ARRAY_ITEMS_MAX = 4096
+"""Limit of items in one msgpack array, because msgpack allocates an array when it reads its header. Arrays nest at most
+1,024 deep. Headers that claim this many items therefore cost this node 32 KiB each, 32 MiB in total, before it refuses
+them. They cost the sender 5 bytes each."""
+
+
+def frame_bytes_max(value_max: int) -> int:
+    """Return the longest frame, without its length prefix, of a node whose values have at most `value_max` bytes."""
+    return max(value_max, SHARED_BYTES_MAX) + FRAME_OVERHEAD_BYTES
+
+
+assert frame_bytes_max(int(SPECS["value_max"].high or 0)) <= FRAME_BYTES_MAX_HIGH
+
+# --- parts of a frame -------------------------------------------------------------------------------------
+
+BATCH_CALLS_MAX = 512
+"""Limit of calls in one frame. They take under 5 ms."""
+BATCH_BYTES_MAX = SHARED_BYTES_MAX
+"""Limit of their keys and records."""
+CALL_OVERHEAD_BYTES = 64
+"""Size of a call or an answer without key and record: operation or status, a version, a clock, headers."""
+assert BATCH_CALLS_MAX * CALL_OVERHEAD_BYTES <= FRAME_OVERHEAD_BYTES
+
+HINT_PAGE_CALLS_MAX = 200
+"""Limit of hints in one call. They take about 2 ms at the target."""
+HINT_PAGE_BYTES_MAX = 48 << 10
+"""Limit of their keys and records, unless a single one is larger."""
+assert HINT_PAGE_CALLS_MAX <= BATCH_CALLS_MAX
+assert HINT_PAGE_BYTES_MAX <= BATCH_BYTES_MAX
+
+PULL_PAGE_SLOTS_MAX = 2048
+"""Limit of slots in one page. Most of them may be empty."""
+PULL_PAGE_KEYS_MAX = 500
+"""Limit of keys in one page. They take under 5 ms on either side."""
+PULL_PAGE_BYTES_MAX = 256 << 10
+"""Limit of their keys, records and ghosts, unless a single pair is larger."""
+assert PULL_PAGE_KEYS_MAX <= ARRAY_ITEMS_MAX
+assert PULL_PAGE_BYTES_MAX <= SHARED_BYTES_MAX
+
+LIST_PAGE_SLOTS_MAX = 2048
+"""Limit of slots in one page of keys."""
+LIST_PAGE_KEYS_MAX = 1000
+"""Limit of keys in one member's page."""
+LIST_PAGE_BYTES_MAX = 256 << 10
+"""Limit of keys and versions in one member's page, without the last one."""
+assert max(LIST_PAGE_SLOTS_MAX, LIST_PAGE_KEYS_MAX) <= ARRAY_ITEMS_MAX
+assert LIST_PAGE_BYTES_MAX + 2 * KEY_BYTES_MAX <= SHARED_BYTES_MAX
+
+MEMBER_BYTES_MAX = MEMBER_CHARACTERS_MAX + 128
+"""Size of a member: its names, its numbers, and headers."""
+assert 2 * MEMBER_BYTES_MAX <= HELLO_BYTES_MAX
+
+RING_RECORD_BYTES_MAX = 224 << 10
+"""Limit of the JSON text of a ring's record (`zephyr.ring.record`). It contains two rings during a change."""
+PLACE_BYTES_MAX = 256
+"""Longest text of one member in the record: two names of 64 characters, two numbers and the names of the fields."""
+RING_WHY_CHARACTERS_MAX = 512
+"""Limit of the reason for a change of the ring. A longer one is cut. One character may take six bytes."""
+DRAINED_MAX = MEMBERS_MAX
+"""Limit of drained members in the record. Members that have left also count, until an operator ends the order."""
+DRAINED_BYTES_MAX = 67
+"""Longest text of a drained member: an id of 64 characters, quotes and a comma."""
+FLUSHES_MAX = 16
+"""Limit of flush marks in the record, because each write compares its key with all of them."""
+FLUSH_BYTES_MAX = 3 * KEY_BYTES_MAX + 128
+"""Longest text of a flush mark: a prefix with all bytes percent-encoded, a version and a time."""
+assert (
+    2 * MEMBERS_MAX * (PLACE_BYTES_MAX + 32)
+    + 6 * RING_WHY_CHARACTERS_MAX
+    + DRAINED_MAX * DRAINED_BYTES_MAX
+    + FLUSHES_MAX * FLUSH_BYTES_MAX
+    + 1024
+    <= RING_RECORD_BYTES_MAX
+)
+assert RING_RECORD_BYTES_MAX <= SHARED_BYTES_MAX
+
+# --- time ---------------------------------------------------------------------------------------------------
+
+TRANSFER_BYTES_PER_S = 16 << 20
+"""Assumed speed between two nodes: a gigabit network that carries several copies, and busy processors."""
+
+
+def transfer_s(size_bytes: int) -> int:
+    """Return by how many seconds a value of this size extends a timeout, which is 0 for usual sizes."""
+    return size_bytes // TRANSFER_BYTES_PER_S
+
+
+# --- memory -------------------------------------------------------------------------------------------------
+
+TOMBSTONES_SHARE = 1 / 16
+"""Maximum share of `--memory` for tombstones. Values use the rest of it."""
+HINTS_SHARE = 1 / 4
+"""Maximum share for hints, the records kept for owners that missed a write. Values use the rest of it."""
+HINTS_OF_TARGET_SHARE = 1 / 16
+"""Maximum share for the hints of one owner."""
+GHOSTS_SHARE = 1 / 32
+"""Share for ghosts, the marks of expired and evicted values. Values never use it, because a node that evicts has the
+full number of ghosts."""
+GHOST_BYTES = 48
+"""Memory of a ghost: 26 bytes, and a part of the slot's own memory, if each slot has few ghosts."""
+BUFFER_SHARE = 1 / 32
+"""Share for each buffer of values in flight. One buffer is full at times, but all of them hardly ever are."""
+BUFFERS = 3
+"""Number of these buffers: bodies from clients, requests that a peer has not taken yet, and answered writes that are
+not complete."""
+BUFFERS_EXCESS_MAX = 1 / 8
+"""Share by which full buffers may exceed `--memory`."""
+STORE_SHARE_MIN = 3 / 4
+"""Minimum share for the store. If `--memory` is small for `--value-max`, the buffers may exceed it by more."""
+LARGEST_VALUES_AT_ONCE = 4
+"""Each buffer has room for this many values of the largest size, because several clients may write them at the same
+time."""
+
+assert HINTS_OF_TARGET_SHARE <= HINTS_SHARE
+assert TOMBSTONES_SHARE + HINTS_SHARE <= STORE_SHARE_MIN / 2, "half of the store is left to values in any case"
+
+
+class MemoryShares(NamedTuple):
+    """The maximum memory of each part of a node, in bytes."""
+
+    store: int
+    """Values, tombstones and hints together."""
+    tombstones: int
+    hints: int
+    hints_of_target: int
+    ghosts_max: int
+    """The number of ghosts, not their bytes."""
+    buffer: int
+    """Size of each buffer of values."""
+
+
+def memory_shares(settings: Settings) -> MemoryShares:
+    """Divide `--memory` between the parts of a node."""
+    memory = settings.memory
+    buffer = max(int(memory * BUFFER_SHARE), LARGEST_VALUES_AT_ONCE * frame_bytes_max(settings.value_max))
+    buffers = max(memory * BUFFER_SHARE, BUFFERS * buffer - memory * BUFFERS_EXCESS_MAX)
+    return MemoryShares(
+        store=int(max(memory - memory * GHOSTS_SHARE - buffers, memory * STORE_SHARE_MIN)),
+        tombstones=int(memory * TOMBSTONES_SHARE),
+        hints=int(memory * HINTS_SHARE),
+        hints_of_target=int(memory * HINTS_OF_TARGET_SHARE),
+        ghosts_max=int(memory * GHOSTS_SHARE / GHOST_BYTES),
+        buffer=buffer,
+    )

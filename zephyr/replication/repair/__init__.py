@@ -1,0 +1,1 @@
+"""Background repair: rebalancing, anti-entropy and hinted handoff."""

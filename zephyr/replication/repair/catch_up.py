@@ -1,0 +1,246 @@
+"""Catch up: a new owner fetches the data that it missed before its answers count.
+
+A node becomes an owner of a slot when it starts, when it joins, or when it takes the place of a dead member. The new
+owner asks every other owner of the slot for all records of it, page by page (`zephyr.replication.repair.transfer`). The
+slot is *in sync* when all of them have answered, or at once if there is no other owner. Until then the node accepts
+writes, but its reads do not count towards a quorum (`zephyr.replication.reads`).
+
+This module decides which slots of this node are in sync. The ring decides which nodes own a slot, and the store decides
+which of two records is newer.
+
+The sources of a slot are:
+
+- The other owners by the current ring.
+- While the ring changes, also the owners by the previous ring. They keep the slot until the change is settled
+  (`zephyr.replication.repair.departed`).
+
+A source that gossip calls dead remains a source until it answers or is removed from the ring. It may only be cut off,
+and may hold records that the others lack.
+
+The answer of a source with an older ring does not count. That source may still accept a write by its older ring, and
+the new owner would not see it.
+
+The work is paced: one page at a time from each source, with pauses of at least `PAUSE_S`. Slots with the fewest other
+owners come first, because they are nearest to being lost. Fetched records enter the cold end of the eviction order and
+evict nothing.
+
+A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
+member is removed from the ring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Container, Iterable
+from math import inf
+from typing import Any
+
+from msgspec import ValidationError
+
+from zephyr.config import SLOTS
+from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.limits import transfer_s
+from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
+from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, TransferContext
+from zephyr.ring.ring import Ring
+from zephyr.ring.transition import AnyRing
+
+PAUSE_S = 0.002
+"""Minimum pause between two pages from one source. The pause is at least as long as the last page took. Copying
+therefore uses only the capacity that clients leave on busy nodes and networks."""
+OLDER_RING_RETRY_S = 0.1
+"""Pause before this node asks a source with an older ring again. The request itself tells that source about the new
+ring."""
+SCAN_SLOTS = 1024
+"""Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
+
+
+class _Source(Transfer):
+    """A member that sends this node the slots that it lacks."""
+
+    def __init__(self, transfers: TransferContext, owns: Callable[[int], bool]) -> None:
+        super().__init__(transfers, owns, is_refetch=True)
+        self.call_id = 0
+        """Id of the call in flight; 0 without one."""
+        self.due_s = -inf
+        """Monotonic second of the next request. While a call is in flight, it is the call's timeout."""
+        self.asked_s = -inf
+
+
+class CatchUp:
+    """The slots that are in sync, and the transfers of those that are not."""
+
+    def __init__(self, node_id: NodeId, ring: Ring, transfers: TransferContext, *, value_max: int = 0) -> None:
+        """Start with an empty ring.
+
+        `value_max` is the size in bytes of the largest value. It extends the timeout of a page.
+        """
+        self._id = node_id
+        self._call_timeout_s = CALL_TIMEOUT_S + transfer_s(value_max)
+        self.transfers = transfers
+        self.ring = ring
+        """The current ring. It is empty at first, because this node owned nothing before it started."""
+        self._rings: tuple[AnyRing, ...] = (ring,)
+        """The current ring. While it changes, the previous one comes before it."""
+        self._held: tuple[AnyRing, ...] = ()
+        """The rings before the last change by which this node has all data of its slots."""
+        self._version = NO_RING
+        """Version of the current ring."""
+        self._changed_s = -inf
+        """Monotonic second of the last change of the ring or refetch."""
+        self._cursor = SLOTS
+        """The next slot to examine since the ring changed. Later slots have not been examined either."""
+        self._sources: dict[NodeId, _Source] = {}
+        """The members that still have to send slots."""
+        self._pending_first = 0
+        """Number of pending slots when all slots had been examined."""
+
+    # --- state for other modules ----------------------------------------------------------------------
+
+    def is_in_sync(self, slot: int) -> bool:
+        """Return whether this node holds all records that it should of a slot that it owns."""
+        for source in self._sources.values():
+            if slot in source.slots:
+                return False
+        return slot < self._cursor or self._is_owner(slot, self._held) or not self._others(slot)
+
+    @property
+    def pending(self) -> int:
+        """Number of slots that are not in sync, among those examined so far."""
+        return len(set().union(*[source.slots for source in self._sources.values()]))
+
+    @property
+    def unsent(self) -> int:
+        """Number of slots that the sources still have to send, by source. It shows progress, and costs less."""
+        return sum(len(source.slots) for source in self._sources.values())
+
+    def seconds_left(self, now: Instant) -> float | None:
+        """Estimate the seconds until all slots are in sync, from the pace so far. None without progress yet."""
+        pending = self.pending
+        done = self._pending_first - pending
+        return (now.monotonic_s - self._changed_s) * pending / done if done > 0 else None
+
+    @property
+    def is_done(self) -> bool:
+        """Whether all slots of this node are in sync."""
+        return not self._sources and self._cursor == SLOTS
+
+    def is_ready_for(self, ring: Ring) -> bool:
+        """Return whether the ring may change now.
+
+        The next ring waits until all slots were examined for the last one. A change therefore never has to finish the
+        previous one in a single call. There is nothing to finish if the ring stays the same, or if no slot counts as
+        held.
+        """
+        return self._cursor == SLOTS or not self._held or ring.has_owners_of(self.ring)
+
+    def owns(self, slot: int) -> bool:
+        """Return whether this node owns a slot. While the ring changes, either ring is enough."""
+        return self._is_owner(slot, self._rings)
+
+    def shares(self, slot: int, node_id: NodeId) -> bool:
+        """Return whether this node and another one own a slot by the same ring. During a change, there are two."""
+        return any(self._id in ring.owners(slot) and node_id in ring.owners(slot) for ring in self._rings)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work; -inf for now."""
+        if self._cursor < SLOTS:
+            return -inf
+        return min((source.due_s for source in self._sources.values()), default=inf)
+
+    # --- changes of the ring --------------------------------------------------------------------------
+
+    def ring_changed(self, ring: Ring, version: RingVersion, now: Instant, before: AnyRing | None = None) -> None:
+        """Use another ring, and examine the slots that this node gained, slice by slice.
+
+        The caller checks `is_ready_for` first. While the ring changes, `before` is the previous ring. Its owners have
+        all data.
+        """
+        assert self.is_ready_for(ring)
+        if not ring.has_owners_of(self.ring):
+            # Until a change is settled, the members of the previous ring still have its data. No slot counts as held if
+            # the slots of the previous ring were not all examined.
+            self._held = tuple(item for item in self._rings if item.members and self._cursor == SLOTS)
+            self._cursor, self._changed_s, self._pending_first = 0, now.monotonic_s, 0
+        self._version, self.ring, self._rings = version, ring, (ring,) if before is None else (before, ring)
+
+    def refetch(self, now: Instant) -> None:
+        """Fetch all shared slots again, because this node's data is lost or may be stale."""
+        self._sources, self._held = {}, ()
+        self._cursor, self._changed_s, self._pending_first = 0, now.monotonic_s, 0
+
+    def _scan(self) -> None:
+        """Examine the next slice of slots."""
+        slots = range(self._cursor, min(self._cursor + SCAN_SLOTS, SLOTS))
+        owned = [slot for slot in slots if self.owns(slot)]
+        others = {slot: self._others(slot) for slot in owned if not self._is_owner(slot, self._held)}
+        for slot in sorted(others, key=lambda slot: len(others[slot])):
+            for node_id in others[slot]:
+                if node_id not in self._sources:
+                    self._sources[node_id] = _Source(self.transfers, self.owns)
+                self._sources[node_id].slots[slot] = None
+        lost = {*slots}.difference(owned)
+        for source in self._sources.values():
+            for slot in lost & source.slots.keys():
+                del source.slots[slot]
+        self._cursor = slots.stop
+        if self._cursor == SLOTS:
+            self._pending_first = self.pending
+
+    def _is_owner(self, slot: int, rings: Iterable[AnyRing]) -> bool:
+        """Return whether this node owns a slot in any of these rings."""
+        return any(self._id in ring.owners(slot) for ring in rings)
+
+    def _others(self, slot: int) -> dict[NodeId, None]:
+        """Return the other owners of a slot, in order. While the ring changes, those by the previous one come first."""
+        return {node_id: None for ring in self._rings for node_id in ring.owners(slot) if node_id != self._id}
+
+    # --- requests to the sources ----------------------------------------------------------------------
+
+    def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
+        """Examine the next slots. When all are known, request the next pages, and remove the sources without any.
+
+        `living` contains the members that have not left, and that gossip does not call dead.
+        """
+        if self._cursor < SLOTS:
+            self._scan()
+            if self._cursor < SLOTS:
+                return []  # Requests wait until all slots are known, so that their pages are full.
+        effects: list[Effect] = []
+        members = {member.id for ring in self._rings for member in ring.members}
+        for node_id, source in list(self._sources.items()):
+            if not source.slots or node_id not in members:
+                del self._sources[node_id]
+            elif node_id not in living:
+                source.due_s = max(source.due_s, now.monotonic_s + RETRY_S)
+            elif now.monotonic_s >= source.due_s:
+                effects.append(self._ask(node_id, source, now))
+        return effects
+
+    def _ask(self, node_id: NodeId, source: _Source, now: Instant) -> SendPeer:
+        source.call_id, source.due_s = next(self.transfers.call_ids), now.monotonic_s + self._call_timeout_s
+        source.asked_s = now.monotonic_s
+        operation, arguments = source.request()
+        return SendPeer(node_id, source.call_id, operation, arguments, source.due_s)
+
+    def on_answered(self, event: PeerAnswered, now: Instant) -> None:
+        """Store a page of records. Ask a source without a valid answer again later."""
+        source = next((source for source in self._sources.values() if source.call_id == event.call_id), None)
+        if source is None:
+            return
+        source.call_id, source.due_s = 0, now.monotonic_s + max(PAUSE_S, now.monotonic_s - source.asked_s)
+        try:
+            is_complete = source.take(event, now)
+        except ValidationError:
+            source.due_s = now.monotonic_s + RETRY_S
+            return
+        if is_complete and source.version < self._version:
+            source.due_s = now.monotonic_s + OLDER_RING_RETRY_S
+            source.restart()
+        elif is_complete:
+            source.complete()
+
+    # --- answers to peers -----------------------------------------------------------------------------
+
+    def serve(self, arguments: tuple[Any, ...]) -> tuple[int, tuple[Any, ...]]:
+        """Answer a peer's request for a page with (status, payload)."""
+        return self.transfers.serve_pull(arguments, self._version, self.owns)

@@ -1,0 +1,64 @@
+"""Departed slots: slots that this node still holds, but no longer owns.
+
+After a change of the ring, the new owners copy the slots from the previous ones (`zephyr.replication.repair.catch_up`).
+The previous owner keeps its departed slots until the change is settled (`zephyr.ring.record`), because every new
+owner has then confirmed that it holds the data. Then the node drops them in slices.
+
+Two cases differ:
+
+- A node that was removed from the ring drops nothing while it is out. It may have been cut off, and hold the last
+  copies of writes from its side of a partition. It brings them along when it joins again.
+- A node that an operator drained drops all its data. It followed each step of the change, so the new owners have their
+  copies.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+from zephyr.protocol.model import NodeId
+from zephyr.ring.ring import Ring
+from zephyr.store.store import Store
+
+SLICE_KEYS = 500
+"""Limit of keys that one slice drops. They take well under 5 ms."""
+SLICE_SLOTS = 1024
+"""Limit of slots that one slice examines."""
+
+
+class DepartedSlots:
+    """The departed slots of one node."""
+
+    def __init__(self, node_id: NodeId, store: Store) -> None:
+        self._id = node_id
+        self._store = store
+        self._unseen: deque[int] = deque()
+        """Slots that were not examined since the ring settled."""
+        self._is_emptied = False
+        """Whether this node was drained, so the other nodes have all its data."""
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work; -inf for now."""
+        return -inf if self._unseen else inf
+
+    def ring_changed(self, ring: Ring, *, is_settled: bool, is_emptied: bool = False) -> None:
+        """Examine all held slots, if the ring has settled, and this node is a member or was drained.
+
+        `is_emptied` says that this change was the last step of draining this node.
+        """
+        is_member = any(member.id == self._id for member in ring.members)
+        self._is_emptied = is_emptied or (self._is_emptied and not is_member)
+        has_copies = is_settled and (is_member or self._is_emptied)
+        self._unseen = deque(self._store.occupied_slots() if has_copies else ())
+
+    def poll(self, ring: Ring) -> None:
+        """Examine the next slots, and drop those that this node does not own."""
+        keys = slots = 0
+        while self._unseen and keys < SLICE_KEYS and slots < SLICE_SLOTS:
+            slot = self._unseen[0]
+            slots += 1
+            if self._id not in ring.owners(slot):
+                keys += self._store.drop_slot(slot, SLICE_KEYS - keys)
+            if keys < SLICE_KEYS:  # At the limit, a part of a large slot may remain.
+                self._unseen.popleft()

@@ -1,0 +1,244 @@
+"""Hinted handoff: the coordinator keeps records for owners that missed a write, and delivers them later.
+
+A hint is the newest record of one key for one target, an owner of that key. The coordinator decides which owners missed
+a write. This module keeps the hints within limits and decides when to send them. The receiving store accepts a record
+only if it is newer than its own.
+
+A hint ends in one of these ways:
+
+    delivered    the target answered: it now has this record or a newer one, or has no room for it
+    redirected   the target no longer owns the key's slot: each current owner that may lack the record gets a hint
+    expired      the value's deadline passed, or the hint is older than `hint_window` by the monotonic clock
+    dropped      the limit for one target or for all hints was reached (`zephyr.protocol.limits.memory_shares`)
+
+Invariant: queued = delivered + redirected + expired + dropped + pending.
+
+The target sets the pace: it receives one call at a time, with a limited page of hints, and the next page follows its
+answer. Owners that lack a dropped hint find the difference when they compare their slots
+(`zephyr.replication.repair.anti_entropy`).
+
+Source: DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store" (2007), section 4.6.
+"""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from collections.abc import Callable, Container
+from itertools import count, islice
+from math import inf
+from typing import NamedTuple
+
+from zephyr.config import Settings
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares, transfer_s
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.protocol.peer import Operation, Status
+from zephyr.ring.ring import Ring
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_expires_unix_ms, record_version
+
+CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61) + (1 << 60)
+"""The calls of this machine have ids above this number."""
+HINT_OVERHEAD_BYTES = 300
+"""Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
+PAUSE_S = 0.002
+"""Pause between two calls to one target."""
+RETRY_S = 1.0
+"""Pause after a failed call, or after a target refused a hint because its ring differs for now."""
+CALL_TIMEOUT_S = 2.0
+LOOK_PERIOD_S = 1.0
+"""Interval at which hints of unreachable targets are checked for expiry."""
+SWEEP_HINTS_MAX = 500
+"""Limit of hints of one target that are checked for expiry at once."""
+
+
+class _Hint(NamedTuple):
+    """A record, and the start of its `hint_window`."""
+
+    record: bytes
+    from_s: float
+    """In monotonic seconds."""
+
+
+class _Target:
+    """The hints for one member."""
+
+    def __init__(self) -> None:
+        self.hints: OrderedDict[bytes, _Hint] = OrderedDict()
+        """Key -> hint, in the order of sending."""
+        self.bytes = 0
+        self.call_id = 0
+        """Id of the call in flight; 0 without one."""
+        self.sent: tuple[tuple[bytes, _Hint], ...] = ()
+        """The hints in that call."""
+        self.due_s = -inf
+        """Monotonic second of the next step. While a call is in flight, it is the call's timeout."""
+        self.is_unreachable = False
+        """Whether the member could not be reached at the last step. If so, it is checked at each step of any target."""
+
+
+class Hints:
+    """The hints of one node."""
+
+    def __init__(
+        self, settings: Settings, take: Callable[[bytes, bytes, Instant], object], lend: Callable[[int], None]
+    ) -> None:
+        """Create an empty set of hints.
+
+        `take` stores a record in this node's own replica, if this node has become an owner itself. `lend` makes room
+        for that many bytes in the store, or returns them if the number is negative.
+        """
+        self.counts = dict.fromkeys(("queued", "delivered", "redirected", "expired", "dropped"), 0)
+        """Hints queued since the start, and how they ended."""
+        self._id = settings.id
+        self._take = take
+        self._lend = lend
+        shares = memory_shares(settings)
+        self._bytes_max = shares.hints
+        self._bytes_of_target_max = shares.hints_of_target
+        self._window_s = settings.hint_window
+        self._targets: dict[NodeId, _Target] = {}
+        self.pending_bytes = 0
+        """Memory of all hints."""
+        self._call_ids = count(CALL_ID_MIN + 1)
+
+    @property
+    def pending(self) -> int:
+        """Number of hints kept now."""
+        return sum(len(target.hints) for target in self._targets.values())
+
+    def targets_of(self, key: bytes) -> tuple[NodeId, ...]:
+        """Return the members with a hint for this key."""
+        return tuple(node_id for node_id, target in self._targets.items() if key in target.hints)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work; -inf for now."""
+        return min((target.due_s for target in self._targets.values()), default=inf)
+
+    def check_invariants(self) -> None:
+        """Assert the invariants that hold between any two events, for tests and the simulator."""
+        queued, *ends = self.counts.values()
+        assert queued == sum(ends) + self.pending, "hints are out of balance"
+        kept = [(key, hint) for target in self._targets.values() for key, hint in target.hints.items()]
+        assert self.pending_bytes == sum(_size(key, hint.record) for key, hint in kept) <= self._bytes_max
+        assert all(target.hints for target in self._targets.values())
+
+    # --- keep -----------------------------------------------------------------------------------------
+
+    def keep(self, node_id: NodeId, key: bytes, record: bytes, from_s: float) -> bool:
+        """Keep a record for a member. Return False if there is no room.
+
+        `from_s` is the monotonic second at which `hint_window` starts.
+        """
+        target = self._targets.get(node_id) or _Target()
+        standing = target.hints.get(key)
+        if standing is not None and record_version(standing.record) >= record_version(record):
+            return True
+        self.counts["queued"] += standing is None
+        grown = _size(key, record) - (_size(key, standing.record) if standing is not None else 0)
+        if target.bytes + grown > self._bytes_of_target_max or self.pending_bytes + grown > self._bytes_max:
+            self.counts["dropped"] += 1
+            if standing is not None:
+                self._remove(node_id, key)  # The older hint is useless without the newer one.
+            return False
+        self._targets[node_id] = target
+        target.hints[key] = _Hint(record, from_s)
+        self._count(target, grown)
+        return True
+
+    def _remove(self, node_id: NodeId, key: bytes) -> _Hint:
+        target = self._targets[node_id]
+        hint = target.hints.pop(key)
+        self._count(target, -_size(key, hint.record))
+        if not target.hints:
+            del self._targets[node_id]
+        return hint
+
+    def _count(self, target: _Target, growth_bytes: int) -> None:
+        target.bytes += growth_bytes
+        self.pending_bytes += growth_bytes
+        self._lend(growth_bytes)
+
+    # --- send -----------------------------------------------------------------------------------------
+
+    def poll(self, ring: Ring, routable: Container[NodeId], now: Instant) -> list[Effect]:
+        """Send the next page to each reachable target, and remove expired hints."""
+        if now.monotonic_s < self.deadline():
+            return []
+        members = {member.id for member in ring.members}
+        for node_id, target in list(self._targets.items()):
+            if not target.call_id or now.monotonic_s >= target.due_s:
+                target.call_id = 0
+                self._expire(node_id, target, now)
+                if members and node_id not in members:
+                    target.due_s, target.is_unreachable = now.monotonic_s + PAUSE_S, False
+                    for key in list(islice(target.hints, HINT_PAGE_CALLS_MAX)):
+                        self._redirect(node_id, key, ring, now)
+        # A redirected hint goes to members only. It may push out the last hint of a member, so members come afterwards.
+        effects: list[Effect] = []
+        for node_id, target in self._targets.items():
+            if now.monotonic_s >= target.due_s or target.is_unreachable:
+                target.is_unreachable = node_id not in routable
+                if target.is_unreachable:
+                    target.due_s = now.monotonic_s + LOOK_PERIOD_S
+                else:
+                    effects.append(self._send(node_id, target, now))
+        return effects
+
+    def _expire(self, node_id: NodeId, target: _Target, now: Instant) -> None:
+        for key in list(islice(target.hints, SWEEP_HINTS_MAX)):
+            hint = target.hints[key]
+            is_old = hint.from_s + self._window_s <= now.monotonic_s
+            if is_old or 0 < record_expires_unix_ms(hint.record) <= now.unix_ms:
+                self.counts["expired"] += 1
+                self._remove(node_id, key)
+
+    def _send(self, node_id: NodeId, target: _Target, now: Instant) -> SendPeer:
+        page: list[tuple[bytes, _Hint]] = []
+        size = 0
+        for key, hint in islice(target.hints.items(), HINT_PAGE_CALLS_MAX):
+            size += len(key) + len(hint.record)
+            if page and size > HINT_PAGE_BYTES_MAX:
+                break
+            page.append((key, hint))
+        due_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(sum(len(hint.record) for _, hint in page))
+        target.call_id, target.sent, target.due_s = next(self._call_ids), tuple(page), due_s
+        calls = tuple((int(Operation.REPAIR), (key, hint.record)) for key, hint in page)
+        return SendPeer(node_id, target.call_id, Operation.MANY, calls, due_s)
+
+    def on_answered(self, event: PeerAnswered, ring: Ring, now: Instant) -> None:
+        """Handle the answer for each hint of a page. Without a valid answer, keep the hints and retry later."""
+        called = next((item for item in self._targets.items() if item[1].call_id == event.call_id), None)
+        if called is None:
+            return
+        node_id, target = called
+        if event.status != Status.OK or len(event.payload) != len(target.sent):
+            target.call_id, target.due_s = 0, now.monotonic_s + RETRY_S
+            return
+        target.call_id, target.due_s = 0, now.monotonic_s + PAUSE_S
+        for (key, hint), answer in zip(target.sent, event.payload, strict=True):
+            if target.hints.get(key) is not hint:
+                continue  # A newer hint replaced this one meanwhile, or it expired.
+            match answer:
+                case (Status.OK | Status.TOO_LARGE | Status.BAD_REQUEST, _):
+                    self.counts["delivered"] += 1
+                    self._remove(node_id, key)
+                case (Status.OTHER_RING, _) if node_id not in ring.owners(key_slot(key)):
+                    self._redirect(node_id, key, ring, now)
+                case _:  # The refusal is temporary, for example while a clock differs. The other hints go first.
+                    target.hints.move_to_end(key)
+                    target.due_s = now.monotonic_s + RETRY_S
+
+    def _redirect(self, node_id: NodeId, key: bytes, ring: Ring, now: Instant) -> None:
+        """Keep a hint for the current owners instead. If this node is one of them, its replica takes the record."""
+        record, from_s = self._remove(node_id, key)
+        self.counts["redirected"] += 1
+        for owner in ring.owners(key_slot(key)):
+            if owner == self._id:
+                self._take(key, record, now)
+            elif owner != node_id:
+                self.keep(owner, key, record, from_s)
+
+
+def _size(key: bytes, record: bytes) -> int:
+    return len(key) + len(record) + HINT_OVERHEAD_BYTES

@@ -1,0 +1,285 @@
+"""Transfer: copy slots from one owner to another, without the records that the receiver already has.
+
+Two modules use transfers. `zephyr.replication.repair.catch_up` fetches the slots of a new owner, and
+`zephyr.replication.repair.anti_entropy` fetches slots that differ between two owners. They choose the slots and the
+source. This module divides a slot into pages, and selects the records to fetch.
+
+If the receiver has no entries in a slot, the source sends the records at once. Otherwise the source first sends the
+versions, and the receiver then fetches the newer records. The same pages therefore suit a new owner, a member that was
+away, and two owners that differ in one key.
+
+    PULL request   (slots, 2 bytes each; for each of them a byte: 1 if the caller has entries in it;
+                    the mark of the last page, or empty)
+    reply          (pairs of key and record, or key and version; number of slots that are complete; a mark, where the
+                    next slot goes on; the version of the source's ring; ghosts, 26 bytes each: slot, hash of the key,
+                    version)
+    FETCH request  (keys)
+    reply          (pairs of key and record; number of the keys that are complete)
+
+Ghosts are copied, too, because another owner may have missed the value that expired or was evicted, and may have an
+older one. They follow the pairs of their slot, and complete it.
+
+The source lists the keys of a slot once if the slot needs several pages, and all pages follow that list. Later writes
+need no place in it, because they go to every owner anyway. If the source has forgotten the list, it restarts the slot
+with a new one.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import OrderedDict
+from collections.abc import Callable, Collection
+from itertools import count, groupby, islice
+from operator import itemgetter
+from typing import Annotated, Any
+
+from msgspec import Meta, ValidationError
+
+from zephyr.config import SLOTS
+from zephyr.protocol.events import CONTROL_CALL_ID_MIN, PeerAnswered
+from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX
+from zephyr.protocol.model import NO_RING, Instant, RingVersion
+from zephyr.protocol.peer import Key, Operation, Status, checked
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import VERSION_BYTES, HybridLogicalClock, record_is_valid, record_version
+from zephyr.store.store import GHOSTS_OF_SLOT_MAX, Store
+
+CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61)
+"""The calls of both modules have ids above this number."""
+CALL_TIMEOUT_S = 2.0
+RETRY_S = 0.5
+"""Pause after a call that failed."""
+LOOKED_MAX = 1000
+"""Limit of keys examined for one page. Keys whose entries were removed meanwhile add nothing to it."""
+LISTS_MAX = 256
+"""Limit of slots with a kept list of keys. Each member that fetches needs one list."""
+
+_GHOST = struct.Struct(f">HQ{VERSION_BYTES}s")
+_MARK = struct.Struct(">QI")
+"""The mark of a page: the number of the list, and the position in it."""
+assert GHOSTS_OF_SLOT_MAX * _GHOST.size <= PULL_PAGE_BYTES_MAX, "the ghosts of a slot fit into one page"
+
+_Pairs = tuple[tuple[Key, Annotated[bytes, Meta(min_length=VERSION_BYTES)]], ...]
+"""Pairs of key and record, or key and version."""
+_Number = Annotated[int, Meta(ge=0)]
+_PULL_ARGUMENTS = tuple[bytes, bytes, bytes]
+_PULL_REPLY = tuple[_Pairs, _Number, bytes, bytes, Annotated[bytes, Meta(max_length=PULL_PAGE_BYTES_MAX)]]
+_FETCH_ARGUMENTS = Annotated[tuple[Key, ...], Meta(min_length=1, max_length=PULL_PAGE_KEYS_MAX)]
+_FETCH_REPLY = tuple[_Pairs, _Number]
+
+_NOTHING_BEGUN: tuple[tuple[int, ...], bytes, bytes] = (), b"", b""
+
+
+def pack_slots(slots: Collection[int]) -> bytes:
+    """Return slots as 2 bytes each."""
+    return struct.pack(f">{len(slots)}H", *slots)
+
+
+def unpack_slots(packed: bytes) -> tuple[int, ...]:
+    """Return the slots that `pack_slots` packed. Raises ValidationError."""
+    slots = struct.unpack(f">{len(packed) // 2}H", packed[: len(packed) & ~1])
+    if len(packed) % 2 or max(slots, default=0) >= SLOTS:
+        raise ValidationError("slots")
+    return slots
+
+
+class TransferContext:
+    """State that all transfers of one node share: the store, counts, ids for calls, and lists for other members."""
+
+    def __init__(self, store: Store, clock: HybridLogicalClock) -> None:
+        self.store = store
+        self.clock = clock
+        self.call_ids = count(CALL_ID_MIN + 1)
+        self.records_taken = self.bytes_taken = 0
+        self._lists: OrderedDict[int, tuple[int, list[bytes]]] = OrderedDict()
+        """Number of the list -> (slot, its keys when the first page was filled)."""
+        self._numbers = count(1)
+
+    def take(self, slot: int, key: bytes, record: bytes, now: Instant, *, is_refetch: bool) -> None:
+        """Store a record of another owner, if it is newer. For `is_refetch`, see `Transfer`."""
+        if not self.clock.observe(record_version(record), now.unix_ms):
+            return  # The version is too far ahead, and is refused as in a write.
+        unix_ms = self.clock.now_unix_ms(now.unix_ms)
+        if self.store.apply(slot, key, record, unix_ms, cold=True, fetched=is_refetch).applied:
+            self.records_taken += 1
+            self.bytes_taken += len(key) + len(record)
+
+    # --- answers to peers -----------------------------------------------------------------------------
+
+    def serve_pull(
+        self, arguments: tuple[Any, ...], version: RingVersion, has_ghosts: Callable[[int], bool]
+    ) -> tuple[int, tuple[Any, ...]]:
+        """Answer a peer with a page, as (status, payload). Raises ValidationError.
+
+        `version` is the version of this node's ring. `has_ghosts` returns whether the ghosts of a slot count, even if
+        this node has no entries there.
+        """
+        packed, held, mark = checked(arguments, _PULL_ARGUMENTS)
+        slots = unpack_slots(packed)
+        if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
+            raise ValidationError("slots, whether they are empty, and a mark")
+        page = _Page()
+        done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
+        return Status.OK, (tuple(page.pairs), done, next_mark, version, bytes(page.ghosts))
+
+    def _fill(
+        self, page: _Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
+    ) -> tuple[int, bytes]:
+        """Fill a page. Return the number of complete slots, and the mark for the next page."""
+        number, first = _MARK.unpack(mark) if mark else (0, 0)
+        looked = 0
+        is_blank = self.store.is_blank
+        for done, slot in enumerate(slots):
+            if done and is_blank(slot):
+                continue
+            listed = self._lists.pop(number, None) if done == 0 else None
+            keys, first = (listed[1], first) if listed and listed[0] == slot else (self.store.keys(slot), 0)
+            for index in range(first, len(keys)):
+                record = self.store.stored(slot, keys[index])
+                looked += 1
+                is_taken = not record or page.takes(keys[index], record_version(record) if held[done] else record)
+                if looked > LOOKED_MAX or not is_taken:
+                    return done, self._remember(slot, keys, index + is_taken)
+            ghosts = self.store.slot_ghosts(slot)
+            if ghosts and (keys or has_ghosts(slot)):
+                if not page.has_room(len(ghosts) * _GHOST.size):
+                    return done, self._remember(slot, keys, len(keys))
+                page.ghosts += b"".join([_GHOST.pack(slot, *ghost) for ghost in ghosts.items()])
+        return len(slots), b""
+
+    def _remember(self, slot: int, keys: list[bytes], index: int) -> bytes:
+        """Keep the list of a slot that needs another page, and return the mark for that page."""
+        number = next(self._numbers)
+        self._lists[number] = slot, keys
+        if len(self._lists) > LISTS_MAX:
+            self._lists.popitem(last=False)
+        return _MARK.pack(number, index)
+
+    def serve_fetch(self, arguments: tuple[Any, ...]) -> tuple[int, tuple[Any, ...]]:
+        """Answer a peer with the records of some keys, as (status, payload). Raises ValidationError."""
+        keys = checked(arguments, _FETCH_ARGUMENTS)
+        page, done = _Page(), 0
+        for key in keys:
+            record = self.store.stored(key_slot(key), key)
+            if record and not page.takes(key, record):
+                break
+            done += 1
+        return Status.OK, (tuple(page.pairs), done)
+
+
+class Transfer:
+    """Fetches slots from one member: send `request`, and pass the answer to `take`, until no slots are left."""
+
+    def __init__(self, transfers: TransferContext, owns: Callable[[int], bool], *, is_refetch: bool) -> None:
+        """Start without slots.
+
+        `owns` returns whether this node accepts records of a slot. With `is_refetch`, this node fetches the slots as a
+        new owner, and also accepts records that it has expired or evicted itself.
+        """
+        self.slots: OrderedDict[int, None] = OrderedDict()
+        """Slots to fetch, in the order of the requests."""
+        self.version = NO_RING
+        """Version of the member's ring at the last page."""
+        self._transfers = transfers
+        self._owns = owns
+        self._is_refetch = is_refetch
+        self._asked: tuple[int, ...] = ()
+        """The slots in the current page."""
+        self._held = b""
+        """One byte for each of these slots: whether this node had entries in it at its first page."""
+        self._done = 0
+        """Number of these slots that are complete once their missing records have arrived."""
+        self.lacking: list[bytes] = []
+        """Keys of that page whose records must still be fetched."""
+        self._begun = _NOTHING_BEGUN
+        """The slot that continues on the next page, its byte of `_held`, and the mark where the source goes on."""
+
+    def request(self) -> tuple[Operation, tuple[Any, ...]]:
+        """Return the next request."""
+        if self.lacking:
+            return Operation.FETCH, tuple(self.lacking[:PULL_PAGE_KEYS_MAX])
+        store = self._transfers.store
+        self._asked = tuple(islice(self.slots, PULL_PAGE_SLOTS_MAX))
+        # The slot may have been removed from the transfer since its last page.
+        begun, first, mark = self._begun if self._begun[0] == self._asked[:1] else _NOTHING_BEGUN
+        is_full, held = store.is_nearly_full, {*store.occupied_slots()}
+        self._held = first + bytes([is_full or slot in held for slot in self._asked[len(begun) :]])
+        return Operation.PULL, (pack_slots(self._asked), self._held, mark)
+
+    def take(self, event: PeerAnswered, now: Instant) -> bool:
+        """Store an answer. Return whether the page is complete; the caller then calls `complete` or `restart`.
+
+        Raises ValidationError for a malformed answer.
+        """
+        if event.status != Status.OK:
+            raise ValidationError("not ok")
+        (self._take_records if self.lacking else self._take_page)(event.payload, now)
+        return not self.lacking
+
+    def _take_records(self, payload: tuple[Any, ...], now: Instant) -> None:
+        pairs, done = checked(payload, _FETCH_REPLY)
+        if not 0 < done <= len(self.lacking):
+            raise ValidationError("keys")
+        self._take_pairs(pairs, now)
+        del self.lacking[:done]
+
+    def _take_page(self, payload: tuple[Any, ...], now: Instant) -> None:
+        pairs, done, mark, version, packed_ghosts = checked(payload, _PULL_REPLY)
+        if done > len(self._asked) or len(packed_ghosts) % _GHOST.size:
+            raise ValidationError("slots or ghosts")
+        self._take_pairs(pairs, now)
+        self._done, self.version = done, version
+        self._begun = self._asked[done : done + 1], self._held[done : done + 1], mark
+        asked, observe = {*self._asked}, self._transfers.clock.observe
+        for slot, ghosts in groupby(_GHOST.iter_unpack(packed_ghosts), itemgetter(0)):
+            if slot in asked and self._owns(slot):
+                trusted = {key_hash: found for _, key_hash, found in ghosts if observe(found, now.unix_ms)}
+                self._transfers.store.remember_ghosts(slot, trusted)
+
+    def _take_pairs(self, pairs: _Pairs, now: Instant) -> None:
+        """Store records, and note the keys of newer versions."""
+        if not all(len(found) == VERSION_BYTES or record_is_valid(found) for _, found in pairs):
+            raise ValidationError("record")
+        store, asked = self._transfers.store, {*self._asked}
+        for key, found in pairs:
+            slot = key_slot(key)
+            if slot not in asked or not self._owns(slot):
+                continue
+            if len(found) > VERSION_BYTES:
+                self._transfers.take(slot, key, found, now, is_refetch=self._is_refetch)
+            elif store.lacks(slot, key, found, fetched=self._is_refetch):
+                self.lacking.append(key)
+            elif store.is_nearly_full:
+                store.refuse(slot, key, found)
+
+    def complete(self) -> None:
+        """End the page. Its complete slots need no other one."""
+        for slot in self._asked[: self._done]:
+            self.slots.pop(slot, None)
+
+    def restart(self) -> None:
+        """Restart the first slot, because its last page is invalid, or the store has lost the records."""
+        self._begun = _NOTHING_BEGUN
+        self.lacking.clear()
+
+
+class _Page:
+    """A page that is being filled. It accepts items up to its limits, and a first item of any size."""
+
+    def __init__(self) -> None:
+        self.pairs: list[tuple[bytes, bytes]] = []
+        self.ghosts = bytearray()
+        self._size_bytes = 0
+
+    def takes(self, key: bytes, found: bytes) -> bool:
+        if len(self.pairs) >= PULL_PAGE_KEYS_MAX or not self.has_room(len(key) + len(found)):
+            return False
+        self.pairs.append((key, found))
+        return True
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether an item fits, and count it if it does."""
+        if self._size_bytes and self._size_bytes + size_bytes > PULL_PAGE_BYTES_MAX:
+            return False
+        self._size_bytes += size_bytes
+        return True

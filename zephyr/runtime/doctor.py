@@ -1,0 +1,210 @@
+"""Checks of this machine for `zephyr doctor`: would a node with these settings work here, and if not, what to change.
+
+Each check is a function that yields findings. It does what a node does at its start: binds the ports, chooses the
+address to announce, asks etcd for a lease, and looks up the seeds. A check changes nothing permanently.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ctypes
+import errno
+import random
+import resource
+import socket
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Literal, NamedTuple
+
+from zephyr.api.http.server import LISTEN_BACKLOG
+from zephyr.config import LISTENERS, Settings, parse_address
+from zephyr.errors import ConfigError
+from zephyr.etcd.client import EtcdClient
+from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
+from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
+from zephyr.runtime.runtime import FILES_BESIDE_CLIENTS, read_keyring
+from zephyr.system.addresses import announce, open_socket, preferred
+from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
+from zephyr.system.clock import monotonic_s
+from zephyr.system.dns import Resolver, resolve_seeds
+
+CONNECT_MAX_S = 1.0
+"""Longest wait for a connection to a seed."""
+CLOCK_UNSYNCHRONISED = 5
+"""Result of adjtimex(2) when the clock is not synchronised: TIME_ERROR."""
+TIMEX_BYTES = 256
+"""Size of the buffer for adjtimex(2), larger than the structure that it fills. Its first number, 0, changes nothing."""
+
+
+class Finding(NamedTuple):
+    """Result of one check, with advice where something is wrong."""
+
+    check: str
+    result: Literal["ok", "warning", "failed"]
+    found: str
+    advice: str = ""
+
+
+async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIterator[Finding]:
+
+    for name in LISTENERS:
+        address = getattr(settings, name)
+        host, port = parse_address(address)
+        kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM) if name == "gossip" else (socket.SOCK_STREAM,)
+        try:
+            for kind in kinds:
+                open_socket(kind, preferred(await Resolver().addresses(host)), port).close()
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                advice = "set --host to an address of this machine, or use a port above 1023"
+                yield Finding("ports", "failed", f"--{name} {address}: {error.strerror or error}", advice)
+            elif await asyncio.to_thread(is_running):
+                yield Finding("ports", "ok", f"--{name} {address} is used by the node that runs here")
+            else:
+                advice = f"`ss -lnptu 'sport = :{port}'` names the program; end it, or set another --{name}"
+                yield Finding("ports", "failed", f"--{name} {address} is taken by another program", advice)
+        else:
+            yield Finding("ports", "ok", f"--{name} {address} is free")
+
+
+async def _address(settings: Settings) -> AsyncIterator[Finding]:
+
+    try:
+        announced = await announce(settings, {name: getattr(settings, name) for name in LISTENERS})
+    except ConfigError as error:
+        yield Finding("address", "failed", str(error), "see the table of addresses in docs/cli.md")
+        return
+    yield Finding("address", "ok", f"other nodes get the address {announced['peer']}, and clients {announced['http']}")
+
+
+def _clock(_settings: Settings) -> Iterator[Finding]:
+    if not sys.platform.startswith("linux"):
+        return
+    state = ctypes.CDLL(None).adjtimex(ctypes.create_string_buffer(TIMEX_BYTES))
+    if state == CLOCK_UNSYNCHRONISED:
+        advice = "start a time service, such as chrony: a node whose clock is 250 ms off refuses writes"
+        yield Finding("clock", "warning", "no time service keeps this machine's clock right", advice)
+    elif state >= 0:
+        yield Finding("clock", "ok", "a time service keeps this machine's clock right")
+
+
+async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
+
+    for endpoint in settings.etcd:
+        events: asyncio.Queue[EtcdEvent] = asyncio.Queue()
+        client = EtcdClient(replace(settings, etcd=(endpoint,)), b"", b"", events.put_nowait, random.Random())  # noqa: S311
+        began_s = monotonic_s()
+        client.execute(GrantLease(settings.lease_ttl_s))
+        event = await events.get()
+        took_ms = (monotonic_s() - began_s) * 1000
+        if isinstance(event, LeaseGranted):
+            client.execute(RevokeLease(event.lease_id))
+            await events.get()
+            yield Finding("etcd", "ok", f"{endpoint} grants a lease, in {took_ms:.0f} ms")
+        elif isinstance(event, EtcdCallFailed):
+            advice = "start etcd, open its port for this machine, or correct --etcd; --etcd none runs on gossip alone"
+            if settings.etcd_tls:
+                advice = f"TLS is on: for a plain etcd, drop https://, --etcd-ca and --etcd-cert. Otherwise {advice}"
+            yield Finding("etcd", "failed", event.reason, advice)
+        await client.close()
+
+
+async def _seeds(settings: Settings) -> AsyncIterator[Finding]:
+
+    for seed in settings.join:
+        resolved = await resolve_seeds([seed], Resolver())
+        for failure in resolved.failures:
+            yield Finding("seeds", "failed", failure, "correct --join, or check the name servers in /etc/resolv.conf")
+        if not resolved.addresses:
+            continue
+        answering = await asyncio.gather(*map(_accepts, resolved.addresses))
+        found = f"{sum(answering)} of {len(answering)} addresses of {seed} accept a connection"
+        if any(answering):
+            yield Finding("seeds", "ok", found)
+        else:
+            advice = (
+                "expected for the first node of a cluster; else open the gossip port for TCP and UDP between all nodes"
+            )
+            yield Finding("seeds", "warning", found, advice)
+
+
+async def _accepts(address: str) -> bool:
+    host, port = parse_address(address)
+    try:
+        async with asyncio.timeout(CONNECT_MAX_S):
+            _, writer = await asyncio.open_connection(host, port)
+    except (OSError, TimeoutError):
+        return False
+    writer.close()
+    return True
+
+
+def _keyring(settings: Settings) -> Iterator[Finding]:
+    try:
+        if read_keyring(settings):
+            yield Finding("keyring", "ok", f"{settings.gossip_keyring} holds valid keys")
+    except ConfigError as error:
+        advice = "copy the cluster's key file here; for a new cluster, create one with `openssl rand -base64 32`"
+        yield Finding("keyring", "failed", str(error), advice)
+
+
+def _files(settings: Settings) -> Iterator[Finding]:
+
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    needed = settings.connections_max + FILES_BESIDE_CLIENTS
+    if hard != resource.RLIM_INFINITY and hard < needed:
+        advice = f"raise it (`ulimit -Hn {needed}`, LimitNOFILE=, Compose's ulimits), or lower --connections-max"
+        yield Finding("files", "warning", f"this process may open {hard} files, but it needs {needed}", advice)
+    else:
+        yield Finding("files", "ok", f"this process may open the {needed} files that it needs")
+
+
+def _buffers(_settings: Settings) -> Iterator[Finding]:
+
+    for name, wanted, why in (
+        ("net.core.rmem_max", RECEIVE_BUFFER_BYTES, "gossip packets can get lost while a large cluster is busy"),
+        ("net.core.somaxconn", LISTEN_BACKLOG, "connections are refused when many clients connect at once"),
+    ):
+        with contextlib.suppress(OSError, ValueError):  # A container may not show the file.
+            value = int(Path("/proc/sys", name.replace(".", "/")).read_text())
+            if value < wanted:
+                yield Finding("kernel", "warning", f"{name} is {value}: {why}", f"`sysctl -w {name}={wanted}`")
+            else:
+                yield Finding("kernel", "ok", f"{name} is {value}")
+
+
+def _memory(settings: Settings) -> Iterator[Finding]:
+    limit, needed = process_limit_bytes(), PROCESS_BYTES + settings.memory / CONTAINER_SHARE
+    found = f"--memory {settings.memory >> 20}MiB needs {needed / (1 << 20):.0f} MiB of the available {limit >> 20} MiB"
+    if needed > limit * 1.01:  # The default of --memory needs exactly this share, except for rounding.
+        fitting = max(0, int((limit - PROCESS_BYTES) * CONTAINER_SHARE)) >> 20
+        advice = f"lower --memory to {fitting}MiB or raise the limit; else the system will end the node"
+        yield Finding("memory", "failed", found, advice)
+    else:
+        yield Finding("memory", "ok", found)
+
+
+def _processor(_settings: Settings) -> Iterator[Finding]:
+    with contextlib.suppress(OSError, ValueError):  # Only a container with a limit has this file.
+        quota, period = Path("/sys/fs/cgroup/cpu.max").read_text().split()
+        cores = int(quota) / int(period)
+        if cores < 1:
+            advice = "give it at least one core: with less, the node pauses again and again, and other nodes suspect it"
+            yield Finding("processor", "warning", f"this container may use {cores:g} of a core", advice)
+        else:
+            yield Finding("processor", "ok", f"this container may use {cores:g} cores")
+
+
+async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Finding]:
+    """Run all checks in turn: first those of the network, then those of the machine.
+
+    `is_running` tells whether a node with these settings runs here. Its ports are then not a fault.
+    """
+    found = [finding async for finding in _ports(settings, is_running)]
+    found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
+    found += _keyring(settings)
+    machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
+    return found + [finding for check in machine for finding in check(settings)]

@@ -1,0 +1,163 @@
+"""Several members on one machine, started by one command: `zephyr node --processes N`.
+
+A Python process uses only one core. This module therefore starts N processes. Each one is a full member with its own
+name and ports.
+
+Clients see one address. All members listen at the port of `--http`, and the kernel distributes the connections
+(`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the pages at `/debug`.
+
+The members form one zone, unless `--zone` names a larger one. A machine that dies therefore loses only one copy of a
+key, if there are at least as many machines as copies.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from typing import NoReturn
+
+import structlog
+
+from zephyr.config import (
+    LISTENERS,
+    LOOPBACK,
+    Settings,
+    format_address,
+    is_unspecified,
+    parse_address,
+    parse_setting,
+    validated,
+)
+from zephyr.errors import EXIT_CONFIG, EXIT_FAULT, ConfigError
+from zephyr.system import signals
+from zephyr.system.addresses import check_listener
+from zephyr.system.children import die_with_parent
+from zephyr.telemetry.log import configure_logging, log_file
+
+RESTART_PAUSE_S = 1.0
+"""Pause before a member that ended by itself is started again. It keeps its name, and so its place in the ring."""
+PORT_MAX = 65535
+SIGNALS = signals.SIGNALS
+"""Signals that this process forwards to every member."""
+
+
+def members_of(settings: Settings) -> list[Settings]:
+    """Return the settings of each member of this machine.
+
+    Raises ConfigError if the members cannot share the settings.
+    """
+    count = settings.processes
+    if settings.mapped:
+        raise ConfigError("--processes: --advertise maps ports, and each process has ports of its own")
+    hosts, firsts = {}, {}
+    for name in LISTENERS:
+        hosts[name], firsts[name] = parse_address(getattr(settings, name))
+        if not firsts[name]:
+            raise ConfigError(f"--processes: --{name} needs a port that stays, not port 0")
+    shared = firsts["http"]
+    firsts["http"] += 1
+    taken = {shared, *(first + number for first in firsts.values() for number in range(count))}
+    if len(taken) <= len(firsts) * count or max(taken) > PORT_MAX:
+        raise ConfigError(
+            f"--processes: {count} processes need {count} ports in a row from --peer and --gossip on, and "
+            f"{count + 1} from --http on"
+        )
+    seed = LOOPBACK if is_unspecified(hosts["gossip"]) else hosts["gossip"]
+    members = []
+    for number in range(count):
+        own = {name: format_address(hosts[name], first + number) for name, first in firsts.items()}
+        member = replace(
+            settings,
+            id=parse_setting("id", f"{settings.id}-{number + 1}"),
+            zone=settings.zone or settings.id,
+            memory=settings.memory // count,
+            join=(*settings.join, format_address(seed, firsts["gossip"])),
+            processes=1,
+            http=own["http"],
+            peer=own["peer"],
+            gossip=own["gossip"],
+        )
+        members.append(validated(member))
+    return members
+
+
+class Machine:
+    """The members of this machine. Each one is a child process."""
+
+    def __init__(self, settings: Settings, run: Callable[[Settings], int]) -> None:
+        """Prepare the members. Raises ConfigError.
+
+        `run` runs one member to its end, and returns its exit code.
+        """
+        self._members = members_of(settings)
+        # This check reports a port in use. Without it, another cluster of the same user would silently share the port.
+        check_listener(settings, "http")
+        self._settings = settings
+        self._run = run
+        self._running: dict[int, Settings] = {}
+        self._is_stopping = False
+
+    def run(self) -> int:
+        """Run until all members have ended. Return the first exit code that is not 0, or 0.
+
+        SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that ends by itself is started again. If its
+        settings cannot work, all members end instead.
+        """
+        configure_logging(self._settings, self._settings.id)
+        with signals.handled_by(self._pass_on):
+            for member in self._members:
+                self._start(member)
+            return self._supervise()
+
+    def _supervise(self) -> int:
+        exit_code = 0
+        while self._running:
+            pid, status = os.wait()
+            member, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
+            if member is None:  # Process 1 of a container inherits all orphans.
+                continue
+            if code == EXIT_CONFIG:
+                self._pass_on(signal.SIGTERM)
+            elif code and not self._is_stopping:
+                structlog.get_logger().error("member-exited", member=member.id, code=code, detail="restarting it")
+                time.sleep(RESTART_PAUSE_S)
+                self._start(member)
+                continue
+            exit_code = exit_code or max(code, 0)  # Below 0: a signal killed it.
+        return exit_code
+
+    def _pass_on(self, number: int) -> None:
+        self._is_stopping = self._is_stopping or number != signal.SIGHUP
+        for pid in self._running:
+            with contextlib.suppress(ProcessLookupError):  # The signal came just after `os.wait` had reaped it.
+                os.kill(pid, number)
+
+    def _start(self, member: Settings) -> None:
+        # A signal that arrived during the fork would not reach the new process.
+        with signals.deferred():
+            if not self._is_stopping:
+                pid = os.fork()
+                if pid == 0:
+                    self._be(member)
+                self._running[pid] = member
+
+    def _be(self, member: Settings) -> NoReturn:
+        """Run a member in this new process.
+
+        The process has its own session. Otherwise Ctrl-C would reach it twice: from the terminal and from its parent.
+        """
+        code = EXIT_FAULT
+        try:
+            os.setsid()
+            die_with_parent()
+            signals.begin_start()
+            code = self._run(member)
+        except Exception as error:  # noqa: BLE001  # `os._exit` would hide it
+            structlog.get_logger().critical("fault", member=member.id, exc_info=error)
+        finally:
+            log_file.drain()
+            os._exit(code)

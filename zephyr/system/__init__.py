@@ -1,0 +1,1 @@
+"""The operating system: addresses, DNS, clocks, signals, cgroups and child processes."""

@@ -1,0 +1,248 @@
+"""DNS lookups: the addresses of a seed, and the current address of a peer that is known by a host name.
+
+A `Resolver` decides which records it asks for, in which order it returns the addresses, and how long it waits. Its
+callers decide when they ask again and which address they contact.
+
+Invariants:
+
+- No lookup takes longer than `LOOKUP_TIMEOUT_S` or blocks the event loop. No lookup runs after `close` has returned.
+- No answer is older than its lookup, because this module has no cache.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ipaddress
+import socket
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+
+import aiodns
+import pycares
+
+from zephyr.config import format_address, parse_address
+from zephyr.protocol.events import SeedsResolved
+from zephyr.protocol.model import Address
+
+LOOKUP_TIMEOUT_S = 5.0
+"""Limit for all queries of one seed or name, so that an outage of DNS does not hold up the other seeds for longer."""
+QUERY_TIMEOUT_S = 1.0
+"""Limit for the first try of a query, with one server. c-ares waits longer in the next tries."""
+QUERY_TRIES = 3
+SEED_ADDRESSES_MAX = 256
+"""Limit of addresses for all seeds together. The largest ring has fewer members."""
+SRV_TARGETS_MAX = 64
+"""Limit of targets that are looked up for one SRV name. The targets with the best priority come first."""
+
+_ADDRESS_KINDS = ("A", "AAAA")
+
+
+def make_resolver() -> aiodns.DNSResolver:
+    """Make a resolver for the running event loop, with the name servers of the system."""
+    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
+
+
+class Resolver:
+    """DNS resolver without a cache: each call is a new lookup.
+
+    c-ares, which aiodns wraps, caches an answer for its time to live. Docker's answers live for ten minutes, and a
+    container may lose its address sooner. A c-ares resolver is therefore closed as soon as no lookup is under way.
+    """
+
+    def __init__(self, make: Callable[[], aiodns.DNSResolver] = make_resolver) -> None:
+        """Open nothing yet. `make` returns a new resolver for the running loop."""
+        self._make = make
+        self._resolver: aiodns.DNSResolver | None = None
+        self._lookups = 0
+
+    async def addresses(self, host: str) -> list[str]:
+        """Return the IP addresses of a host as every program on this machine sees them: /etc/hosts counts.
+
+        The list has at least one address, IPv4 or IPv6, and the best one to reach comes first (RFC 6724). An IP address
+        is returned unchanged. Raises OSError when the host has no address, or when no answer comes in time.
+        """
+        if is_literal(host):
+            return [host]
+        async with self._lookup(host) as resolver:
+            answer = await resolver.getaddrinfo(host, type=socket.SOCK_STREAM)
+        found = _distinct(node.addr[0].decode() for node in answer.nodes)
+        if not found:
+            raise OSError(None, f"no address of {host}")
+        return found
+
+    async def records(self, name: str) -> list[str]:
+        """Return the addresses of all A records of a name, then those of all AAAA records.
+
+        A name without such records is looked up as a host. Hosts come second because a container's /etc/hosts may list
+        the name of its service, but only with the container's own address. Raises OSError as `addresses` does.
+        """
+        if is_literal(name):
+            return [name]
+        answers: list[pycares.DNSResult | BaseException] = []
+        async with self._lookup(name) as resolver:
+            with suppress(aiodns.error.DNSError, UnicodeError):
+                first = await _search(resolver, name, _ADDRESS_KINDS)
+                # Both kinds come from the full name that answered, not from two domains of the search list.
+                queries = (resolver.query_dns(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
+                answers = [*await asyncio.gather(*queries, return_exceptions=True), first]
+        found = _distinct(
+            record.data.addr
+            for answer in answers
+            if isinstance(answer, pycares.DNSResult)
+            for record in answer.answer
+            if isinstance(record.data, pycares.ARecordData | pycares.AAAARecordData)
+        )
+        return found or await self.addresses(name)
+
+    async def services(self, name: str) -> list[tuple[str, int]]:
+        """Return (target, port) of each SRV record of a name: lowest priority first, then highest weight.
+
+        RFC 2782 lets clients choose among equal records at random, to spread the load. A joining node only needs one
+        target that answers, so this order is fixed. Raises OSError as `addresses` does.
+        """
+        async with self._lookup(name) as resolver:
+            result = await _search(resolver, name, ["SRV"])
+        services = [record.data for record in result.answer if isinstance(record.data, pycares.SRVRecordData)]
+        services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
+        # A single dot as the target means that the service does not exist (RFC 2782).
+        found = [(data.target.rstrip("."), data.port) for data in services if data.target.rstrip(".")]
+        if not found:
+            raise OSError(None, f"{name} names no service")
+        return found[:SRV_TARGETS_MAX]
+
+    async def close(self) -> None:
+        """End the lookups under way. Their callers get no answer."""
+        if self._resolver is not None:
+            await self._resolver.close()
+            self._resolver = None
+
+    @asynccontextmanager
+    async def _lookup(self, name: str) -> AsyncIterator[aiodns.DNSResolver]:
+        """Lend a resolver for one lookup, and turn its possible errors into OSError."""
+        resolver = self._resolver
+        if resolver is None:
+            resolver = self._resolver = self._make()
+        self._lookups += 1
+        try:
+            async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+                yield resolver
+        except TimeoutError:
+            raise OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s") from None
+        except (aiodns.error.DNSError, UnicodeError) as error:
+            raise OSError(None, f"no address of {name}, {str(error.args[-1]).lower()}") from None
+        except RuntimeError:  # pycares refuses the next query of a lookup that `close` has interrupted.
+            if resolver is self._resolver:
+                raise
+        finally:
+            is_interrupted = resolver is not self._resolver
+            self._lookups -= 1
+            if not self._lookups:
+                await self.close()
+        if is_interrupted:
+            raise OSError(None, f"no address of {name}, the resolver was closed")
+
+
+async def _search(resolver: aiodns.DNSResolver, name: str, kinds: Sequence[str]) -> pycares.DNSResult:
+    """Return the first answer with records, for the name itself or through the search list. Raises DNSError.
+
+    A name with a dot is probably complete, so it gets a head start, whatever `ndots` says.
+    """
+    queries = [resolver.query_dns(name, kind) for kind in kinds if "." in name]
+    try:
+        with suppress(aiodns.error.DNSError, TimeoutError):
+            async with asyncio.timeout(QUERY_TIMEOUT_S):
+                return await _first_answer(queries)
+        queries += [_query_search_list(resolver, name, kind) for kind in kinds]
+        return await _first_answer(queries)
+    finally:
+        for query in queries:
+            if not query.cancel():
+                query.exception()  # Otherwise asyncio logs it as never retrieved.
+
+
+async def _first_answer(queries: Iterable[asyncio.Future[pycares.DNSResult]]) -> pycares.DNSResult:
+    """Return the first result with records, or raise the last failure."""
+    failure: BaseException = aiodns.error.DNSError("no records")
+    pending = set(queries)
+    while pending:
+        done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+        for query in done:
+            if error := query.exception():
+                failure = error
+            elif query.result().answer:
+                return query.result()
+    raise failure
+
+
+def _query_search_list(resolver: aiodns.DNSResolver, name: str, kind: str) -> asyncio.Future[pycares.DNSResult]:
+    """Start c-ares' search, which aiodns does not wrap."""
+    answer: asyncio.Future[pycares.DNSResult]
+    answer, callback = resolver._get_future_callback()  # noqa: SLF001
+    try:
+        resolver._channel.search(name, aiodns.query_type_map[kind], callback=callback)  # noqa: SLF001
+    except pycares.AresError as error:
+        if not answer.done():
+            answer.set_exception(aiodns.error.DNSError(*error.args))
+    return answer
+
+
+async def resolve_seeds(seeds: Sequence[str], resolver: Resolver) -> SeedsResolved:
+    """Turn all seeds into gossip addresses at the same time, within two lookups' time.
+
+        HOST:PORT        the addresses of a host
+        dns:NAME:PORT    the addresses of all A and AAAA records
+        srv:NAME         the addresses of the targets of all SRV records
+
+    The addresses keep the order of the seeds and have no repetitions. There are at most `SEED_ADDRESSES_MAX`.
+    """
+    found = await asyncio.gather(*(_resolve(seed, resolver) for seed in seeds))
+    addresses = _distinct(address for part, _failure in found for address in part)
+    failures = tuple(failure for _part, failure in found if failure)
+    return SeedsResolved(tuple(addresses[:SEED_ADDRESSES_MAX]), failures)
+
+
+def is_literal(host: str) -> bool:
+    """Return whether `host` is an IP address and not a name."""
+    try:
+        ipaddress.ip_address(host)
+    except ValueError:
+        return False
+    return True
+
+
+async def _resolve(seed: str, resolver: Resolver) -> tuple[list[Address], str]:
+    """Return a seed's addresses, and one sentence about the failure when it has none."""
+    scheme, _, name = seed.partition(":")
+    try:
+        if scheme == "srv":
+            return await _resolve_services(name, resolver), ""
+        host, port = parse_address(name if scheme == "dns" else seed)
+        hosts = await (resolver.records(host) if scheme == "dns" else resolver.addresses(host))
+    except ValueError:
+        return [], f"seed {seed}: it is no HOST:PORT"
+    except OSError as error:
+        return [], f"seed {seed}: {error.args[-1]}"
+    return [format_address(host, port) for host in hosts], ""
+
+
+async def _resolve_services(name: str, resolver: Resolver) -> list[Address]:
+    services = await resolver.services(name)
+    lookups = (resolver.addresses(target) for target, _port in services)
+    found = await asyncio.gather(*lookups, return_exceptions=True)
+    addresses: list[Address] = []
+    refusal = OSError(None, f"no address of {name}")
+    for (_target, port), hosts in zip(services, found, strict=True):
+        if isinstance(hosts, OSError):
+            refusal = hosts
+        elif isinstance(hosts, BaseException):
+            raise hosts
+        else:
+            addresses.extend(format_address(host, port) for host in hosts)
+    if not addresses:
+        raise refusal
+    return addresses
+
+
+def _distinct(texts: Iterable[str]) -> list[str]:
+    """Drop repetitions and keep the order."""
+    return list(dict.fromkeys(texts))

@@ -1,0 +1,434 @@
+"""All metrics of a node. No other module uses the Prometheus client.
+
+`CATALOGUE` defines the meaning of each metric and its maximum number of series. docs/metrics.md is generated from it.
+
+A scrape reads the counts of all parts: the requests of clients, the node, its store and its peers. An unknown value is
+left out, so no metric shows an invented one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Any, NamedTuple, TypeAlias, get_args
+
+from prometheus_client import CollectorRegistry, ProcessCollector
+from prometheus_client.exposition import choose_encoder, generate_latest
+from prometheus_client.metrics_core import (
+    CounterMetricFamily,
+    GaugeMetricFamily,
+    HistogramMetricFamily,
+    Metric,
+    SummaryMetricFamily,
+)
+from prometheus_client.registry import Collector
+
+from zephyr import __version__
+from zephyr.config import MEMBERS_MAX
+from zephyr.node import Node
+from zephyr.protocol.gossip import GossipState
+from zephyr.protocol.limits import GHOST_BYTES, memory_shares
+from zephyr.protocol.model import Authority, ClusterView, Instant
+from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.system.cgroup import process_limit_bytes
+from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, RequestCounts
+
+FAILED_CODES = frozenset({500, 503, 504})
+"""Statuses that are shown before they occur. Prometheus ignores the first value of a new series, and would miss the
+first failures of an incident."""
+CODES_MAX = 32
+"""Limit of different statuses in this program's answers."""
+LAG_SAMPLES_MAX = 100
+"""Limit of stored samples of the event loop's lag. They cover ten seconds, and a scrape shows the highest one."""
+TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
+"""Prometheus' own format, which all scrapers can read."""
+MEMORY_LIMIT_BYTES = process_limit_bytes()
+VERDICT_AGREED = "agree"
+"""The verdict on a member without a disagreement between the witnesses."""
+
+# --- the catalogue --------------------------------------------------------------------------------------
+
+
+class Spec(NamedTuple):
+    """The definition of one metric."""
+
+    family: Any
+    """Its class in prometheus-client, which determines the type."""
+    text: str
+    labels: tuple[str, ...] = ()
+    series_max: int = 1
+    """Maximum number of series of one node."""
+
+
+def _gauge(text: str, *labels: str, series_max: int = 1) -> Spec:
+    return Spec(GaugeMetricFamily, text, labels, series_max)
+
+
+def _counter(text: str, *labels: str, series_max: int = 1) -> Spec:
+    return Spec(CounterMetricFamily, text, labels, series_max)
+
+
+def _summary(text: str, *labels: str, series_max: int = 1) -> Spec:
+    return Spec(SummaryMetricFamily, text, labels, series_max)
+
+
+def _histogram(text: str, *labels: str, series_max: int = 1) -> Spec:
+    return Spec(HistogramMetricFamily, text, labels, series_max)
+
+
+CATALOGUE: dict[str, dict[str, Spec]] = {
+    "Client requests": {
+        "zephyr_requests": _counter(
+            "Client requests, by operation and HTTP status.", "op", "code",
+            series_max=len(OPERATIONS) * CODES_MAX,
+        ),
+        "zephyr_request_duration_seconds": _histogram(
+            "Request latency, from headers received to response.", "op",
+            series_max=len(OPERATIONS) * (len(DURATION_BOUNDS_S) + 3),
+        ),
+        "zephyr_hits": _counter("Cache hits."),
+        "zephyr_misses": _counter("Cache misses."),
+        "zephyr_connections": _gauge("Open client connections."),
+        "zephyr_connections_closed": _counter(
+            "Client connections closed by this node, by cause.", "cause", series_max=16
+        ),
+        "zephyr_requests_in_flight": _gauge("Client requests waiting for peers."),
+        "zephyr_hedged_reads": _counter("Reads that asked one more replica because another was slow."),
+        "zephyr_unconfirmed": _counter(
+            "Requests delayed or rejected because this node's ownership was not confirmed."
+        ),
+        "zephyr_saturation_ratio": _gauge(
+            "Utilisation of each bounded resource. At 1, this node rejects requests.", "resource", series_max=8
+        ),
+    },
+    "Data and memory": {
+        "zephyr_store_items": _gauge("Live entries."),
+        "zephyr_store_bytes": _gauge("Memory of values, tombstones and hints."),
+        "zephyr_store_bytes_max": _gauge("Limit of `zephyr_store_bytes`."),
+        "zephyr_memory_bytes": _gauge("Memory by component; `ghosts` is an estimate.", "part", series_max=4),
+        "zephyr_memory_limit_bytes": _gauge(
+            "Memory available to this process: the container's limit, or the machine's memory."
+        ),
+        "zephyr_store_tombstones": _gauge("Tombstones of deleted keys."),
+        "zephyr_store_ghosts": _gauge("Ghosts: versions retained for expired and evicted entries."),
+        "zephyr_evictions": _counter("Entries evicted to free memory."),
+        "zephyr_hot_key_ratio": _gauge(
+            "Lower bound of the hottest key's share of accesses on this node. `GET /info` names the key."
+        ),
+        "zephyr_expired": _counter("Entries that expired."),
+    },
+    "Membership and the ring": {
+        "zephyr_build_info": _gauge("ZephyrCache version.", "version"),
+        "zephyr_node_info": _gauge("This node's id, cluster and zone.", "id", "cluster_name", "zone"),
+        "zephyr_ready": _gauge("1 while this node is ready for clients, else 0."),
+        "zephyr_ring_members": _gauge("Members that own data."),
+        "zephyr_ring_replicas": _gauge("Replication factor of the ring in use. It may differ from `--replicas`."),
+        "zephyr_ring_number": _gauge("Version of the ring record."),
+        "zephyr_ring_changes": _counter("Changes of slot ownership."),
+        "zephyr_other_ring": _counter("Peer requests rejected because of a ring mismatch."),
+        "zephyr_authority": _gauge(
+            "Membership authority: 1 for the current mode, else 0.", "mode", series_max=len(get_args(Authority))
+        ),
+        "zephyr_views_disagreeing_members": _gauge("Members on which gossip and etcd disagree."),
+        "zephyr_member_state": _gauge(
+            "Members, by gossip state.", "state", series_max=len(get_args(GossipState))
+        ),
+        "zephyr_detection_seconds": _summary(
+            "Time from a member's last heartbeat until this node declared it dead.", series_max=2
+        ),
+        "zephyr_clock_skew_seconds": _gauge(
+            "How far this node's clock is behind the median of its peers; negative if it is ahead."
+        ),
+        "zephyr_refused_stamps": _counter(
+            "Peer writes rejected because their version is too far ahead of this node's clock."
+        ),
+    },
+    "etcd": {
+        "zephyr_etcd_reachable": _gauge("1 while etcd is reachable, else 0."),
+        "zephyr_etcd_writable": _gauge("0 while etcd refuses to write: it is out of space, or read-only."),
+        "zephyr_etcd_lease_ttl_seconds": _gauge("Guaranteed remaining lifetime of this node's lease."),
+        "zephyr_etcd_call_seconds": _summary(
+            "Latency of completed etcd calls, by call and result.", "call", "result", series_max=32
+        ),
+        "zephyr_certificate_expires_timestamp_seconds": _gauge(
+            "Expiry of the etcd certificates last loaded, by the setting that names the file.", "setting",
+            series_max=2,
+        ),
+    },
+    "Replication": {
+        "zephyr_repair_pending_slots": _gauge(
+            "Slots that this node must still fetch from other replicas."
+        ),
+        "zephyr_repair_left_seconds": _gauge("Estimated time until those slots are fetched."),
+        "zephyr_repair_records": _counter("Records fetched from other owners."),
+        "zephyr_repair_bytes": _counter("Bytes of the records fetched from other owners."),
+        "zephyr_read_repairs": _counter(
+            "Records sent to replicas after a read found a missing or outdated entry there."
+        ),
+        "zephyr_compared_slots": _counter(
+            "Slots compared by anti-entropy, by result.", "result", series_max=2
+        ),
+        "zephyr_hints_pending": _gauge("Hints waiting for handoff."),
+        "zephyr_hints_pending_bytes": _gauge("Memory used by pending hints."),
+        "zephyr_hints": _counter(
+            "Hints, by event: queued = delivered + redirected + expired + dropped + pending.",
+            "event", series_max=5,
+        ),
+    },
+    "Peers": {
+        "zephyr_peer_requests": _counter(
+            "Requests to peers, by result: ok, or the cause of failure.", "result", series_max=8
+        ),
+        "zephyr_peer_latency_seconds": _summary(
+            "Latency of peer calls made for client requests, by peer.", "peer",
+            series_max=2 * (MEMBERS_MAX - 1),
+        ),
+        "zephyr_peer_unanswered": _counter(
+            "Client requests for which a peer failed to respond in time, by peer.", "peer",
+            series_max=MEMBERS_MAX - 1,
+        ),
+        "zephyr_peer_served": _counter(
+            "Requests from peers, served or past their deadline.", "result", series_max=2
+        ),
+        "zephyr_peer_connections": _counter(
+            "Peer connections opened, accepted, rejected or dropped.", "event", series_max=4
+        ),
+        "zephyr_peer_bytes": _counter("Peer traffic in bytes.", "direction", series_max=2),
+        "zephyr_peer_wire_errors": _counter(
+            "Peer connections dropped for protocol errors.", "cause", series_max=16
+        ),
+    },
+    "Gossip": {
+        "zephyr_gossip_health": _gauge(
+            "Local health: 0 is the best, 8 the worst. Intervals and timeouts are multiplied by this number plus 1."
+        ),
+        "zephyr_gossip_messages": _counter(
+            "Gossip messages, by type and direction.", "type", "direction", series_max=64
+        ),
+        "zephyr_gossip_dropped_packets": _counter(
+            "Gossip packets that were refused, by cause.", "cause", series_max=16
+        ),
+        "zephyr_gossip_send_errors": _counter(
+            "Gossip packets that could not be sent, by cause.", "cause", series_max=16
+        ),
+        "zephyr_gossip_streams": _counter(
+            "Gossip TCP streams, by result: completed, served, rejected at the limit, or timed out.", "result",
+            series_max=8,
+        ),
+        "zephyr_gossip_refutations": _counter("Accusations that this node had to refute."),
+        "zephyr_gossip_overflows": _counter(
+            "Items that gossip refused because of a limit, by limit.", "bound", series_max=16
+        ),
+        "zephyr_gossip_other_rings": _gauge("Live members whose last ack reported a different ring."),
+    },
+    "Process": {
+        "zephyr_log_errors": _counter("Failed attempts to write to the log. Lines may be lost."),
+        "zephyr_log_dropped_lines": _counter("Log lines that were lost because stderr was blocked or failed."),
+        "zephyr_event_loop_lag_seconds": _gauge("Worst lag of the event loop in the last ten seconds."),
+    },
+}  # fmt: skip
+"""All metrics by name, in the order of the documentation. Counters get the suffix `_total` in the output."""
+_SPECS = {name: spec for section in CATALOGUE.values() for name, spec in section.items()}
+
+Labels: TypeAlias = str | tuple[str, ...]
+Number: TypeAlias = float | tuple[Any, float]
+"""For a summary, (count, sum). For a histogram, (buckets, sum)."""
+Value: TypeAlias = Number | Mapping[Any, Number]
+"""The number of one metric, or its numbers by `Labels`."""
+
+
+def disagreements(view: ClusterView) -> int:
+    """Return the number of members on which the witnesses disagree."""
+    return sum(row.verdict != VERDICT_AGREED for row in view.members)
+
+
+class Metrics(Collector):
+    """The counters of this process, and access to the counters of its parts.
+
+    `node`, `now` and the functions are set when their sources exist. Until then, their metrics are left out.
+    """
+
+    def __init__(self) -> None:
+        self.node: Node | None = None
+        self.now: Callable[[], Instant] | None = None
+        self.sources: list[Callable[[], Mapping[str, Value]]] = []
+        """Functions of the adapters that return their counts by the name of the metric. Each scrape calls them."""
+        self.saturation: dict[str, Callable[[], float]] = {}
+        """Functions that return the fill level of each limited resource of the adapters, from 0 to 1."""
+        self.connections: Callable[[], int] | None = None
+        """Returns the number of clients' open connections."""
+        self.requests = RequestCounts()
+        self.connections_closed: Counter[str] = Counter()
+        """Clients' connections that this node closed, by cause."""
+        self._lags_s: deque[float] = deque(maxlen=LAG_SAMPLES_MAX)
+        self._registry = CollectorRegistry()
+        self._registry.register(self)
+        ProcessCollector(registry=self._registry)
+
+    def observe_event_loop_lag(self, lag_s: float) -> None:
+        """Record by how much the event loop woke a task too late."""
+        self._lags_s.append(lag_s)
+
+    @property
+    def event_loop_lag_s(self) -> float | None:
+        """The highest of the last lags. None before the first one."""
+        return max(self._lags_s, default=None)
+
+    # --- show ---------------------------------------------------------------------------------------
+
+    def exposition(self, accept: str = "") -> tuple[bytes, str]:
+        """Return all metrics and their content type, in the format for a scraper's Accept header."""
+        try:
+            encode, content_type = choose_encoder(accept)
+            return encode(self._registry), content_type
+        except (IndexError, TypeError, ValueError):  # prometheus-client raises these for a malformed header
+            return generate_latest(self._registry), TEXT_FORMAT
+
+    def describe(self) -> Iterable[Metric]:
+        """Return nothing, because the set of metrics depends on the data available at each scrape."""
+        return ()
+
+    def collect(self) -> Iterator[Metric]:
+        """Yield every number as a metric."""
+        for name, value in self._read():
+            yield _metric(name, value)
+
+    def _read(self) -> Iterator[tuple[str, Value]]:
+        """Yield the name and the value of each known metric."""
+        yield "zephyr_build_info", {__version__: 1}
+        yield "zephyr_memory_limit_bytes", MEMORY_LIMIT_BYTES
+        yield from _requests(self.requests)
+        yield "zephyr_connections_closed", self.connections_closed
+        if self.connections is not None:
+            yield "zephyr_connections", self.connections()
+        lag_s = self.event_loop_lag_s
+        if lag_s is not None:
+            yield "zephyr_event_loop_lag_seconds", lag_s
+        for source in self.sources:
+            yield from source().items()
+        saturation = {resource: share() for resource, share in self.saturation.items()}
+        if self.node is not None:
+            settings, coordinator, hints = self.node.settings, self.node.coordinator, self.node.hints
+            if self.connections is not None:
+                saturation["connections"] = self.connections() / settings.connections_max
+            saturation["requests"] = coordinator.requests.unanswered_count / REQUESTS_MAX
+            saturation["hints"] = hints.pending_bytes / memory_shares(settings).hints
+            yield from _data(self.node)
+            yield from _membership(self.node)
+            yield from _replication(self.node)
+            yield from _gossip(self.node)
+            if self.now is not None:
+                yield from _times(self.node, self.now())
+        yield "zephyr_saturation_ratio", saturation
+
+
+def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of clients' requests."""
+    yield (
+        "zephyr_requests",
+        {
+            (name, str(status)): count
+            for name, statuses in counts.statuses()
+            for status, count in enumerate(statuses)
+            if count or status in FAILED_CODES
+        },
+    )
+    yield "zephyr_request_duration_seconds", {name: (buckets, sum_s) for name, buckets, sum_s in counts.durations()}
+    yield "zephyr_hits", counts.hits
+    yield "zephyr_misses", counts.misses
+
+
+def _data(node: Node) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of this node's data and its memory."""
+    store = node.store
+    yield "zephyr_store_items", store.items
+    yield "zephyr_store_bytes", store.bytes_used
+    yield "zephyr_store_bytes_max", store.bytes_max
+    yield (
+        "zephyr_memory_bytes",
+        {
+            "values": store.bytes_used - store.tombstone_bytes - store.hint_bytes,
+            "tombstones": store.tombstone_bytes,
+            "hints": store.hint_bytes,
+            "ghosts": store.ghosts * GHOST_BYTES,
+        },
+    )
+    yield "zephyr_store_tombstones", store.tombstones
+    yield "zephyr_store_ghosts", store.ghosts
+    yield "zephyr_evictions", store.evictions
+    yield "zephyr_expired", store.expired
+    yield "zephyr_hot_key_ratio", sum(share for _, share in store.hot_keys.top(1))
+
+
+def _membership(node: Node) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of the ring, and of the source of the ring."""
+    view, settings, replica = node.view, node.settings, node.coordinator.replica
+    yield "zephyr_node_info", {(settings.id, settings.cluster, settings.zone): 1}
+    yield "zephyr_ready", int(not node.readiness())
+    yield "zephyr_ring_members", len(view.owners)
+    yield "zephyr_ring_replicas", node.ring.replicas
+    yield "zephyr_ring_number", view.number
+    yield "zephyr_ring_changes", node.ring_change_count
+    yield "zephyr_other_ring", replica.other_ring_count
+    yield "zephyr_authority", {mode: int(mode == view.authority) for mode in get_args(Authority)}
+    yield "zephyr_views_disagreeing_members", disagreements(view)
+    yield "zephyr_clock_skew_seconds", node.coordinator.skew.ms / 1000
+    yield "zephyr_refused_stamps", replica.refused_stamp_count
+    if node.etcd is not None:
+        yield "zephyr_etcd_reachable", int(node.etcd.reachable)
+        yield "zephyr_etcd_writable", int(not node.etcd.refusal)
+
+
+def _replication(node: Node) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of the modules that keep replicas in sync."""
+    hints, coordinator, catch_up = node.hints, node.coordinator, node.catch_up
+    yield "zephyr_requests_in_flight", coordinator.requests.unanswered_count
+    yield "zephyr_hedged_reads", coordinator.latencies.hedged_reads
+    yield "zephyr_unconfirmed", coordinator.replica.unconfirmed_count
+    yield "zephyr_peer_latency_seconds", coordinator.latencies.totals()
+    yield "zephyr_peer_unanswered", coordinator.latencies.unanswered
+    yield "zephyr_repair_pending_slots", catch_up.pending
+    yield "zephyr_repair_records", catch_up.transfers.records_taken
+    yield "zephyr_repair_bytes", catch_up.transfers.bytes_taken
+    yield "zephyr_read_repairs", coordinator.repaired_count
+    yield "zephyr_compared_slots", node.comparisons.counts
+    yield "zephyr_hints_pending", hints.pending
+    yield "zephyr_hints_pending_bytes", hints.pending_bytes
+    yield "zephyr_hints", hints.counts
+
+
+def _gossip(node: Node) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of gossip. The members include this node."""
+    swim = node.swim
+    states = Counter(record.state for record in swim.table.members.values())
+    states["left" if swim.is_leaving else "alive"] += 1
+    yield "zephyr_member_state", {state: states[state] for state in get_args(GossipState)}
+    yield "zephyr_detection_seconds", (swim.detections, swim.detections_s)
+    yield "zephyr_gossip_health", swim.health
+    yield "zephyr_gossip_refutations", swim.refutation_count
+    yield "zephyr_gossip_overflows", swim.overflows
+    other_rings = sum(record.ring_version not in (b"", swim.ring_version) for record in swim.table.live)
+    yield "zephyr_gossip_other_rings", other_rings
+
+
+def _times(node: Node, now: Instant) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of times in the future."""
+    deadline_s = None if node.etcd is None else node.etcd.lease_deadline_s
+    if deadline_s is not None:
+        yield "zephyr_etcd_lease_ttl_seconds", max(0.0, deadline_s - now.monotonic_s)
+    left_s = node.catch_up.seconds_left(now)
+    if left_s is not None:
+        yield "zephyr_repair_left_seconds", left_s
+
+
+def _metric(name: str, value: Value) -> Metric:
+    """Build a metric from the catalogue. Raises KeyError for an unknown name."""
+    spec = _SPECS[name]
+    metric = spec.family(name, spec.text, labels=spec.labels)
+    for labels, number in value.items() if isinstance(value, Mapping) else [((), value)]:
+        metric.add_metric((labels,) if isinstance(labels, str) else labels, *_parts(number))
+    return metric  # type: ignore[no-any-return]  # each family is one
+
+
+def _parts(number: Number) -> tuple[Any, ...]:
+    return number if isinstance(number, tuple) else (number,)

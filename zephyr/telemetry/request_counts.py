@@ -1,0 +1,87 @@
+"""Counts of clients' requests, by operation, status and duration.
+
+The request path only increments plain integers in lists, because a Counter and a Histogram of prometheus-client would
+cost ten times as much. `zephyr.telemetry.metrics` turns them into metrics at each scrape.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import accumulate
+from math import inf
+from typing import Final
+
+GET: Final = 0
+"""Operations are numbers, because they index lists."""
+HEAD: Final = 1
+PUT: Final = 2
+DELETE: Final = 3
+INCR: Final = 4
+PATCH: Final = 5
+BATCH: Final = 6
+SCAN: Final = 7
+PAGE: Final = 8
+OTHER: Final = 9
+OPERATIONS: Final[tuple[str, ...]] = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan", "page", "other")
+"""Their names in metrics and pages."""
+DURATION_BOUNDS_S: Final[tuple[float, ...]] = (
+    0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
+)  # fmt: skip
+"""Upper bounds of the histogram, from a local read to the longest wait of interest."""
+_BOUNDS_S: Final[tuple[float, ...]] = (*DURATION_BOUNDS_S, inf)
+_BOUND_NAMES: Final[tuple[str, ...]] = (*map(str, DURATION_BOUNDS_S), "+Inf")
+STATUS_MAX: Final = 600
+"""All HTTP statuses are lower."""
+
+
+class RequestCounts:
+    """The counts of one process."""
+
+    def __init__(self) -> None:
+        self.batch_hits = 0
+        """Number of reads in batches that found a value."""
+        self.batch_misses = 0
+        self._statuses = [[0] * STATUS_MAX for _ in OPERATIONS]
+        self._buckets = [[0] * len(_BOUNDS_S) for _ in OPERATIONS]
+        self._sums_s = [0.0] * len(OPERATIONS)
+
+    def observe(self, operation: int, status: int, duration_s: float) -> None:
+        """Count one answered request."""
+        self._statuses[operation][status] += 1
+        bucket = 0
+        while duration_s > _BOUNDS_S[bucket]:  # A binary search takes longer, because most requests are fast.
+            bucket += 1
+        self._buckets[operation][bucket] += 1
+        self._sums_s[operation] += duration_s
+
+    @property
+    def hits(self) -> int:
+        """Number of clients' reads that found a value. The answers to single reads show it by their status."""
+        return self.batch_hits + sum(self._reads(status) for status in (200, 304, 412))
+
+    @property
+    def misses(self) -> int:
+        """Number of clients' reads that found none."""
+        return self.batch_misses + self._reads(404)
+
+    def _reads(self, status: int) -> int:
+        return self._statuses[GET][status] + self._statuses[HEAD][status]
+
+    def by_operation(self) -> dict[str, int]:
+        """Return the number of answered requests by operation."""
+        return {name: sum(statuses) for name, statuses in zip(OPERATIONS, self._statuses, strict=True)}
+
+    def by_duration(self) -> dict[str, int]:
+        """Return the number of data requests by duration. Each request counts for one upper bound in seconds."""
+        data = [buckets for operation, buckets in enumerate(self._buckets) if operation not in (PAGE, OTHER)]
+        return dict(zip(_BOUND_NAMES, map(sum, zip(*data, strict=True)), strict=True))
+
+    def statuses(self) -> Iterator[tuple[str, list[int]]]:
+        """Yield each operation and its number of requests by status."""
+        return zip(OPERATIONS, self._statuses, strict=True)
+
+    def durations(self) -> Iterator[tuple[str, list[tuple[str, int]], float]]:
+        """Yield (operation, requests up to each bound, sum of their seconds) for operations with requests."""
+        for operation, buckets, sum_s in zip(OPERATIONS, self._buckets, self._sums_s, strict=True):
+            if any(buckets):
+                yield operation, list(zip(_BOUND_NAMES, accumulate(buckets), strict=True)), sum_s

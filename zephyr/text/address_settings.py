@@ -1,0 +1,158 @@
+"""The settings that hold addresses: which parts each may leave out, and the form in which `Settings` keeps it.
+
+Each function raises ValueError for a text that does not fit.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from urllib.parse import urlsplit
+
+from zephyr.text.readers import (
+    FALSE_WORDS,
+    TRUE_WORDS,
+    Address,
+    UnclearError,
+    format_address,
+    is_word,
+    parse_typed_address,
+    split_list,
+)
+
+DEFAULT_PORTS = {"http": 8080, "peer": 7846, "gossip": 7946}
+LISTENERS = tuple(DEFAULT_PORTS)
+"""Settings of the listeners. Each listener has a port of its own."""
+ETCD_PORT = 2379
+LOOPBACK = "127.0.0.1"
+ALL_ADDRESSES = "::"
+"""Host at which a listener receives both IPv6 and IPv4."""
+SEEDS_MAX = 64
+"""Limit of the seeds in `--join`. One seed that answers is enough."""
+
+_OFF_WORDS = ("none", "off", "false", "no", "disabled")
+_NOT_HOSTS = {word for word in TRUE_WORDS | FALSE_WORDS if len(word) > 1} | {"none", "null", "nil", "auto", "default"}
+"""Words that count as a host name only when a port follows."""
+_PLAIN_SCHEMES = ("http", "tcp", "udp")
+_HOST_NAME = re.compile(r"[A-Za-z0-9._-]{1,253}")
+_LOOKUP = re.compile(r"(dns|srv|(?i:dns|srv)(?!:\d+$)):/*(.*)")  # DNS:7946 is a host and its port.
+_URL = re.compile(r"https?://[^\s/]+(/\S*)?", re.IGNORECASE)
+
+
+def _address(text: str, schemes: tuple[str, ...] = _PLAIN_SCHEMES) -> Address:
+    address = parse_typed_address(text)
+    if address.scheme and address.scheme not in schemes:
+        raise UnclearError("the scheme can only be " + " or ".join(f"{scheme}://" for scheme in schemes))
+    if address.port is None and address.host.lower() in _NOT_HOSTS:
+        raise ValueError(text)
+    return address
+
+
+def _completed(address: Address, default_port: int) -> str:
+    """Return the HOST:PORT to connect to. A port alone is on this machine."""
+    if not address.host and not address.port:
+        raise ValueError(address)
+    return format_address(address.host or LOOPBACK, default_port if address.port is None else address.port)
+
+
+def split_addresses(text: str) -> list[str]:
+    """Split a list of addresses to connect to."""
+    items = split_list(text)
+    if len({item.removeprefix(":").isdigit() for item in items}) > 1:  # `10.0.0.1 2379` is not two addresses.
+        raise UnclearError("write each port after its host and a colon")
+    return items
+
+
+def parse_host(text: str) -> str:
+    """Read a host without a port."""
+    host = text[1:-1] if text.startswith("[") and text.endswith("]") else text
+    if host == "*" or "://" in host:
+        _, host, port = _address(host)
+        if port is not None:
+            raise ValueError(text)
+    if host and not _HOST_NAME.fullmatch(host):
+        ipaddress.ip_address(host)
+    return host
+
+
+def parse_listener(text: str, default_port: int) -> str:
+    """Return HOST:PORT, or PORT for a port of `--host`."""
+    address = _address(text.removesuffix("/tcp").removesuffix("/udp"))
+    if not address.host:
+        return str(address.port)
+    if re.fullmatch(r"[1-9]\d{0,4}", address.host):
+        raise UnclearError("a listener has one port, and --advertise names a mapped one")
+    if address.port is None and re.fullmatch(r"\d[\w-]*", address.host):  # A mistyped port.
+        raise ValueError(text)
+    return _completed(address, default_port)
+
+
+def parse_advertised(text: str) -> str:
+    """Return a host, or LISTENER=HOST:PORT pairs joined by commas."""
+    if "=" not in text:
+        return parse_host(text)
+    pairs = []
+    for pair in split_list("=".join(part.strip() for part in text.split("="))):
+        listener, address = pair.split("=")
+        _, host, port = _address(address)
+        if listener.lower() not in LISTENERS or not parse_host(host) or not port:
+            raise ValueError(text)
+        pairs.append(f"{listener.lower()}={format_address(host, port)}")
+    return ",".join(pairs)
+
+
+def parse_etcd_endpoints(text: str) -> tuple[str, ...]:
+    """Return each endpoint as HOST:PORT, after its scheme if it has one. `zephyr.config.validated` takes those off."""
+    if is_word(text, *_OFF_WORDS):
+        return ()
+    if "@" in text:
+        raise UnclearError("credentials belong in --etcd-user and --etcd-password")
+    addresses = [_address(item, ("http", "https", "tcp")) for item in split_addresses(text)]
+    if not addresses:  # A variable without a value must not make a cluster without etcd.
+        raise ValueError(text)
+    return tuple(f"{address.scheme}://{_completed(address, ETCD_PORT)}".removeprefix("://") for address in addresses)
+
+
+def parse_seeds(text: str) -> tuple[str, ...]:
+    """Return each seed as HOST:PORT, dns:NAME:PORT or srv:NAME."""
+    items = [] if is_word(text, *_OFF_WORDS) else split_addresses(text)
+    if len(items) > SEEDS_MAX:
+        raise UnclearError(f"name at most {SEEDS_MAX} seeds")
+    return tuple(map(_seed, items))
+
+
+def _seed(text: str) -> str:
+    lookup = _LOOKUP.fullmatch(text)
+    if lookup is None:
+        return _completed(_address(text), DEFAULT_PORTS["gossip"])
+    address = _address(lookup[2])
+    if lookup[1].lower() == "dns" and address.host:
+        return f"dns:{_completed(address, DEFAULT_PORTS['gossip'])}"
+    if address.port is not None or ":" in address.host:
+        raise ValueError(text)
+    return f"srv:{address.host}"
+
+
+def parse_url(text: str) -> str:
+    """Return an HTTP URL, or an empty text for none. The scheme may be left out before HOST:PORT."""
+    if not text or is_word(text, *_OFF_WORDS):
+        return ""
+    if "://" not in text:
+        _, host, port = _address(text.partition("/")[0])
+        if host and port:
+            text = f"{'https' if port == 443 else 'http'}://{text}"
+    if not _URL.fullmatch(text):
+        raise ValueError(text)
+    if "@" in text and _has_broken_credentials(text):
+        raise UnclearError("percent-encode / \\ ? # [ and ] in a password")
+    return text
+
+
+def _has_broken_credentials(text: str) -> bool:
+    """Tell whether an HTTP client would take a piece of the password for the host, and so name it in its errors."""
+    try:
+        url = urlsplit(text)
+        _ = url.port
+    except ValueError:
+        return True
+    return "\\" in url.netloc or bool(re.search(r"@[\w.-]+:\d", url.path + url.query + url.fragment))
