@@ -267,6 +267,8 @@ class Survey:
                 out_of_sync.append(slot)
             if looked >= LOOKED_MAX:
                 return Status.OK, (tuple(entries), slot, b"", tuple(out_of_sync))
+            if replica.store.is_blank(slot):
+                continue
             after = after_key if slot == slots.start else b""
             keys = replica.store.keys(slot)
             looked += len(keys)

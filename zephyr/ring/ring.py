@@ -192,6 +192,11 @@ class Ring:
         owners = self._owners[slot]
         return self._fill_for(slot) if owners is None else owners
 
+    def owners_of_range(self, slots: range) -> list[Owners]:
+        """Return the owners of each of these consecutive slots."""
+        self._table.fill(slots.start, slots.stop)
+        return self._owners[slots.start : slots.stop]  # type: ignore[return-value]  # they are filled
+
     def _fill_for(self, slot: int) -> Owners:
         self._table.fill(slot, slot + 1)
         owners = self._owners[slot]
@@ -265,6 +270,13 @@ class RingBuilder:
         self._runs: list[_Run] = []
         self._table = _tables.get(self._placement)
         self._ring: Ring | None = None
+
+    def reuse(self, rings: Iterable[Ring]) -> None:
+        """Skip the work if one of these rings is the wanted one. All steps of a ring change use the same two rings."""
+        wanted = self._placement.members, self._replicas, self._placement.virtual_nodes
+        for ring in rings:
+            if (ring.members, ring.replicas, ring.virtual_nodes) == wanted:
+                self._ring, self._cursor = ring, len(self._parts)
 
     def step(self) -> Ring | None:
         """Do the next slice of the work. Return the ring when it is complete, and the same ring from then on.

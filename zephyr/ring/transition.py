@@ -30,6 +30,12 @@ class SurvivingRing:
         owners = tuple(item for item in self._ring.owners(slot) if item not in self._lost)
         return owners or self._next.owners(slot)
 
+    def owners_of_range(self, slots: range) -> list[Owners]:
+        """Return the surviving owners of each of these consecutive slots."""
+        before, following = self._ring.owners_of_range(slots), self._next.owners_of_range(slots)
+        survivors = {owners: tuple([item for item in owners if item not in self._lost]) for owners in set(before)}
+        return [survivors[owners] or heirs for owners, heirs in zip(before, following, strict=True)]
+
     @property
     def owners_per_slot(self) -> int:
         """Number of owners of a slot before any of them died."""

@@ -30,6 +30,7 @@ member is removed from the ring.
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterable
 from math import inf
 from typing import Any
@@ -171,24 +172,39 @@ class CatchUp:
     def _scan(self) -> None:
         """Examine the next slice of slots."""
         slots = range(self._cursor, min(self._cursor + SCAN_SLOTS, SLOTS))
-        owned = [slot for slot in slots if self.owns(slot)]
-        others = {slot: self._others(slot) for slot in owned if not self._is_owner(slot, self._held)}
-        for slot in sorted(others, key=lambda slot: len(others[slot])):
-            for node_id in others[slot]:
+        lost: set[int] = set()
+        gained: list[tuple[dict[NodeId, None], list[int]]] = []
+        for group in self._alike(slots):
+            if not self.owns(group[0]):
+                lost.update(group)
+            elif not self._is_owner(group[0], self._held):
+                gained.append((self._others(group[0]), group))
+        for others, group in sorted(gained, key=lambda item: len(item[0])):
+            for node_id in others:
                 if node_id not in self._sources:
                     self._sources[node_id] = _Source(self.transfers, self.owns)
-                self._sources[node_id].slots[slot] = None
-        lost = {*slots}.difference(owned)
+                self._sources[node_id].slots.update(dict.fromkeys(group))
         for source in self._sources.values():
-            for slot in lost & source.slots.keys():
+            for slot in source.slots.keys() & lost:
                 del source.slots[slot]
         self._cursor = slots.stop
         if self._cursor == SLOTS:
             self._pending_first = self.pending
 
+    def _alike(self, slots: range) -> Iterable[list[int]]:
+        """Group the slots that have the same owners in each ring, and therefore the same sources."""
+        alike: defaultdict[tuple[tuple[NodeId, ...], ...], list[int]] = defaultdict(list)
+        columns = [ring.owners_of_range(slots) for ring in (*self._rings, *self._held)]
+        for slot, owners in enumerate(zip(*columns, strict=True), slots.start):
+            alike[owners].append(slot)
+        return alike.values()
+
     def _is_owner(self, slot: int, rings: Iterable[AnyRing]) -> bool:
         """Return whether this node owns a slot in any of these rings."""
-        return any(self._id in ring.owners(slot) for ring in rings)
+        for ring in rings:  # noqa: SIM110  # `any` takes three times as long, and this runs for each copied key
+            if self._id in ring.owners(slot):
+                return True
+        return False
 
     def _others(self, slot: int) -> dict[NodeId, None]:
         """Return the other owners of a slot, in order. While the ring changes, those by the previous one come first."""

@@ -176,7 +176,7 @@ class Transfer:
         `owns` returns whether this node accepts records of a slot. With `is_refetch`, this node fetches the slots as a
         new owner, and also accepts records that it has expired or evicted itself.
         """
-        self.slots: OrderedDict[int, None] = OrderedDict()
+        self.slots: dict[int, None] = {}
         """Slots to fetch, in the order of the requests."""
         self.version = NO_RING
         """Version of the member's ring at the last page."""
