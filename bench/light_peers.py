@@ -19,9 +19,9 @@ from typing import Any
 import uvloop
 
 from zephyr.config import Settings
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import Envelope
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import (

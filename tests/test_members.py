@@ -9,7 +9,8 @@ from msgspec.structs import astuple, replace
 
 from zephyr.errors import WireError
 from zephyr.etcd.registration import decode_registration, encode_registration
-from zephyr.gossip.wire import Envelope, encode_message
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.gossip import Alive
 from zephyr.protocol.model import Member
 from zephyr.protocol.peer import decode_member

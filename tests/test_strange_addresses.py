@@ -8,8 +8,9 @@ import uvloop
 from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import Envelope, encode_message
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import OpenStream, SendDatagram

@@ -13,7 +13,7 @@ from test_config import run, shown
 from zephyr.cli.health import settings_here
 from zephyr.config import environment_variable, flag, validated
 from zephyr.errors import ConfigError
-from zephyr.gossip.wire import Keyring
+from zephyr.protocol.keyring import Keyring
 
 READ = {
     "memory": {"1G": "1GiB", '"512Mi" # half': "512MiB"},

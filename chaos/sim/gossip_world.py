@@ -23,10 +23,11 @@ import mmh3
 from zephyr.chaos.sim.network import CrashKind, EventLog, Host, Name, Network, Path, Process, Scheduler, Stream
 from zephyr.config import Settings
 from zephyr.errors import WireError
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.suspicion import Suspicion
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.table import Record
-from zephyr.gossip.wire import Envelope, Keyring, encode_message
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
@@ -47,6 +48,7 @@ from zephyr.protocol.events import (
     StreamReplied,
 )
 from zephyr.protocol.gossip import Dead, Packet, Ping, Suspect
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Address, Instant, Member, NodeId, TimelineEntry
 
 EPOCH_UNIX_MS = 1_700_000_000_000

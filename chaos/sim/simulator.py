@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from zephyr.chaos.sim.etcd_model import EtcdModel
 from zephyr.config import Settings
-from zephyr.gossip.wire import Envelope
+from zephyr.gossip.envelope import Envelope
 from zephyr.node import Node
 from zephyr.peer.tcp import COPYING
 from zephyr.protocol.events import (

@@ -25,9 +25,11 @@ from zephyr.api.http.errors import RefusedError
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
-from zephyr.gossip import wire as gossip_wire
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES, Member
 from zephyr.ring.record import decode_record
@@ -105,23 +107,23 @@ SETTINGS_SEEDS = [
 
 def key_file(data: bytes) -> bool:
     try:
-        keyring = gossip_wire.Keyring.parse(readers.decode_text(data, errors="replace"))
+        keyring = Keyring.parse(readers.decode_text(data, errors="replace"))
     except (readers.UnclearError, ConfigError):
         return False
-    assert gossip_wire.Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()) == keyring
+    assert Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()) == keyring
     return True
 
 
 KEY = bytes(range(224, 256))
 KEY_SEEDS = [b"\xef\xbb\xbf# keys\r\n%b # new\n\n%b\n%b" % (base64.b64encode(KEY), b"_" * 22, b"A" * 21)]
-KEYRING = gossip_wire.Keyring((KEY,))
+KEYRING = Keyring((KEY,))
 ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED = 1, 2, 4, 8, 16
 
 
 def gossip(data: bytes) -> bool:
     """The first byte says how to wrap the rest, so that changed bodies get past checksum, cipher and zlib."""
     mode, body = int.from_bytes(data[:1]), data[1:]
-    envelope = gossip_wire.Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes)
+    envelope = Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes)
     body = zlib.compress(body) if mode & DEFLATE else body
     packet = (
         body if mode & UNSEALED else envelope._protected(mode & (STREAM | COMPRESSED) if mode & STREAM else 0, body)
@@ -131,18 +133,18 @@ def gossip(data: bytes) -> bool:
     except WireError:
         return False
     for message in found:  # Members pass on what they hear.
-        again = sender().seal_stream([gossip_wire.encode_message(message)], 1)
+        again = sender().seal_stream([encode_message(message)], 1)
         assert sender().open_stream(again).messages == (message,)
     return True
 
 
-def sender() -> gossip_wire.Envelope:
-    return gossip_wire.Envelope("dev", "n1", None, bytes)
+def sender() -> Envelope:
+    return Envelope("dev", "n1", None, bytes)
 
 
 def gossip_seeds() -> list[bytes]:
     encoded = [
-        gossip_wire.encode_message(message)
+        encode_message(message)
         for message in (
             messages.Ping(1, "n2"), messages.Ack(1, RING_VERSION, 2, True), messages.PingRequest(1, MEMBER),
             messages.Nack(1), messages.Alive(MEMBER, 1), messages.Suspect("n3", 1, 1, "n1"),
@@ -214,7 +216,7 @@ def registration(data: bytes) -> bool:
     except ValueError:
         return False
     assert decode_registration("n1", encode_registration(member, shape)) == (member, shape)
-    gossip_wire.encode_message(messages.Alive(member, 0))
+    encode_message(messages.Alive(member, 0))
     return True
 
 
@@ -245,7 +247,7 @@ TARGETS = {
     "readers": FuzzTarget(typed_value, TYPED_SEEDS, readers.LIST_CHARACTERS_MAX),
     "settings": FuzzTarget(settings, SETTINGS_SEEDS, readers.LIST_CHARACTERS_MAX),
     "key-file": FuzzTarget(key_file, KEY_SEEDS, 128 << 10),
-    "gossip": FuzzTarget(gossip, gossip_seeds(), gossip_wire.STREAM_BYTES_MAX - 64),
+    "gossip": FuzzTarget(gossip, gossip_seeds(), STREAM_BYTES_MAX - 64),
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
     "ring-record": FuzzTarget(ring_record, ring_seeds(), RING_RECORD_BYTES_MAX),
     "registration": FuzzTarget(registration, [encode_registration(MEMBER, (3, 8))], VALUE_BYTES_MAX),

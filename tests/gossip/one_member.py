@@ -7,8 +7,9 @@ import random
 from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import Swim
-from zephyr.gossip.wire import Envelope, encode_message
 from zephyr.protocol.events import DatagramReceived, Note, OpenStream, SendDatagram, StreamReplied
 from zephyr.protocol.gossip import Ack, Packet, Ping
 from zephyr.protocol.model import Instant, Member

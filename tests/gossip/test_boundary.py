@@ -9,10 +9,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.config import Settings
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import MAGIC, PACKET_BYTES_MAX, SCHEMA_VERSION, Envelope
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import MAGIC, PACKET_BYTES_MAX, SCHEMA_VERSION, Envelope, Keyring, encode_message
 from zephyr.protocol.gossip import Alive, Dead, Left, Nack, Suspect
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Instant, Member
 
 EPOCH = 1_700_000_000_000

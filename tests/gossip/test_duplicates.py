@@ -6,7 +6,7 @@ import pytest
 from one_member import ELSEWHERE, EPOCH, OTHER_PLACE, One, answer_as, asked_at, at, elsewhere, member
 
 from zephyr.gossip.duplicates import DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
-from zephyr.gossip.wire import Envelope
+from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.events import OpenStream, Stop, StreamFailed, StreamReceived
 from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Packet, Ping, Suspect, Sync, SyncEntry
 

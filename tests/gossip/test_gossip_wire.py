@@ -16,27 +16,19 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from zephyr.errors import ConfigError, WireError
-from zephyr.gossip import wire
-from zephyr.gossip.wire import (
-    COUNT_MAX,
-    KEYS_MAX,
-    LAG_MS_MAX,
+from zephyr.gossip import codec
+from zephyr.gossip.codec import COUNT_MAX, LAG_MS_MAX, METADATA_BYTES_MAX, SYNC_ENTRIES_MAX, encode_message
+from zephyr.gossip.envelope import (
     MAGIC,
     MESSAGES_MAX,
-    METADATA_BYTES_MAX,
     PACKET_BYTES_MAX,
-    REPLAY_SENDERS_MAX,
-    REPLAY_WINDOW,
     SCHEMA_VERSION,
     STREAM_BYTES_MAX,
     STREAM_MESSAGES_MAX,
-    SYNC_ENTRIES_MAX,
     Envelope,
-    Keyring,
-    ReplayWindow,
-    encode_message,
     plain_overhead_bytes,
 )
+from zephyr.gossip.replay import REPLAY_SENDERS_MAX, REPLAY_WINDOW, ReplayWindow
 from zephyr.protocol.gossip import (
     Ack,
     Alive,
@@ -52,6 +44,7 @@ from zephyr.protocol.gossip import (
     Sync,
     SyncEntry,
 )
+from zephyr.protocol.keyring import KEYS_MAX, Keyring
 from zephyr.protocol.model import PROTOCOL_MAX, Member
 
 EPOCH = 1_700_000_000_000
@@ -694,15 +687,15 @@ def test_no_malformed_stream_allocates_more_than_a_mebibyte(filling):
 
 
 def test_the_caches_of_checked_members_and_ids_are_bounded(monkeypatch):
-    monkeypatch.setattr(wire, "_members", {})
-    monkeypatch.setattr(wire, "_ids", {})
+    monkeypatch.setattr(codec, "_members", {})
+    monkeypatch.setattr(codec, "_ids", {})
     receiver = envelope("n2")
-    for number in range(wire._REMEMBERED_MAX + 10):
+    for number in range(codec._REMEMBERED_MAX + 10):
         member = packed(Member(f"n{number}", "h:1", "h:2", "h:3", 1))
         receiver.open(plain_with([5, member, 1], [1, 1, f"n{number}"]))
-        assert len(wire._members) <= wire._REMEMBERED_MAX
-        assert len(wire._ids) <= wire._REMEMBERED_MAX
-    assert len(wire._members) < 100, "cleared when full"
+        assert len(codec._members) <= codec._REMEMBERED_MAX
+        assert len(codec._ids) <= codec._REMEMBERED_MAX
+    assert len(codec._members) < 100, "cleared when full"
 
 
 def test_a_member_that_is_named_twice_is_checked_once():

@@ -8,7 +8,8 @@ from one_member import ELSEWHERE, EPOCH, One, at, member
 
 from zephyr.gossip import broadcasts, outbox
 from zephyr.gossip.broadcasts import retransmits
-from zephyr.gossip.wire import Envelope, encode_message
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.events import SendDatagram
 from zephyr.protocol.gossip import Ack, Alive, Dead, Ping, PingRequest, Suspect
 

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from one_member import EPOCH, MIN_S, PACE, One, at, member, notes
 
 from zephyr.gossip import table
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import HELPERS, PAUSE_S, RELAYS_MAX, SHOW_SUSPICION_SHARES
 from zephyr.gossip.table import PHI_PROBE
-from zephyr.gossip.wire import Envelope
 from zephyr.protocol.events import LoopLagged, OpenStream, ReplyStream, SendBroadcasts, StreamReceived, StreamReplied
 from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Nack, Packet, Ping, PingRequest, Suspect, Sync, SyncEntry
 

@@ -20,8 +20,9 @@ from waiting import WAIT_MAX_S
 from zephyr.config import Settings, parse_address
 from zephyr.errors import ConfigError, WireError
 from zephyr.gossip import udp
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope
 from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, Keyring, encode_message
 from zephyr.protocol.events import (
     DatagramReceived,
     Event,
@@ -35,6 +36,7 @@ from zephyr.protocol.events import (
     StreamReplied,
 )
 from zephyr.protocol.gossip import Ack, GossipMessage, Ping, Sync, SyncEntry
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Address, Member, NodeId
 from zephyr.system.dns import Resolver
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from zephyr.chaos.sim.gossip_world import GossipWorld
-from zephyr.gossip.wire import Keyring
+from zephyr.protocol.keyring import Keyring
 
 HOUR_MS = 3_600_000
 

@@ -14,7 +14,8 @@ import pytest
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.errors import WireError
-from zephyr.gossip.wire import Envelope, encode_message
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.model import Condition, ReadRequest, ScanCursor, ScanRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import LENGTH_BYTES, Operation, decode_frame, encode_reply, encode_request
 

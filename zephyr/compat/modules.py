@@ -60,6 +60,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "events": ("protocol.events",),
     "gossip.dns": ("system.dns",),
     "gossip.messages": ("protocol.gossip",),
+    "gossip.wire": ("gossip.envelope", "gossip.codec", "gossip.replay", "protocol.keyring", "protocol.gossip"),
     "limits": ("protocol.limits",),
     "log": ("telemetry.log",),
     "machine": ("runtime.supervisor",),

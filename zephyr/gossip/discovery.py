@@ -15,11 +15,11 @@ from collections.abc import Iterable
 from math import log2
 
 from zephyr.config import GOSSIP_PACES, Settings
+from zephyr.gossip.codec import encode_message
 from zephyr.gossip.duplicates import Duplicates, OwnLife
 from zephyr.gossip.outbox import Outbox
 from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import encode_message
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Ping
 from zephyr.protocol.model import Instant, Member

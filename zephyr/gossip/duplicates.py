@@ -17,10 +17,10 @@ from functools import partial
 from math import inf
 from typing import Protocol
 
+from zephyr.gossip.codec import encode_message
 from zephyr.gossip.outbox import Outbox
 from zephyr.gossip.table import Record
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import encode_message
 from zephyr.protocol.events import Stop
 from zephyr.protocol.gossip import Packet, Ping
 from zephyr.protocol.model import Address, Instant, Member

@@ -16,10 +16,10 @@ from __future__ import annotations
 from typing import Protocol
 
 from zephyr.config import Settings
+from zephyr.gossip.codec import encode_message
 from zephyr.gossip.outbox import GOSSIP_FANOUT, Outbox
 from zephyr.gossip.table import Record, Table
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import encode_message
 from zephyr.protocol.events import PeerDisconnected, PeerRefused, SendBroadcasts
 from zephyr.protocol.gossip import Exit
 from zephyr.protocol.model import Instant, Member, NodeId

@@ -15,9 +15,9 @@ from math import inf
 
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.gossip.broadcasts import Broadcasts, retransmits
+from zephyr.gossip.envelope import packet_room_bytes, plain_overhead_bytes
 from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import packet_room_bytes, plain_overhead_bytes
 from zephyr.protocol.events import Effect, Note, OpenStream, SendBroadcasts, SendDatagram
 from zephyr.protocol.gossip import Packet
 from zephyr.protocol.model import Address, Instant, NodeId, TimelineEntry

@@ -56,14 +56,15 @@ from msgspec.structs import replace
 
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.gossip.certificate import Certificates, ExitEvidence, FailedProbe, Verdict
+from zephyr.gossip.codec import encode_message
 from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
 from zephyr.gossip.duplicates import DUPLICATE_TIMEOUT_S, Duplicates
+from zephyr.gossip.envelope import SYNC_BYTES_MAX
 from zephyr.gossip.exits import Exits
 from zephyr.gossip.outbox import GOSSIP_FANOUT, STREAMS_MAX, Outbox
 from zephyr.gossip.suspicion import Suspicion, confirmations_expected, suspicion_min_s
 from zephyr.gossip.table import Record, Table
 from zephyr.gossip.timers import Timers
-from zephyr.gossip.wire import SYNC_BYTES_MAX, encode_message
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,

@@ -14,9 +14,9 @@ from __future__ import annotations
 import random
 from math import inf
 
+from zephyr.gossip.codec import encode_message
 from zephyr.gossip.phi import PhiEstimate
 from zephyr.gossip.suspicion import Suspicion
-from zephyr.gossip.wire import encode_message
 from zephyr.protocol.gossip import Alive, Dead, GossipState, Left, Suspect
 from zephyr.protocol.model import Member, NodeId
 

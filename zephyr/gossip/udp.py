@@ -34,7 +34,8 @@ from msgspec import Struct, field
 
 from zephyr.config import Settings, format_address, is_unspecified, parse_address
 from zephyr.errors import WireError
-from zephyr.gossip.wire import MESSAGE_NAMES, PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope, message_name
+from zephyr.gossip.codec import MESSAGE_NAMES, message_name
+from zephyr.gossip.envelope import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope
 from zephyr.protocol.events import (
     DatagramReceived,
     Event,

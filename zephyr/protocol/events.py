@@ -344,7 +344,7 @@ class CompleteSurvey(Struct):
 
 
 # --- effects: gossip --------------------------------------------------------------------------------
-# Messages are already encoded (`zephyr.gossip.wire.encode_message`), and fit into one packet together.
+# Messages are already encoded (`zephyr.gossip.codec.encode_message`), and fit into one packet together.
 
 
 class SendDatagram(Struct, frozen=True):

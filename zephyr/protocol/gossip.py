@@ -1,7 +1,7 @@
 """The messages of gossip: everything that one member can send to another.
 
 A message is a plain tuple, because a large cluster builds and reads thousands of messages in a second.
-`zephyr.gossip.wire` converts messages to bytes, and `zephyr.gossip.swim` acts on them.
+`zephyr.gossip.codec` converts messages to bytes, and `zephyr.gossip.swim` acts on them.
 
 Two numbers order the statements about a member:
 

@@ -35,8 +35,8 @@ from zephyr.config import Settings
 from zephyr.errors import EXIT_CONFIG, EXIT_FAULT, ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.etcd.registration import Keyspace
+from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.udp import GossipHost, GossipTransport
-from zephyr.gossip.wire import Envelope, Keyring
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S
 from zephyr.node import Node
 from zephyr.peer.connection import HELLO_TIMEOUT_S, PeerHost
@@ -71,6 +71,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import checked_member
 from zephyr.protocol.model import (
     Address,
