@@ -1,0 +1,14 @@
+"""Cluster versions: which formats the nodes of a cluster may send to each other.
+
+    version   release   adds
+    1         0.1
+    2         0.2       the cluster id, and messages that can grow
+
+The ring record holds the cluster's version. Each member announces the highest version that it knows, reads all formats
+up to that one, and sends those of the cluster's version (`zephyr.protocol.identity`).
+"""
+
+
+def needs_version(version: int, feature: str) -> str:
+    """Return the error for a feature that the cluster's version lacks."""
+    return f"{feature} needs cluster version {version}: run zephyr upgrade finish"
