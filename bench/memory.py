@@ -28,7 +28,7 @@ from bench.rows import ROUNDS, Measured, NotMeasurableError, median, rounded, ro
 from bench.store import UNIX_MS, make_store
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess
-from zephyr.node.node import EXPIRY_SLICE_KEYS
+from zephyr.node.expiry import EXPIRY_SLICE_KEYS
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 

@@ -28,7 +28,8 @@ from aiohttp import web
 from bench.keys import VALUE_BYTES, key_of, value_of
 from zephyr.config import Settings
 from zephyr.ring.slots import key_slot
-from zephyr.runtime.runtime import Runtime, now, tune_collector
+from zephyr.runtime.runtime import Runtime, now
+from zephyr.runtime.tuning import tune_collector
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.telemetry.log import configure_logging
 

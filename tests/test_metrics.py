@@ -353,5 +353,5 @@ def test_two_registries_do_not_know_each_other():
 def test_the_replication_factor_is_that_of_the_ring_and_not_the_setting():
     metrics = Metrics()
     node = metrics.node = a_node(replicas=3)
-    node.ring = build_ring(node.ring.members, 2, node.ring.virtual_nodes)
+    node._rings.ring = build_ring(node.ring.members, 2, node.ring.virtual_nodes)
     assert samples(metrics)["zephyr_ring_replicas"] == 2

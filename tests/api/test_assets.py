@@ -67,8 +67,8 @@ def test_no_file_names_another_origin_or_needs_a_looser_policy(path):
 def test_an_installed_package_has_every_file():
     config = configparser.ConfigParser()
     config.read(ROOT / "setup.cfg")
-    patterns = config["options.package_data"]["zephyr.api"].split()
-    packed = {file for pattern in patterns for file in (ROOT / "zephyr/api").glob(pattern) if file.is_file()}
+    patterns = config["options.package_data"]["zephyr.api.admin"].split()
+    packed = {file for pattern in patterns for file in (ROOT / "zephyr/api/admin").glob(pattern) if file.is_file()}
     assert packed == {file for file in FOLDER.rglob("*") if file.is_file()}
 
 

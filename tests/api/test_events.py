@@ -15,7 +15,8 @@ from waiting import NEVER_S
 
 from zephyr.api.admin.events import ENTRIES_MAX, Follower
 from zephyr.config import GOSSIP_PACES, Settings
-from zephyr.node.node import TIMELINE_MAX, Node
+from zephyr.node import Node
+from zephyr.node.timeline import TIMELINE_MAX
 from zephyr.protocol.events import DatagramReceived, DrainRequested, EvictionRequested, Started
 from zephyr.protocol.gossip import Dead, Packet, Suspect
 from zephyr.protocol.model import Instant, Member, TimelineEntry
@@ -44,7 +45,6 @@ def noted(node: Node, *details: str) -> None:
     """Let something happen."""
     for detail in details:
         node.timeline.append(TimelineEntry(now().unix_ms, "refuted", "n1", "gossip", detail))
-        node.timeline_end += 1
 
 
 async def follow(client: Client, **headers: str) -> dict[str, str]:
@@ -72,7 +72,7 @@ def test_a_new_follower_receives_the_view_and_then_each_event():
     view = {"authority": "gossip", "digest": node.view.version.hex()[-12:], "disagreements": 0}
     assert parsed(follower.take()) == [Event("view", view, None)]
     assert follower.take() == b""
-    first = node.timeline_end
+    first = node.timeline.end
     noted(node, "one", "two\nlines")
     events = parsed(follower.take())
     assert [(event.kind, event.data["detail"], event.id) for event in events] == [
@@ -85,15 +85,15 @@ def test_a_new_follower_receives_the_view_and_then_each_event():
 def test_a_follower_goes_on_after_the_last_event_that_it_has_seen():
     node = a_lonely_node()
     noted(node, "one", "two", "three")
-    events = parsed(Follower(node, node.timeline_end - 3).take())
+    events = parsed(Follower(node, node.timeline.end - 3).take())
     assert [event.data.get("detail") for event in events] == ["two", "three", None]
-    assert [event.kind for event in parsed(Follower(node, node.timeline_end - 1).take())] == ["view"]
+    assert [event.kind for event in parsed(Follower(node, node.timeline.end - 1).take())] == ["view"]
 
 
 @pytest.mark.parametrize("shift", [-1, -(10**6), 10**6])
 def test_a_number_of_another_life_brings_all_that_is_kept(shift):
     node = a_lonely_node()
-    last_id = (node.timeline_first if shift < 0 else node.timeline_end) + shift
+    last_id = (node.timeline.first if shift < 0 else node.timeline.end) + shift
     events = parsed(Follower(node, last_id).take())
     assert [event.kind for event in events] == [*(entry.kind for entry in node.timeline), "view"]
 
@@ -115,8 +115,8 @@ def test_a_view_that_changed_twice_between_reads_is_sent_once():
     node = a_lonely_node()
     follower = Follower(node, None)
     follower.take()
-    node.view = changed(node.view, authority="both")
-    node.view = changed(node.view, authority="etcd")
+    node._rings.view = changed(node.view, authority="both")
+    node._rings.view = changed(node.view, authority="etcd")
     assert [event.data["authority"] for event in parsed(follower.take())] == ["etcd"]
     assert follower.take() == b""
 
@@ -139,7 +139,7 @@ async def test_events_arrive_as_they_happen():
             noted(node, detail)
             served.api.pages.happened()
             [event] = await next_events(client, 1)
-            assert (event.data["detail"], event.id) == (detail, node.timeline_end - 1)
+            assert (event.data["detail"], event.id) == (detail, node.timeline.end - 1)
         timeline = json.loads((await (await served.connect()).ask("GET", "/debug/timeline")).body)["events"]
         assert event.data == timeline[-1], "the same object on both pages"
 
@@ -150,7 +150,7 @@ async def test_last_event_id_resumes_the_stream_and_an_invalid_one_restarts_it()
     noted(node, "one", "two")
     async with serving(real_node=node) as served:
         client = await served.connect()
-        await follow(client, Last_Event_ID=str(node.timeline_end - 2))
+        await follow(client, Last_Event_ID=str(node.timeline.end - 2))
         assert [event.data.get("detail") for event in await next_events(client, 2)] == ["two", None]
         for nonsense in ("", "-1", "x", "9" * 99, "1.5"):
             client = await served.connect()
@@ -364,7 +364,7 @@ async def test_no_death_and_no_id_are_404():
 def a_node_in_a_ring() -> Node:
     """A node whose ring has n1 and n2, and that has no objection to the removal of n2."""
     node = Node(Settings(id="n1"), a_member(), random.Random(1), now())
-    node.view = changed(node.view, owners=("n1", "n2"))
+    node._rings.view = changed(node.view, owners=("n1", "n2"))
     node.eviction_objection = lambda node_id: "" if node_id == "n2" else f"{node_id} is not in the ring"
     return node
 
@@ -403,10 +403,10 @@ async def test_a_node_that_cannot_propose_an_eviction_says_why():
 async def test_an_order_to_drain_is_proposed_once_and_can_be_ended():
     node = a_node_in_a_ring()
     [own] = node.view.members
-    node.view = changed(node.view, members=(own, changed(own, member=changed(a_member(), id="n2"))))
+    node._rings.view = changed(node.view, members=(own, changed(own, member=changed(a_member(), id="n2"))))
     places = [Place("n1", 1.0, "", 0), Place("n2", 1.0, "", 0)]
     settled = first_record(1000, places, ClusterShape(3, 1024), "n1", "the first ring")
-    node._record = settled
+    node._rings.record = settled
     node.drain_objection = lambda node_id, *, is_drained: f"{node_id} is the last" if node_id == "n1" else ""
     async with serving(real_node=node) as served:
         client = await served.connect()
@@ -416,7 +416,7 @@ async def test_an_order_to_drain_is_proposed_once_and_can_be_ended():
         assert (await client.ask("DELETE", "/cluster/drain/n2")).problem == "unknown-member", "it is not drained yet"
         answer = await client.ask("POST", "/cluster/drain/n1", b"")
         assert (answer.status, answer.problem) == (409, "cannot-drain")
-        node._record = settled.amend("n1", "an operator drains n2", Orders(drained=("n2",)))
+        node._rings.record = settled.amend("n1", "an operator drains n2", Orders(drained=("n2",)))
         assert json.loads((await client.ask("POST", "/cluster/drain/n2", b"")).body)["proposed"] is False
         assert json.loads((await client.ask("DELETE", "/cluster/drain/n2")).body)["drained"] is False
         assert served.node.dispatched == [DrainRequested("n2", True), DrainRequested("n2", False)]

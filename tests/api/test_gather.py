@@ -42,7 +42,7 @@ def a_node(*rows: MemberView) -> Node:
     """A node n1 whose member list has these rows besides its own."""
     node = Node(Settings(id="n1", etcd=()), a_member(), random.Random(1), now())
     mine = a_row("n1", "127.0.0.1:1")
-    node.view = replace(node.view, members=(mine, *rows), owners=tuple(row.member.id for row in (mine, *rows)))
+    node._rings.view = replace(node.view, members=(mine, *rows), owners=tuple(row.member.id for row in (mine, *rows)))
     return node
 
 

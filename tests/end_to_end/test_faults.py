@@ -9,10 +9,10 @@ import pytest
 from waiting import WAIT_MAX_S
 
 from zephyr.chaos.drivers.processes import START_MAX_S
+from zephyr.errors import EXIT_FAULT
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.gossip import Ping
-from zephyr.runtime.runtime import EXIT_FAULT
 
 CLUSTER = "faults"
 PROGRAM = """

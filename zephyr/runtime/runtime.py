@@ -12,18 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
-import gc
 import math
 import os
 import random
-import resource
 import signal
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from pathlib import Path
-from typing import Any, NoReturn, ParamSpec, TypeVar
+from typing import Any
 
 import structlog
 import uvloop
@@ -32,7 +28,7 @@ from msgspec.structs import astuple
 from zephyr import __version__
 from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
-from zephyr.errors import EXIT_CONFIG, EXIT_FAULT, ConfigError
+from zephyr.errors import EXIT_CONFIG, ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.etcd.registration import Keyspace
 from zephyr.gossip.envelope import Envelope
@@ -90,6 +86,8 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.frames import GATHERED
 from zephyr.replication.requests import Pending
 from zephyr.replication.updates import encode_outcome
+from zephyr.runtime.faults import end_at_once, enters_core, on_loop_error
+from zephyr.runtime.tuning import tune_collector, with_files
 from zephyr.system import signals
 from zephyr.system.addresses import announce, moved
 from zephyr.system.clock import monotonic_s
@@ -104,18 +102,10 @@ LAG_PERIOD_S = 0.1
 LAG_TOLD_S = 0.05
 """The core receives each lag of at least this length, and the first lower value after it. Shorter lags do not matter to
 the core."""
-FILES_BESIDE_CLIENTS = 2048
-"""File descriptors for all other uses than clients' connections: peers in both directions, etcd, and the process
-itself."""
-COLLECT_AFTER = 20_000
-"""Number of new containers after which the garbage collector looks for cycles. Requests make no cycles, so looking more
-often finds nothing. With CPython's default of 700, the collector would run several times in one batch."""
 
 assert 2 * LAG_PERIOD_S < PAUSE_MIN_S, "an ordinary tick is no pause"
 assert CONNECT_TIMEOUT_S + HELLO_TIMEOUT_S < JOIN_WAIT_MAX_S, "an attempt to connect ends before the wait for it"
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 _OF_KEYS = GATHERED | {int(Operation.MANY)}
 """Operations that a replica answers by itself. Nearly all requests from peers are of these kinds."""
@@ -126,43 +116,6 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 def now() -> Instant:
     """Read both clocks."""
     return Instant(monotonic_s(), time.time_ns() // 1_000_000)
-
-
-def end_at_once(error: BaseException) -> NoReturn:
-    """Log an unexpected exception, and end the process as `kill -9` would.
-
-    After such an exception, the state of the core may be inconsistent, so nothing may use it again.
-    """
-    log.critical("fault", detail="this node ends, and the others take over", exc_info=error)
-    log_file.drain()
-    os._exit(EXIT_FAULT)
-
-
-def enters_core(entry: Callable[P, R]) -> Callable[P, R]:
-    """Make a function end the process if it raises an exception.
-
-    Otherwise the adapter that called it might handle the exception as one of its own.
-    """
-
-    @functools.wraps(entry)
-    def guarded(*arguments: P.args, **names: P.kwargs) -> R:
-        try:
-            return entry(*arguments, **names)
-        except Exception as error:  # noqa: BLE001  # any exception may leave the core in a half-changed state
-            end_at_once(error)
-
-    return guarded
-
-
-def on_loop_error(loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-    """End the process after an exception in a callback, a timer or a task.
-
-    An exception in a connection's protocol has already ended that connection, so it is only logged.
-    """
-    error = context.get("exception")
-    if error is not None and "handle" in context:
-        end_at_once(error)
-    loop.default_exception_handler(context)
 
 
 class Runtime:
@@ -583,31 +536,6 @@ def read_keyring(settings: Settings) -> Keyring | None:
         return Keyring.parse(text)
     except ConfigError as error:
         raise ConfigError(f"--gossip-keyring: {settings.gossip_keyring}: {error}") from None
-
-
-def with_files(settings: Settings) -> Settings:
-    """Allow this process to open as many sockets as the settings need.
-
-    If the system does not allow that many, return settings with fewer clients. At least half of the files remain for
-    peers and etcd.
-    """
-    wanted = settings.connections_max + FILES_BESIDE_CLIENTS
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-    if soft != resource.RLIM_INFINITY and soft < allowed:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
-    if allowed == wanted:
-        return settings
-    connections_max = max(allowed - FILES_BESIDE_CLIENTS, allowed // 2)
-    log.warning("file-limit", allowed=allowed, wanted=wanted, connections_max=connections_max, detail="raise ulimit -n")
-    return replace(settings, connections_max=connections_max)
-
-
-def tune_collector() -> None:
-    """Make the garbage collector run less often, and ignore all objects that exist already, such as modules."""
-    gc.freeze()
-    gc.set_threshold(COLLECT_AFTER)
-    gc.enable()
 
 
 def run(settings: Settings, shared_http: Address = "") -> int:

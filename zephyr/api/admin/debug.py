@@ -184,7 +184,7 @@ def explain_page(explanation: Explanation) -> dict[str, Any]:
 
 def timeline_page(node: Node, since_unix_ms: int) -> dict[str, Any]:
     """Return the timeline from a moment on, the oldest entry first."""
-    numbered = enumerate(node.timeline, node.timeline_end - len(node.timeline))
+    numbered = enumerate(node.timeline, node.timeline.end - len(node.timeline))
     events = [timeline_event(number, entry) for number, entry in numbered if entry.at_unix_ms >= since_unix_ms]
     return {"events": events}
 

@@ -37,22 +37,22 @@ class Follower:
         self._node = node
         self._view: ClusterView | None = None
         if last_id is None:
-            self._next = node.timeline_end
+            self._next = node.timeline.end
         else:
-            self._next = last_id + 1 if node.timeline_first <= last_id < node.timeline_end else node.timeline_first
+            self._next = last_id + 1 if node.timeline.first <= last_id < node.timeline.end else node.timeline.first
 
     def take(self) -> bytes:
         """Return the next events. Empty if the client has received them all."""
         node = self._node
         pieces: list[bytes] = []
-        oldest = node.timeline_end - len(node.timeline)
+        oldest = node.timeline.end - len(node.timeline)
         if self._next < oldest:
             pieces.append(_event("overflow", {"lost": oldest - self._next}))
             self._next = oldest
         for entry in islice(node.timeline, self._next - oldest, self._next - oldest + ENTRIES_MAX):
             pieces.append(_event(entry.kind, timeline_event(self._next, entry), self._next))
             self._next += 1
-        if self._next == node.timeline_end and node.view is not self._view:
+        if self._next == node.timeline.end and node.view is not self._view:
             self._view = node.view
             pieces.append(_event("view", view_event(node.view)))
         return b"".join(pieces)

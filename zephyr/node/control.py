@@ -1,0 +1,225 @@
+"""The control plane of a node: feeds gossip and etcd to the reconciler, and spreads the ring records that result."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from math import inf
+from typing import Any, TypeAlias
+
+from zephyr.config import Settings
+from zephyr.etcd.lease import EtcdMembership
+from zephyr.gossip.swim import Swim
+from zephyr.membership.cluster import Cluster
+from zephyr.membership.exchange import Exchange
+from zephyr.membership.ownership import Ownership
+from zephyr.node.links import Links
+from zephyr.protocol.events import (
+    DatagramReceived,
+    DrainRequested,
+    Effect,
+    EtcdCallFailed,
+    EtcdKeysChecked,
+    EtcdSnapshotRead,
+    EtcdTransactionDone,
+    EtcdWatched,
+    EtcdWatchEnded,
+    EvictionRequested,
+    LeaseGranted,
+    LeaseKeptAlive,
+    LeaseRevoked,
+    LoopLagged,
+    PeerAnswered,
+    PeerConnected,
+    PeerDisconnected,
+    PeerRefused,
+    SeedsResolved,
+    Started,
+    StreamFailed,
+    StreamReceived,
+    StreamReplied,
+    TimerFired,
+)
+from zephyr.protocol.model import (
+    ClusterView,
+    Instant,
+    Member,
+    RingVersion,
+)
+from zephyr.ring.record import RingRecord, version_of
+
+ASK_RINGS_S = 0.5
+"""Minimum time between two pings to all members about their rings, after a peer used a newer ring."""
+
+Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
+
+
+class ControlPlane:
+    """Finds out who the members are, and which ring record is current. It knows nothing of the cached data."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        member: Member,
+        rng: random.Random,
+        now: Instant,
+        on_record: Callable[[RingRecord, Instant], None],
+    ) -> None:
+        """`on_record` is called with each new record, before its ring is built."""
+        self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
+        self.swim = Swim(settings, member, rng)
+        self.cluster = Cluster(settings, self.etcd, self.swim)
+        self.exchange = Exchange()
+        self.ownership = Ownership(settings, self.etcd, self.swim, now)
+        self.links = Links(settings.id)
+        self._on_record = on_record
+        self._changes_seen = (-1, -1, -1)
+        """The change counts of gossip, etcd and the links at the last reconciliation."""
+        self._ring_reports_seen = 0
+        self._pinged_all_s = -inf
+        self._received_records: list[RingRecord] = []
+        """Records that peers have sent since the last event."""
+
+    def handlers(self) -> dict[type, Handler]:
+        """Return the handlers of the events that concern only the control plane."""
+        handlers: dict[type, Handler] = {
+            Started: self._on_started,
+            TimerFired: lambda _event, now: self.swim.poll(now),
+            EvictionRequested: self._on_eviction_requested,
+            DrainRequested: self._on_drain_requested,
+            PeerDisconnected: self._on_peer_disconnected,
+        }
+        handlers |= dict.fromkeys(
+            (DatagramReceived, StreamReceived, StreamReplied, StreamFailed, SeedsResolved, LoopLagged, PeerRefused),
+            self.swim.handle,
+        )
+        if self.etcd is not None:
+            handlers |= {
+                EtcdSnapshotRead: self.etcd.on_snapshot,
+                EtcdKeysChecked: self.etcd.on_checked,
+                EtcdWatched: self.etcd.on_watched,
+                EtcdWatchEnded: self.etcd.on_watch_ended,
+                LeaseGranted: self.etcd.on_granted,
+                LeaseKeptAlive: self.etcd.on_kept_alive,
+                LeaseRevoked: lambda _event, now: self.etcd.on_revoked(now) if self.etcd is not None else [],
+                EtcdTransactionDone: self.etcd.on_transacted,
+                EtcdCallFailed: self.etcd.on_failed,
+            }
+        return handlers
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which a part of the control plane has work."""
+        if self._received_records:
+            return -inf
+        return min(
+            inf if self.etcd is None else self.etcd.deadline(),
+            self.swim.deadline(),
+            self.cluster.deadline(),
+            self.cluster.proposer.orders.deadline(),
+            self.ownership.deadline(),
+        )
+
+    def notice_pause(self, now: Instant) -> None:
+        """Distrust what etcd said before a pause of this process."""
+        if self.ownership.was_paused(now) and self.etcd is not None:
+            self.etcd.verify(now)
+
+    def _on_started(self, _event: Started, now: Instant) -> list[Effect]:
+        effects = self.swim.start(now)
+        if self.etcd is not None:
+            effects += self.etcd.start(now)
+        return effects
+
+    def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
+        if not self.cluster.eviction_objection(event.node_id):
+            self.cluster.proposer.order_removal(event.node_id)
+        return []
+
+    def _on_drain_requested(self, event: DrainRequested, _now: Instant) -> list[Effect]:
+        if not self.cluster.drain_objection(event.node_id, is_drained=event.is_drained):
+            self.cluster.proposer.orders.drain(event.node_id, is_drained=event.is_drained)
+            self.cluster.proposer.hurry()
+        return []
+
+    def on_peer_connected(self, event: PeerConnected, now: Instant) -> list[Effect]:
+        """Tell gossip of a new connection, and ask the peer for its record."""
+        effects = self.swim.handle(event, now)
+        self.exchange.ask(event.member.id)
+        return effects + self.links.observe(event.member.id, f"epoch {event.member.epoch}", now, is_up=True)
+
+    def _on_peer_disconnected(self, event: PeerDisconnected, now: Instant) -> list[Effect]:
+        return self.swim.handle(event, now) + self.links.observe(event.node_id, event.reason, now, is_up=False)
+
+    def on_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
+        """Handle a peer's response in an exchange of records."""
+        return self._learn(self.exchange.on_answered(event), now)
+
+    def serve_ring(
+        self, arguments: tuple[Any, ...], version: RingVersion, _now: Instant
+    ) -> tuple[int, tuple[Any, ...]]:
+        """Serve a peer that asks for this node's record, or sends its own."""
+        answer, told = self.exchange.serve(arguments, version, self.cluster.record)
+        if told is not None:
+            self._received_records.append(told)
+        return answer
+
+    def ask_all_for_rings(self, now: Instant) -> list[Effect] | None:
+        """Ping all members, whose acks name their rings. Return None if the last time was too recent."""
+        if now.monotonic_s < self._pinged_all_s + ASK_RINGS_S:
+            return None
+        self._pinged_all_s = now.monotonic_s
+        return self.swim.ping_all(now)
+
+    def poll(self, now: Instant) -> list[Effect]:
+        """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
+        effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
+        for told in self._received_records:
+            effects += self._learn(told, now)
+        self._received_records.clear()
+        if self._ring_reports_seen != self.swim.ring_report_count:
+            self._ring_reports_seen = self.swim.ring_report_count
+            version = version_of(self.cluster.record)
+            for record in self.swim.table.live:
+                if record.ring_version > version:
+                    self.exchange.ask(record.member.id)
+        effects += self.exchange.poll(self.links.connected, now)
+        if self.etcd is not None:
+            effects += self.etcd.announce(self.swim.member, now, self.swim.duplicates.silent_lives)
+            effects += self.etcd.poll(now)
+        return effects
+
+    def reconcile(self, now: Instant) -> tuple[ClusterView | None, list[Effect]]:
+        """Compute a new view after a witness reported a change, or when a deadline of a member has passed."""
+        etcd_changes = self.etcd.change_count if self.etcd is not None else 0
+        changes = (self.swim.change_count, etcd_changes, self.links.change_count)
+        if changes == self._changes_seen and now.monotonic_s < self.cluster.deadline():
+            return None, []
+        effects: list[Effect] = []
+        if self.etcd is not None and etcd_changes != self._changes_seen[1]:
+            effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
+        self._changes_seen = changes
+        view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=self.exchange.is_asking)
+        effects += notes
+        effects += self._propose(proposed, now)
+        if version_of(self.cluster.record) != view.version:
+            return None, effects  # Without etcd, this node's own proposal is valid at once, and the next call uses it.
+        return view, effects + self.links.follow(view)
+
+    def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        """Use a newer record, and find out soon whether etcd has it."""
+        effects = self.cluster.learn(record, now)
+        if record is None or not effects:
+            return []
+        self._on_record(record, now)
+        if self.etcd is not None and self.etcd.record is not record:
+            self.etcd.request_check(now)
+        return effects
+
+    def _propose(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        """Send the next record to etcd, which accepts or refuses it. Without etcd, the record is valid at once."""
+        if record is None:
+            return []
+        if self.etcd is not None:
+            return self.etcd.propose(record, now)
+        peers = [node_id for node_id, is_up in self.links.connected.items() if is_up]
+        return [*self._learn(record, now), *self.exchange.tell(record, peers, now)]

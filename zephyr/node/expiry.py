@@ -1,0 +1,52 @@
+"""Active expiry: frees the memory of expired and flushed entries, in slices."""
+
+from __future__ import annotations
+
+from zephyr.protocol.model import (
+    Instant,
+)
+from zephyr.ring.record import RingRecord
+from zephyr.store.record import HybridLogicalClock
+from zephyr.store.store import Store
+
+EXPIRY_SLICE_KEYS = 200
+"""Number of expired keys that end a slice. Each takes 6 us, or 12 us on a busy machine with far more memory than CPU
+cache."""
+EXPIRY_PAUSE_S = 0.004
+"""Pause between two slices of active expiry while more keys have expired. Some 50,000 keys can expire in a second."""
+EXPIRY_PERIOD_S = 1.0
+"""Interval of checks for expired entries. Reads never return such an entry, but its memory is needed."""
+
+
+class Expiry:
+    """Paces the removal of entries that reads no longer return."""
+
+    def __init__(self, store: Store, clock: HybridLogicalClock, now: Instant) -> None:
+        self._store = store
+        self._clock = clock
+        self._due_s = now.monotonic_s + EXPIRY_PERIOD_S
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._due_s
+
+    def apply_flushes(self, record: RingRecord, now: Instant) -> None:
+        """Hide the entries that the flush marks of a new record remove, and give later writes higher versions.
+
+        This cannot wait for the new ring, because the record already confirms this node as an owner.
+        """
+        marks = tuple(mark for mark in record.orders.flushes if mark.ends_unix_ms > now.unix_ms)
+        for mark in marks:
+            self._clock.observe(mark.version, now.unix_ms)
+        if marks:
+            self._store.flush(marks)
+            self._due_s = now.monotonic_s
+
+    def poll(self, now: Instant) -> None:
+        """Remove one slice of flushed and expired entries."""
+        if now.monotonic_s < self._due_s:
+            return
+        unix_ms = self._clock.now_unix_ms(now.unix_ms)
+        more = self._store.sweep(unix_ms, EXPIRY_SLICE_KEYS)
+        more = more or self._store.expire(unix_ms, EXPIRY_SLICE_KEYS) >= EXPIRY_SLICE_KEYS
+        self._due_s = now.monotonic_s + (EXPIRY_PAUSE_S if more else EXPIRY_PERIOD_S)

@@ -1,0 +1,53 @@
+"""Which peers a node keeps connections to, and which of them it can use."""
+
+from __future__ import annotations
+
+from zephyr.node.timeline import note
+from zephyr.protocol.events import (
+    Effect,
+    SetPeers,
+)
+from zephyr.protocol.model import (
+    ClusterView,
+    Instant,
+    Member,
+    NodeId,
+)
+
+
+class Links:
+    """The state of the peer connections, as the core sees it."""
+
+    def __init__(self, own_id: NodeId) -> None:
+        self._own_id = own_id
+        self._peers: tuple[Member, ...] = ()
+        self.connected: dict[NodeId, bool] = {}
+        """A peer is missing here until the first attempt to connect has ended."""
+        self.change_count = 0
+        self.living: dict[NodeId, bool] = {}
+        """The members that gossip considers neither dead nor gone."""
+        self.routable: dict[NodeId, bool] = {}
+        """The members that are sent requests."""
+
+    def observe(self, node_id: NodeId, detail: str, now: Instant, *, is_up: bool) -> list[Effect]:
+        """Record that a connection was made or lost."""
+        if self.connected.get(node_id) == is_up:
+            return []
+        self.connected[node_id] = is_up
+        self.change_count += 1
+        return [note(now, "peer-connected" if is_up else "peer-disconnected", node_id, detail)]
+
+    def follow(self, view: ClusterView) -> list[Effect]:
+        """Connect to the members of a new view, and to no others."""
+        self.routable = {row.member.id: True for row in view.members if row.routable}
+        self.living = {row.member.id: True for row in view.members if row.gossip not in ("dead", "left")}
+        peers = tuple(
+            row.member
+            for row in view.members
+            if row.member.id != self._own_id and row.member.peer and (row.in_ring or row.member.id in self.living)
+        )
+        if peers == self._peers:
+            return []
+        self._peers = peers
+        self.connected = {peer.id: self.connected[peer.id] for peer in peers if peer.id in self.connected}
+        return [SetPeers(peers)]

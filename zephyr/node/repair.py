@@ -1,0 +1,64 @@
+"""Runs a node's background repair: fetches the slots that it gains, compares the others, and drops those it lost."""
+
+from __future__ import annotations
+
+from zephyr.config import Settings
+from zephyr.node.ring_installer import Installed
+from zephyr.node.timeline import note
+from zephyr.protocol.events import (
+    Effect,
+)
+from zephyr.protocol.model import (
+    Instant,
+    NodeId,
+)
+from zephyr.replication.repair.anti_entropy import Comparisons
+from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.ring.ring import Ring
+from zephyr.ring.transition import SurvivingRing
+from zephyr.store.record import HybridLogicalClock
+from zephyr.store.store import Store
+
+
+class Repair:
+    """Keeps the store in step with the ring, and with the other owners."""
+
+    def __init__(self, settings: Settings, ring: Ring, store: Store, clock: HybridLogicalClock, now: Instant) -> None:
+        self._own_id = settings.id
+        self.catch_up = CatchUp(settings.id, ring, TransferContext(store, clock), value_max=settings.value_max)
+        self.comparisons = Comparisons(settings.id, self.catch_up, now)
+        self.departed = DepartedSlots(settings.id, store)
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether the next step of a ring change must wait for this node."""
+        return not self.catch_up.is_done or self.comparisons.is_awaited
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(self.catch_up.deadline(), self.comparisons.deadline(), self.departed.deadline())
+
+    def ring_changed(
+        self, new: Installed, before: Ring | SurvivingRing | None, now: Instant, *, is_drained: bool
+    ) -> None:
+        """Begin the work that a new ring causes. `before` is the former ring without its lost members."""
+        record, ring, former = new.record, new.ring, new.former
+        is_starting = record.step == "copy" and new.has_new_owners
+        if is_starting and former is not None and ring.owners_per_slot < former.owners_per_slot:
+            self.comparisons.wait_for({member.id for item in (ring, former) for member in item.members}, now)
+        is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
+        self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
+        self.catch_up.ring_changed(ring, record.version, now, before)
+
+    def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
+        """Do one slice of each kind of work."""
+        self.departed.poll(ring)
+        effects: list[Effect] = []
+        if not self.catch_up.is_done:
+            effects = self.catch_up.poll(living, now)
+            if self.catch_up.is_done:
+                text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
+                effects.append(note(now, "in-sync", "", text, source="repair"))
+        return effects + self.comparisons.poll(living, now)

@@ -1,0 +1,45 @@
+"""Limits of the process: open files and garbage collection."""
+
+from __future__ import annotations
+
+import gc
+import resource
+from dataclasses import replace
+
+import structlog
+
+from zephyr.config import Settings
+
+FILES_BESIDE_CLIENTS = 2048
+"""File descriptors for all other uses than clients' connections: peers in both directions, etcd, and the process
+itself."""
+COLLECT_AFTER = 20_000
+"""Number of new containers after which the garbage collector looks for cycles. Requests make no cycles, so looking more
+often finds nothing. With CPython's default of 700, the collector would run several times in one batch."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+def with_files(settings: Settings) -> Settings:
+    """Allow this process to open as many sockets as the settings need.
+
+    If the system does not allow that many, return settings with fewer clients. At least half of the files remain for
+    peers and etcd.
+    """
+    wanted = settings.connections_max + FILES_BESIDE_CLIENTS
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    allowed = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+    if soft != resource.RLIM_INFINITY and soft < allowed:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (allowed, hard))
+    if allowed == wanted:
+        return settings
+    connections_max = max(allowed - FILES_BESIDE_CLIENTS, allowed // 2)
+    log.warning("file-limit", allowed=allowed, wanted=wanted, connections_max=connections_max, detail="raise ulimit -n")
+    return replace(settings, connections_max=connections_max)
+
+
+def tune_collector() -> None:
+    """Make the garbage collector run less often, and ignore all objects that exist already, such as modules."""
+    gc.freeze()
+    gc.set_threshold(COLLECT_AFTER)
+    gc.enable()
