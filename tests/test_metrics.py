@@ -167,7 +167,7 @@ def test_each_counter_of_the_peer_protocol_has_its_own_series():
 
 def test_the_store_is_read_when_asked():
     metrics, node = Metrics(), a_node()
-    metrics.node = node
+    metrics.node, metrics.now = node, lambda: NOW
     assert samples(metrics)["zephyr_store_items"] == 0
     node.begin_write(WriteRequest(b"kept", b"value"), NOW)
     node.begin_write(WriteRequest(b"gone", b"value"), NOW)
@@ -186,7 +186,7 @@ def test_the_store_is_read_when_asked():
 
 def test_evictions_are_counted():
     metrics, node = Metrics(), a_node(memory=2 << 20)
-    metrics.node = node
+    metrics.node, metrics.now = node, lambda: NOW
     for number in range(40):
         node.begin_write(WriteRequest(b"%d" % number, bytes(100_000)), NOW)
     found = samples(metrics)
@@ -196,7 +196,7 @@ def test_evictions_are_counted():
 
 def test_the_ring_and_the_one_authority_are_shown():
     metrics, node = Metrics(), a_node()
-    metrics.node = node
+    metrics.node, metrics.now = node, lambda: NOW
     found = samples(metrics)
     assert found["zephyr_ring_members"] == 1
     assert found["zephyr_ring_changes_total"] == node.ring_change_count == 1
@@ -230,7 +230,7 @@ def test_a_disagreement_is_a_verdict_that_is_none_of_consent(verdict):
 
 def test_gossip_shows_what_its_bounds_turned_away_and_how_long_deaths_took():
     metrics, node = Metrics(), a_node()
-    metrics.node = node
+    metrics.node, metrics.now = node, lambda: NOW
     counters = GossipCounters(send_errors=Counter(ENETUNREACH=2), streams=Counter(refused=3))
     metrics.sources.append(counters.metrics)
     node.swim._overflows["members"] += 4
@@ -304,7 +304,7 @@ def test_each_bounded_resource_shows_how_full_it_is():
 
 def test_the_parts_of_the_memory_add_up_to_what_is_bounded():
     metrics, node = Metrics(), a_node()
-    metrics.node = node
+    metrics.node, metrics.now = node, lambda: NOW
     node.begin_write(WriteRequest(b"kept", b"value"), NOW)
     node.begin_write(WriteRequest(b"gone", None), NOW)
     node.hints.keep("n2", b"key", bytes(100), NOW.monotonic_s)
@@ -353,5 +353,6 @@ def test_two_registries_do_not_know_each_other():
 def test_the_replication_factor_is_that_of_the_ring_and_not_the_setting():
     metrics = Metrics()
     node = metrics.node = a_node(replicas=3)
+    metrics.now = lambda: NOW
     node._rings.ring = build_ring(node.ring.members, 2, node.ring.virtual_nodes)
     assert samples(metrics)["zephyr_ring_replicas"] == 2

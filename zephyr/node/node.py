@@ -23,6 +23,7 @@ from msgspec import ValidationError
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
+from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.gossip.swim import Swim
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.exchange import Exchange
@@ -33,6 +34,7 @@ from zephyr.node.readiness import Readiness
 from zephyr.node.repair import Repair
 from zephyr.node.ring_installer import Installed, RingInstaller
 from zephyr.node.shutdown import Shutdown
+from zephyr.node.status import NodeStatus, of_gossip, of_lease, of_repair, of_requests, of_store
 from zephyr.node.timeline import Timeline, note
 from zephyr.protocol.events import (
     CompleteRequest,
@@ -159,6 +161,26 @@ class Node:
     def view(self) -> ClusterView:
         """The members, and what gossip and etcd say of each."""
         return self._rings.view
+
+    def status(self, now: Instant) -> NodeStatus:
+        """Return a snapshot of all that metrics and the admin endpoints show."""
+        return NodeStatus(
+            settings=self.settings,
+            member=self.member,
+            is_ready=not self.readiness(),
+            view=self.view,
+            ring=self.ring,
+            ring_change_count=self._rings.change_count,
+            store=of_store(self.store),
+            requests=of_requests(self.coordinator),
+            repair=of_repair(self._repair, self.hints, now),
+            gossip=of_gossip(self.swim, now),
+            lease=None if self.etcd is None else of_lease(self.etcd, now),
+        )
+
+    def death_certificate(self, node_id: NodeId) -> Certificate | Stub | None:
+        """Return the report on a member's last death, or the name of the node that has it."""
+        return self.swim.certificates.of(node_id)
 
     def readiness(self) -> tuple[str, ...]:
         """Return the unmet conditions for clients' requests. Empty if the node is ready."""

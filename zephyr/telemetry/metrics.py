@@ -26,6 +26,7 @@ from prometheus_client.registry import Collector
 from zephyr import __version__
 from zephyr.config import MEMBERS_MAX
 from zephyr.node import Node
+from zephyr.node.status import GossipStatus, NodeStatus
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.model import Authority, ClusterView, Instant
@@ -307,18 +308,16 @@ class Metrics(Collector):
         for source in self.sources:
             yield from source().items()
         saturation = {resource: share() for resource, share in self.saturation.items()}
-        if self.node is not None:
-            settings, coordinator, hints = self.node.settings, self.node.coordinator, self.node.hints
+        if self.node is not None and self.now is not None:
+            node = self.node.status(self.now())
             if self.connections is not None:
-                saturation["connections"] = self.connections() / settings.connections_max
-            saturation["requests"] = coordinator.requests.unanswered_count / REQUESTS_MAX
-            saturation["hints"] = hints.pending_bytes / memory_shares(settings).hints
-            yield from _data(self.node)
-            yield from _membership(self.node)
-            yield from _replication(self.node)
-            yield from _gossip(self.node)
-            if self.now is not None:
-                yield from _times(self.node, self.now())
+                saturation["connections"] = self.connections() / node.settings.connections_max
+            saturation["requests"] = node.requests.in_flight / REQUESTS_MAX
+            saturation["hints"] = node.store.hint_bytes / memory_shares(node.settings).hints
+            yield from _data(node)
+            yield from _membership(node)
+            yield from _replication(node)
+            yield from _gossip(node.gossip)
         yield "zephyr_saturation_ratio", saturation
 
 
@@ -338,7 +337,7 @@ def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
     yield "zephyr_misses", counts.misses
 
 
-def _data(node: Node) -> Iterator[tuple[str, Value]]:
+def _data(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     """Yield the metrics of this node's data and its memory."""
     store = node.store
     yield "zephyr_store_items", store.items
@@ -357,68 +356,58 @@ def _data(node: Node) -> Iterator[tuple[str, Value]]:
     yield "zephyr_store_ghosts", store.ghosts
     yield "zephyr_evictions", store.evictions
     yield "zephyr_expired", store.expired
-    yield "zephyr_hot_key_ratio", sum(share for _, share in store.hot_keys.top(1))
+    yield "zephyr_hot_key_ratio", sum(share for _, share in store.hot_keys[:1])
 
 
-def _membership(node: Node) -> Iterator[tuple[str, Value]]:
+def _membership(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     """Yield the metrics of the ring, and of the source of the ring."""
-    view, settings, replica = node.view, node.settings, node.coordinator.replica
+    view, settings, requests = node.view, node.settings, node.requests
     yield "zephyr_node_info", {(settings.id, settings.cluster, settings.zone): 1}
-    yield "zephyr_ready", int(not node.readiness())
+    yield "zephyr_ready", int(node.is_ready)
     yield "zephyr_ring_members", len(view.owners)
     yield "zephyr_ring_replicas", node.ring.replicas
     yield "zephyr_ring_number", view.number
     yield "zephyr_ring_changes", node.ring_change_count
-    yield "zephyr_other_ring", replica.other_ring_count
+    yield "zephyr_other_ring", requests.other_ring
     yield "zephyr_authority", {mode: int(mode == view.authority) for mode in get_args(Authority)}
     yield "zephyr_views_disagreeing_members", disagreements(view)
-    yield "zephyr_clock_skew_seconds", node.coordinator.skew.ms / 1000
-    yield "zephyr_refused_stamps", replica.refused_stamp_count
-    if node.etcd is not None:
-        yield "zephyr_etcd_reachable", int(node.etcd.reachable)
-        yield "zephyr_etcd_writable", int(not node.etcd.refusal)
+    yield "zephyr_clock_skew_seconds", requests.clock_skew_ms / 1000
+    yield "zephyr_refused_stamps", requests.refused_stamps
+    if node.lease is not None:
+        yield "zephyr_etcd_reachable", int(node.lease.is_reachable)
+        yield "zephyr_etcd_writable", int(node.lease.is_writable)
+        if node.lease.ttl_s is not None:
+            yield "zephyr_etcd_lease_ttl_seconds", node.lease.ttl_s
 
 
-def _replication(node: Node) -> Iterator[tuple[str, Value]]:
+def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     """Yield the metrics of the modules that keep replicas in sync."""
-    hints, coordinator, catch_up = node.hints, node.coordinator, node.catch_up
-    yield "zephyr_requests_in_flight", coordinator.requests.unanswered_count
-    yield "zephyr_hedged_reads", coordinator.latencies.hedged_reads
-    yield "zephyr_unconfirmed", coordinator.replica.unconfirmed_count
-    yield "zephyr_peer_latency_seconds", coordinator.latencies.totals()
-    yield "zephyr_peer_unanswered", coordinator.latencies.unanswered
-    yield "zephyr_repair_pending_slots", catch_up.pending
-    yield "zephyr_repair_records", catch_up.transfers.records_taken
-    yield "zephyr_repair_bytes", catch_up.transfers.bytes_taken
-    yield "zephyr_read_repairs", coordinator.repaired_count
-    yield "zephyr_compared_slots", node.comparisons.counts
-    yield "zephyr_hints_pending", hints.pending
-    yield "zephyr_hints_pending_bytes", hints.pending_bytes
-    yield "zephyr_hints", hints.counts
+    requests, repair = node.requests, node.repair
+    yield "zephyr_requests_in_flight", requests.in_flight
+    yield "zephyr_hedged_reads", requests.hedged_reads
+    yield "zephyr_unconfirmed", requests.unconfirmed
+    yield "zephyr_peer_latency_seconds", requests.peer_latencies
+    yield "zephyr_peer_unanswered", requests.peer_unanswered
+    yield "zephyr_repair_pending_slots", repair.pending_slots
+    if repair.left_s is not None:
+        yield "zephyr_repair_left_seconds", repair.left_s
+    yield "zephyr_repair_records", repair.records_taken
+    yield "zephyr_repair_bytes", repair.bytes_taken
+    yield "zephyr_read_repairs", requests.read_repairs
+    yield "zephyr_compared_slots", repair.compared_slots
+    yield "zephyr_hints_pending", repair.hints_pending
+    yield "zephyr_hints_pending_bytes", node.store.hint_bytes
+    yield "zephyr_hints", repair.hints
 
 
-def _gossip(node: Node) -> Iterator[tuple[str, Value]]:
-    """Yield the metrics of gossip. The members include this node."""
-    swim = node.swim
-    states = Counter(record.state for record in swim.table.members.values())
-    states["left" if swim.is_leaving else "alive"] += 1
-    yield "zephyr_member_state", {state: states[state] for state in get_args(GossipState)}
-    yield "zephyr_detection_seconds", (swim.detections, swim.detections_s)
-    yield "zephyr_gossip_health", swim.health
-    yield "zephyr_gossip_refutations", swim.refutation_count
-    yield "zephyr_gossip_overflows", swim.overflows
-    other_rings = sum(record.ring_version not in (b"", swim.ring_version) for record in swim.table.live)
-    yield "zephyr_gossip_other_rings", other_rings
-
-
-def _times(node: Node, now: Instant) -> Iterator[tuple[str, Value]]:
-    """Yield the metrics of times in the future."""
-    deadline_s = None if node.etcd is None else node.etcd.lease_deadline_s
-    if deadline_s is not None:
-        yield "zephyr_etcd_lease_ttl_seconds", max(0.0, deadline_s - now.monotonic_s)
-    left_s = node.catch_up.seconds_left(now)
-    if left_s is not None:
-        yield "zephyr_repair_left_seconds", left_s
+def _gossip(gossip: GossipStatus) -> Iterator[tuple[str, Value]]:
+    """Yield the metrics of gossip."""
+    yield "zephyr_member_state", {state: gossip.states.get(state, 0) for state in get_args(GossipState)}
+    yield "zephyr_detection_seconds", gossip.detections
+    yield "zephyr_gossip_health", gossip.health
+    yield "zephyr_gossip_refutations", gossip.refutations
+    yield "zephyr_gossip_overflows", gossip.overflows
+    yield "zephyr_gossip_other_rings", gossip.other_rings
 
 
 def _metric(name: str, value: Value) -> Metric:

@@ -19,10 +19,10 @@ from zephyr import __version__
 from zephyr.api.http.contract import key_text
 from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.node import Node
+from zephyr.node.status import GossipStatus, NodeStatus
 from zephyr.protocol.model import ClusterView, Explanation, Instant, MemberView, TimelineEntry
 from zephyr.ring.plan import Move
 from zephyr.ring.slots import key_slot
-from zephyr.store.hotkeys import KEYS_MAX
 from zephyr.telemetry.metrics import disagreements
 from zephyr.telemetry.request_counts import RequestCounts
 
@@ -34,7 +34,8 @@ DIGEST_BYTES = 6
 
 def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now: Instant) -> dict[str, Any]:
     """Return the identity of this process, its data, and its request counts."""
-    store, left_s = node.store, node.catch_up.seconds_left(now)
+    status = node.status(now)
+    store, repair = status.store, status.repair
     return {
         "id": node.settings.id,
         "version": __version__,
@@ -45,36 +46,36 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "zone": node.settings.zone,
         "weight": node.settings.weight,
         "replicas": node.settings.replicas,
-        "ready": not node.readiness(),
+        "ready": status.is_ready,
         "items": store.items,
         "bytes": store.bytes_used,
         "bytes_max": store.bytes_max,
         "tombstones": store.tombstones,
         "tombstone_bytes": store.tombstone_bytes,
         "ghosts": store.ghosts,
-        "slots_pending": node.catch_up.pending,
-        "copied_in_s": None if left_s is None else round(left_s, 1),
-        "hints": {**node.hints.counts, "pending": node.hints.pending},
-        "requests_in_flight": node.coordinator.requests.unanswered_count,
+        "slots_pending": repair.pending_slots,
+        "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
+        "hints": {**repair.hints, "pending": repair.hints_pending},
+        "requests_in_flight": status.requests.in_flight,
         "requests": counts.by_operation(),
         "hits": counts.hits,
         "misses": counts.misses,
         "durations": counts.by_duration(),
-        "hot_keys": {key_text(key): round(share, 3) for key, share in store.hot_keys.top(HOT_KEYS)},
+        "hot_keys": {key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
     }
 
 
-def hot_keys_page(node: Node) -> dict[str, Any]:
+def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
     """Return the most used keys of this node, each with a lower bound of its share of the uses."""
-    hottest = node.store.hot_keys.top(KEYS_MAX)
+    hottest = node.store.hot_keys
     return {"node": node.settings.id, "keys": [{"key": key_text(key), "share": share} for key, share in hottest]}
 
 
 def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:
     """Return the state of each member by each witness, and the verdict. `lag_s` is the lag of the event loop."""
-    view = node.view
-    etcd = view.etcd if node.etcd is None else node.etcd.status()
-    revision, expiry_s = (0, None) if node.etcd is None else (node.etcd.revision, node.etcd.lease_deadline_s)
+    status = node.status(now)
+    view, lease = status.view, status.lease
+    etcd, revision, ttl_s = (view.etcd, 0, None) if lease is None else (lease.summary, lease.revision, lease.ttl_s)
     return {
         "node": node.settings.id,
         "cluster": node.settings.cluster,
@@ -84,17 +85,17 @@ def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) 
         "etcd": {
             "state": etcd.state,
             "revision": revision,
-            "lease_ttl_s": None if expiry_s is None else round(max(0.0, expiry_s - now.monotonic_s), 3),
+            "lease_ttl_s": None if ttl_s is None else round(ttl_s, 3),
             "reason": etcd.reason,
         },
         "gossip": {
-            "health": node.swim.health,
-            "probe_interval_s": node.swim.probe_interval_s,
+            "health": status.gossip.health,
+            "probe_interval_s": status.gossip.probe_interval_s,
             "event_loop_lag_s": lag_s and round(lag_s, 6),
         },
         "ring": _ring(node),
         "disagreements": disagreements(view),
-        "members": [_member(node, row, started, now) for row in view.members],
+        "members": [_member(status.gossip, row, started, now) for row in view.members],
     }
 
 
@@ -136,7 +137,7 @@ def ring_page(node: Node) -> dict[str, Any]:
     }
 
 
-def plan_page(node: Node, moves: Sequence[Move]) -> dict[str, Any]:
+def plan_page(node: NodeStatus, moves: Sequence[Move]) -> dict[str, Any]:
     """Return the slots that a change of the ring would move. The bytes are an estimate from this node's own slots."""
     own_slots = next((move.slots_before for move in moves if move.id == node.settings.id), 0)
     slot_bytes = node.store.bytes_used / own_slots if own_slots else None
@@ -233,17 +234,17 @@ def certificate_page(held: Certificate | Stub) -> dict[str, Any]:
     return dict(json.loads(msgspec.json.encode(report), parse_float=lambda number: round(float(number), 3)))
 
 
-def _member(node: Node, row: MemberView, started: Instant, now: Instant) -> dict[str, Any]:
+def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instant) -> dict[str, Any]:
     member = row.member
-    record = node.swim.table.members.get(member.id)
+    phi, rtt_s = gossip.phi.get(member.id), gossip.rtt_s.get(member.id)
     return {
         **msgspec.structs.asdict(member),
         "gossip": {
             "state": row.gossip,
             "incarnation": None if row.gossip == "unknown" else [member.epoch, row.incarnation],
             "since_s": None if row.gossip_since_s is None else _age_s(row.gossip_since_s, started, now),
-            "phi": None if record is None else round(node.swim.phi(record, now), 3),
-            "rtt_ms": None if record is None or not record.rtt_s else round(record.rtt_s * 1000, 3),
+            "phi": None if phi is None else round(phi, 3),
+            "rtt_ms": None if rtt_s is None else round(rtt_s * 1000, 3),
         },
         "etcd": {
             "state": row.etcd,

@@ -208,7 +208,7 @@ class Pages:
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
         """Answer with the accuser's own report if it is available, otherwise like `_certificate`."""
         node, node_id = self.served_node(), _named(request)
-        held = node.swim.certificates.of(node_id)
+        held = node.death_certificate(node_id)
         if isinstance(held, Stub) and (told := await self.gatherer.certificate(node.view, held.accuser, node_id)):
             return self._json(told)
         return await self._certificate(request)
@@ -269,10 +269,10 @@ class Pages:
         plan = Plan(node.ring, members)
         while (moves := plan.step()) is None:  # noqa: ASYNC110  # it works and waits for nothing, as in `_ring`
             await asyncio.sleep(0)
-        return self._json(debug.plan_page(node, moves))
+        return self._json(debug.plan_page(node.status(self.now()), moves))
 
     async def _hot_keys(self, _request: web.Request) -> web.Response:
-        return self._json(debug.hot_keys_page(self.served_node()))
+        return self._json(debug.hot_keys_page(self.served_node().status(self.now())))
 
     async def _timeline(self, request: web.Request) -> web.Response:
         node = self.served_node()
@@ -281,7 +281,7 @@ class Pages:
 
     async def _certificate(self, request: web.Request) -> web.Response:
         node_id = _named(request)
-        held = self.served_node().swim.certificates.of(node_id)
+        held = self.served_node().death_certificate(node_id)
         if held is None:
             raise RefusedError(errors.NO_CERTIFICATE, f"this node has no report of a death of {node_id}")
         return self._json(debug.certificate_page(held))

@@ -1,0 +1,180 @@
+"""A snapshot of one node, for metrics and the admin endpoints. Later changes of the node do not affect it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from zephyr.config import Settings
+from zephyr.etcd.lease import EtcdMembership
+from zephyr.gossip.swim import Swim
+from zephyr.node.repair import Repair
+from zephyr.protocol.gossip import GossipState
+from zephyr.protocol.model import ClusterView, EtcdStatus, Instant, Member, NodeId
+from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.repair.hints import Hints
+from zephyr.ring.ring import Ring
+from zephyr.store.hotkeys import KEYS_MAX
+from zephyr.store.store import Store
+
+
+class StoreStatus(NamedTuple):
+    """The entries and their memory."""
+
+    items: int
+    bytes_used: int
+    bytes_max: int
+    tombstones: int
+    tombstone_bytes: int
+    hint_bytes: int
+    ghosts: int
+    evictions: int
+    expired: int
+    hot_keys: list[tuple[bytes, float]]
+    """The most used keys first, each with a lower bound of its share of all uses."""
+
+
+def of_store(store: Store) -> StoreStatus:
+    """Take a snapshot of the store's counts."""
+    return StoreStatus(
+        items=store.items,
+        bytes_used=store.bytes_used,
+        bytes_max=store.bytes_max,
+        tombstones=store.tombstones,
+        tombstone_bytes=store.tombstone_bytes,
+        hint_bytes=store.hint_bytes,
+        ghosts=store.ghosts,
+        evictions=store.evictions,
+        expired=store.expired,
+        hot_keys=store.hot_keys.top(KEYS_MAX),
+    )
+
+
+class RequestsStatus(NamedTuple):
+    """The node as coordinator and as replica."""
+
+    in_flight: int
+    hedged_reads: int
+    read_repairs: int
+    unconfirmed: int
+    other_ring: int
+    refused_stamps: int
+    clock_skew_ms: float
+    peer_latencies: Mapping[NodeId, tuple[int, float]]
+    """The number of calls to each peer, and the sum of their seconds."""
+    peer_unanswered: Mapping[NodeId, int]
+
+
+def of_requests(coordinator: Coordinator) -> RequestsStatus:
+    """Take a snapshot of the request path's counts."""
+    return RequestsStatus(
+        in_flight=coordinator.requests.unanswered_count,
+        hedged_reads=coordinator.latencies.hedged_reads,
+        read_repairs=coordinator.repaired_count,
+        unconfirmed=coordinator.replica.unconfirmed_count,
+        other_ring=coordinator.replica.other_ring_count,
+        refused_stamps=coordinator.replica.refused_stamp_count,
+        clock_skew_ms=coordinator.skew.ms,
+        peer_latencies=coordinator.latencies.totals(),
+        peer_unanswered=dict(coordinator.latencies.unanswered),
+    )
+
+
+class RepairStatus(NamedTuple):
+    """Rebalancing, anti-entropy and hinted handoff."""
+
+    pending_slots: int
+    left_s: float | None
+    records_taken: int
+    bytes_taken: int
+    compared_slots: Mapping[str, int]
+    hints: Mapping[str, int]
+    hints_pending: int
+
+
+def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
+    """Take a snapshot of the progress of repair."""
+    return RepairStatus(
+        pending_slots=repair.catch_up.pending,
+        left_s=repair.catch_up.seconds_left(now),
+        records_taken=repair.catch_up.transfers.records_taken,
+        bytes_taken=repair.catch_up.transfers.bytes_taken,
+        compared_slots=dict(repair.comparisons.counts),
+        hints=dict(hints.counts),
+        hints_pending=hints.pending,
+    )
+
+
+class GossipStatus(NamedTuple):
+    """Failure detection."""
+
+    states: Mapping[GossipState, int]
+    """The number of members in each state, this node included."""
+    phi: Mapping[NodeId, float]
+    rtt_s: Mapping[NodeId, float]
+    health: int
+    probe_interval_s: float
+    detections: tuple[int, float]
+    """The number of deaths that this node declared, and the sum of their detection times."""
+    refutations: int
+    overflows: Mapping[str, int]
+    other_rings: int
+
+
+def of_gossip(swim: Swim, now: Instant) -> GossipStatus:
+    """Take a snapshot of gossip."""
+    others = swim.table.members.values()
+    states = Counter(other.state for other in others)
+    states["left" if swim.is_leaving else "alive"] += 1
+    return GossipStatus(
+        states=states,
+        phi={other.member.id: swim.phi(other, now) for other in others},
+        rtt_s={other.member.id: other.rtt_s for other in others if other.rtt_s},
+        health=swim.health,
+        probe_interval_s=swim.probe_interval_s,
+        detections=(swim.detections, swim.detections_s),
+        refutations=swim.refutation_count,
+        overflows=dict(swim.overflows),
+        other_rings=sum(other.ring_version not in (b"", swim.ring_version) for other in swim.table.live),
+    )
+
+
+class LeaseStatus(NamedTuple):
+    """The session with etcd."""
+
+    summary: EtcdStatus
+    is_reachable: bool
+    is_writable: bool
+    revision: int
+    ttl_s: float | None
+    """The guaranteed remaining lifetime of the lease. None without one."""
+
+
+def of_lease(etcd: EtcdMembership, now: Instant) -> LeaseStatus:
+    """Take a snapshot of the session with etcd."""
+    expiry_s = etcd.lease_deadline_s
+    return LeaseStatus(
+        summary=etcd.status(),
+        is_reachable=etcd.reachable,
+        is_writable=not etcd.refusal,
+        revision=etcd.revision,
+        ttl_s=None if expiry_s is None else max(0.0, expiry_s - now.monotonic_s),
+    )
+
+
+class NodeStatus(NamedTuple):
+    """What `Node.status` returns."""
+
+    settings: Settings
+    member: Member
+    is_ready: bool
+    view: ClusterView
+    ring: Ring
+    ring_change_count: int
+    store: StoreStatus
+    requests: RequestsStatus
+    repair: RepairStatus
+    gossip: GossipStatus
+    lease: LeaseStatus | None
+    """None with `--etcd none`."""
