@@ -46,6 +46,8 @@ class RingInstaller:
         self.change_count = 0
         """How often the owners changed."""
         self._next: _Next | None = None
+        self._built: list[Ring] = []
+        """The rings of the current record. The next step of a ring change needs the same ones."""
 
     def deadline(self) -> float:
         """Return the monotonic second at which `build` has work."""
@@ -62,6 +64,8 @@ class RingInstaller:
         else:
             former = [] if record.former is None else [_builder(record.former.places, record.former.shape)]
             self._next = _Next(record, view, [_builder(record.places, record.shape), *former])
+            for builder in self._next.builders:
+                builder.reuse(self._built)
 
     def build(self, may_install: Callable[[Ring], bool]) -> Installed | None:
         """Build one slice of the next ring, and install it if it is complete and `may_install` agrees."""
@@ -80,6 +84,7 @@ class RingInstaller:
         installed = Installed(record, ring, former, not ring.has_owners_of(self.ring), self.record)
         self.change_count += installed.has_new_owners
         self.record, self.ring, self.view, self._next = record, ring, view, None
+        self._built = rings
         return installed
 
 
