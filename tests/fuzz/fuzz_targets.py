@@ -26,7 +26,7 @@ from zephyr.cli.settings_file import parse_settings_file
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.envelope import Envelope
+from zephyr.gossip.envelope import STREAM_BYTES_MAX, Envelope
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
 from zephyr.protocol.keyring import Keyring
