@@ -14,6 +14,7 @@ from setuptools import setup
 COMPILED = (
     "zephyr/protocol/limits.py", "zephyr/node/*.py",
     "zephyr/telemetry/request_counts.py", "zephyr/runtime/runtime.py", "zephyr/etcd/lease.py",
+    "zephyr/etcd/duty.py", "zephyr/etcd/mirror.py", "zephyr/etcd/session.py",
     "zephyr/api/http/conditions.py", "zephyr/api/http/contract.py", "zephyr/api/http/server.py",
     "zephyr/gossip/*.py", "zephyr/membership/*.py", "zephyr/replication/*.py",
     "zephyr/replication/repair/*.py", "zephyr/protocol/gossip.py", "zephyr/ring/*.py", "zephyr/store/*.py",

@@ -217,7 +217,7 @@ def test_the_lease_shown_is_the_time_left_and_never_below_zero():
     metrics.node, metrics.now = node, lambda: NOW
     assert node.etcd is not None
     for deadline_s, shown in ((NOW.monotonic_s + 7.5, 7.5), (NOW.monotonic_s - 1, 0.0)):
-        node.etcd.lease_deadline_s = deadline_s
+        node.etcd.session.lease_deadline_s = deadline_s
         assert samples(metrics)["zephyr_etcd_lease_ttl_seconds"] == shown
 
 

@@ -40,7 +40,7 @@ def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
     stranger = Member("n9", "n9:80", "n9:79", "n9:99", 1)
     etcd, first = cluster.simulation.etcd, cluster.node("n1")
     etcd.revision += 1
-    key, text = first.etcd.keyspace.member("n9"), encode_registration(stranger, (3, 16))
+    key, text = first.etcd.mirror.keyspace.member("n9"), encode_registration(stranger, (3, 16))
     etcd.pairs[key] = KeyValue(key, text, etcd.revision, 0)
     etcd._publish((KeyChange(key, text, etcd.revision, 0),))
     cluster.wait(SETTINGS.unknown_timeout + 3)
@@ -134,7 +134,7 @@ def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left
 
 
 def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place(cluster):
-    cluster.simulation.etcd.delete(cluster.node("n1").etcd.keyspace.member("n3"))
+    cluster.simulation.etcd.delete(cluster.node("n1").etcd.mirror.keyspace.member("n3"))
     cluster.wait(5)
     assert set(cluster.authorities().values()) == {"both"}
     assert cluster.no_ring_changed()

@@ -229,7 +229,7 @@ def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
 def test_a_request_through_a_node_with_an_older_ring_waits_for_the_newer_one():
     simulation = cluster(replicas=1)
     simulation.nodes["n1"].etcd_line_s = simulation.now_s + 2.6  # Its watch is late, and it does not compare.
-    simulation.nodes["n1"].node.etcd._check.due_s = float("inf")
+    simulation.nodes["n1"].node.etcd.mirror.check.due_s = float("inf")
     exchange = simulation.nodes["n1"].node.exchange
     exchange.ask = lambda _node_id: None  # Nor does it ask its peers.
     simulation.start("n6")

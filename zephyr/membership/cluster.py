@@ -225,7 +225,7 @@ class Cluster:
             return "off"
         if node_id in self.etcd.registrations:
             return "registered"
-        return "lost" if self._before(self.etcd.wiped_s + absent_max_s(self.settings), now) else "absent"
+        return "lost" if self._before(self.etcd.mirror.wiped_s + absent_max_s(self.settings), now) else "absent"
 
     def _is_leaving(self, node_id: NodeId, member: Member) -> bool:
         """Return whether the newest life has announced that it leaves, to etcd or by gossip.

@@ -1,0 +1,149 @@
+"""This node's session with etcd: its lease, and its registration under that lease.
+
+    grant         get a lease
+    keep alive    renew the lease
+    register      write the registration under the lease
+    revoke        end the lease, because this node leaves
+
+A lease lives at least for its TTL, counted from the time at which its last acknowledged keep-alive was *sent*.
+"""
+
+from __future__ import annotations
+
+from math import inf
+
+from zephyr.config import Settings
+from zephyr.etcd.duty import Duty, note
+from zephyr.etcd.mirror import Mirror
+from zephyr.etcd.registration import encode_registration
+from zephyr.protocol.events import (
+    Effect,
+    GrantLease,
+    KeepLeaseAlive,
+    KeyValue,
+    LeaseGranted,
+    LeaseKeptAlive,
+    RevokeLease,
+    TransactKey,
+)
+from zephyr.protocol.model import Instant, Member
+
+REGISTER_PAUSE_S = 0.2
+"""Shortest time between two registrations of this node, so that two processes with one id do not write without
+pause."""
+
+
+class Session:
+    """The lease and the registration, and the calls that maintain them."""
+
+    def __init__(self, settings: Settings, member: Member, mirror: Mirror) -> None:
+        self.member = member
+        """This node as it should be registered."""
+        self.silent_lives: tuple[int, ...] = ()
+        """Epochs of other processes with this node's id that did not answer when gossip asked them."""
+        self.lease_id = 0
+        self.lease_deadline_s: float | None = None
+        self.grant, self.keep_alive, self.register, self.revoke = Duty(), Duty(), Duty(), Duty()
+        self._settings = settings
+        self._mirror = mirror
+        self._written = b""
+        """Value of the last write of the registration."""
+        self._register_pause_until_s = -inf
+
+    @property
+    def registered(self) -> bool:
+        """Whether etcd has a registration of this life of this node, as far as this node knows."""
+        own = self._mirror.registrations.get(self.member.id)
+        return own is not None and own.member.epoch == self.member.epoch and own.lease_id == self.lease_id != 0
+
+    def plan(self, at_s: float) -> None:
+        """Plan the calls that get this node registered. The mirror must be synced."""
+        own = self._mirror.registrations.get(self.member.id)
+        if self.lease_id:
+            self.grant.cancel()  # It may have been planned again while it was under way.
+        if not self.lease_id:
+            self.register.cancel()
+            self.grant.want(at_s)
+        elif self._is_taken() or (self.registered and own is not None and own.member == self.member):
+            self.register.cancel()
+        else:
+            self.register.want(max(at_s, self._register_pause_until_s))
+
+    def _is_taken(self) -> bool:
+        """Return whether another process is registered under this node's id, and gossip has not found it silent.
+
+        A registration with this node's address belongs to a life that has ended, because two processes cannot share an
+        address.
+        """
+        own = self._mirror.registrations.get(self.member.id)
+        return (
+            own is not None
+            and own.member.gossip != self.member.gossip
+            and own.member.epoch != self.member.epoch
+            and own.member.epoch not in self.silent_lives
+        )
+
+    def poll(self, now: Instant) -> list[Effect]:
+        """Start the calls that are due."""
+        calls: list[Effect] = []
+        if self.keep_alive.start_if_due(now):
+            calls.append(KeepLeaseAlive(self.lease_id))
+        if self.grant.start_if_due(now):
+            calls.append(GrantLease(self._settings.lease_ttl_s))
+        if self.register.start_if_due(now):
+            own = self._mirror.registrations.get(self.member.id)
+            self._written = encode_registration(self.member, (self._settings.replicas, self._settings.virtual_nodes))
+            calls.append(
+                TransactKey("register", self._key, self._written, self.lease_id, own.mod_revision if own else 0)
+            )
+        if self.revoke.start_if_due(now):
+            calls.append(RevokeLease(self.lease_id))
+        return calls
+
+    def renew(self, now: Instant) -> None:
+        """Ask etcd at once whether the lease still lives."""
+        if self.lease_id:
+            self.keep_alive.want(now.monotonic_s)
+
+    def on_granted(self, event: LeaseGranted, now: Instant) -> None:
+        """Use a new lease."""
+        self.grant.succeed()
+        self.lease_id, self.lease_deadline_s = event.lease_id, event.sent_s + event.ttl_s
+        self.keep_alive.cancel()
+        self.keep_alive.want(now.monotonic_s + self._period_s)
+
+    def on_kept_alive(self, event: LeaseKeptAlive, now: Instant) -> list[Effect]:
+        """Record how long the current lease lives, or that etcd no longer knows it."""
+        if event.ttl_s > 0:
+            self.lease_deadline_s = event.sent_s + event.ttl_s
+            self.keep_alive.want(now.monotonic_s + self._period_s)
+            return []
+        self.lease_id, self.lease_deadline_s = 0, None
+        # The registration ended with the lease. A snapshot shows what else changed, before this node registers again.
+        self._mirror.is_synced = False
+        return [note(now, "lease-lost", self.member.id, "etcd no longer knows the lease; registering again")]
+
+    def on_registered(self, revision: int, now: Instant) -> list[Effect]:
+        """Record that etcd has accepted the registration."""
+        self.register.succeed()
+        self._register_pause_until_s = now.monotonic_s + REGISTER_PAUSE_S
+        self._mirror.on_registered(self.member.id, KeyValue(self._key, self._written, revision, self.lease_id), now)
+        return [note(now, "registered", self.member.id, f"state {self.member.state}")]
+
+    def on_registration_refused(self, now: Instant) -> None:
+        """Find out whether the lease has ended."""
+        # A keep-alive shows whether the lease lives. When keep-alives have failed lately, the next one may still
+        # wait for an etcd that was away. A new lease is quicker then.
+        if self.keep_alive.failures:
+            self.lease_id, self.lease_deadline_s = 0, None
+        else:
+            self.renew(now)
+
+    @property
+    def _key(self) -> bytes:
+        return self._mirror.keyspace.member(self.member.id)
+
+    @property
+    def _period_s(self) -> float:
+        """Interval of the keep-alives. A lease survives two lost ones."""
+        return self._settings.lease_ttl_s / 3
