@@ -15,7 +15,8 @@ COMPILED = (
     "zephyr/protocol/limits.py", "zephyr/node/*.py",
     "zephyr/telemetry/request_counts.py", "zephyr/runtime/runtime.py", "zephyr/etcd/lease.py",
     "zephyr/etcd/duty.py", "zephyr/etcd/mirror.py", "zephyr/etcd/session.py",
-    "zephyr/api/http/conditions.py", "zephyr/api/http/contract.py", "zephyr/api/http/server.py",
+    "zephyr/api/http/conditions.py", "zephyr/api/http/headers.py", "zephyr/api/http/requests.py",
+    "zephyr/api/http/responses.py", "zephyr/api/http/targets.py",
     "zephyr/gossip/*.py", "zephyr/membership/*.py", "zephyr/replication/*.py",
     "zephyr/replication/repair/*.py", "zephyr/protocol/gossip.py", "zephyr/ring/*.py", "zephyr/store/*.py",
     # `make simulate COMPILED=1` uses these, too.

@@ -24,7 +24,7 @@ PROGRAM = textwrap.dedent(
         for name in names:
             setattr(module, name, refuse)
 
-    import zephyr.api.http.contract  # noqa: F401
+    import zephyr.api.http.requests  # noqa: F401
     from zephyr.config import Settings
     from zephyr.protocol.events import (
         EtcdSnapshotRead, EtcdTransactionDone, GrantLease, KeyValue, LeaseGranted, LeaveRequested, PeerConnected,

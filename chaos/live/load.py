@@ -31,7 +31,7 @@ from typing import Any, NamedTuple
 import aiohttp
 from yarl import URL
 
-from zephyr.api.http.contract import key_text
+from zephyr.api.http.targets import key_text
 from zephyr.chaos.checks.checkers import check
 from zephyr.chaos.checks.history import (
     HINT_COUNTS,

@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from math import inf
 
-from zephyr.api.http.contract import key_text
+from zephyr.api.http.targets import key_text
 from zephyr.chaos.checks.history import (
     Death,
     Fault,

@@ -13,15 +13,18 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.batch import Batch
-from zephyr.api.http.contract import Contract, Target, entity_tag, key_text
-from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.requests import Requests
+from zephyr.api.http.responses import Responses, entity_tag
+from zephyr.api.http.targets import Target, key_text
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 
-CONTRACT = Contract(Settings(id="n1", replicas=3, value_max=1000))
+REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
+RESPONSES = Responses(Settings(id="n1"))
 TIMEOUT_S = 2.0
 
 
@@ -41,14 +44,14 @@ def delete(key: str) -> dict[str, Any]:
     return {"op": "delete", "key": key}
 
 
-def read(body: Any, query: bytes = b"", contract: Contract = CONTRACT) -> Batch:
+def read(body: Any, query: bytes = b"", contract: Requests = REQUESTS) -> Batch:
     operations = Batch(contract, Target(b"/batch", query), TIMEOUT_S)
     operations.read(body if isinstance(body, bytes) else json.dumps(body).encode())
     return operations
 
 
 def rows_of(operations: Batch) -> list[dict[str, Any]]:
-    response = operations.response()
+    response = operations.response(RESPONSES)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
     rows = json.loads(response.body)
@@ -232,7 +235,7 @@ def test_reading_a_batch_takes_memory_in_proportion_to_its_size(start, repeated,
 
 
 def test_a_long_batch_of_strings_is_read():
-    large = Contract(Settings(id="n1"))
+    large = Requests(Settings(id="n1"))
     strings = "\\u0041" * 1000 + '\\"' * 1000 + ",:{}[]" * 1000
     body = b"[" + b",".join(b'{"op": "put", "key": "%d", "value": "%b"}' % (n, b"QUFB" * 1500) for n in range(999))
     operations = read(body + b', "' + strings.encode() + b'"]', contract=large)
@@ -257,7 +260,7 @@ def test_a_batch_has_its_bounds():
 )
 def test_a_query_that_cannot_be_obeyed_is_refused(query):
     with pytest.raises(RefusedError) as refused:
-        Batch(CONTRACT, Target(b"/batch", query), TIMEOUT_S)
+        Batch(REQUESTS, Target(b"/batch", query), TIMEOUT_S)
     assert refused.value.problem.status == 400
 
 

@@ -4,7 +4,9 @@ import re
 
 import pytest
 
-from zephyr.api.http import contract, openapi
+from zephyr.api.http import openapi
+from zephyr.api.http.headers import parse_content
+from zephyr.api.http.responses import Responses
 from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Outcome
 from zephyr.store.record import pack_record
@@ -44,10 +46,10 @@ DESCRIBED = openapi.document(SETTINGS)["components"]["headers"]["Cache-Control"]
     ],
 )
 def test_the_strictest_directive_of_the_writer_reaches_the_reader(written, served):
-    content = contract.parse_content({"Cache-Control": written, "Content-Type": "a/b", "Content-Encoding": "gzip"})
+    content = parse_content({"Cache-Control": written, "Content-Type": "a/b", "Content-Encoding": "gzip"})
     outcome = Outcome(record=pack_record(bytes(16), b"v", 100_000, content))
-    found = contract.Contract(SETTINGS).outcome_of_read(outcome, 0)
-    unchanged = contract.Contract(SETTINGS).outcome_of_read(outcome, 0, (Condition(False, ()),))
+    found = Responses(SETTINGS).outcome_of_read(outcome, 0)
+    unchanged = Responses(SETTINGS).outcome_of_read(outcome, 0, (Condition(False, ()),))
     for response in (found, unchanged):
         assert [value for name, value in response.headers if name == b"Cache-Control"] == [served.encode()]
     assert found.headers[:2] == ((b"Content-Type", b"a/b"), (b"Content-Encoding", b"gzip"))
@@ -55,5 +57,5 @@ def test_the_strictest_directive_of_the_writer_reaches_the_reader(written, serve
 
 
 def test_the_stored_lifetime_stays_the_last_line_because_older_nodes_read_it_there():
-    content = contract.parse_content({"Cache-Control": "max-age=60, private", "Content-Type": "a/b"})
+    content = parse_content({"Cache-Control": "max-age=60, private", "Content-Type": "a/b"})
     assert content == b"a/b\r\nCache-Control: private\r\nCache-Control: max-age=60"

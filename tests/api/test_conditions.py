@@ -5,7 +5,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.api.http.conditions import TAGS_MAX, VERSION_NEVER, is_met, parse_condition
-from zephyr.api.http.contract import entity_tag
+from zephyr.api.http.responses import entity_tag
 from zephyr.protocol.model import Condition
 
 ONE, TWO = bytes(range(16)), bytes(range(16, 32))

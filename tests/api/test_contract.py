@@ -10,16 +10,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api.http import batch, contract, errors
-from zephyr.api.http.contract import Contract, Target, parse_key, parse_target
-from zephyr.api.http.errors import RefusedError
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.http import batch
+from zephyr.api.http.headers import parse_conditions, parse_content_type
+from zephyr.api.http.parameters import lenient_parameter, parse_ttl_ms, parse_unix_ms
+from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
+from zephyr.api.http.responses import Responses, entity_tag, http_date
+from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_target
+from zephyr.api.limits import TTL_MS_MAX
 from zephyr.config import Settings
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.store.record import HybridLogicalClock, pack_record
 
-CONTRACT = Contract(Settings(id="n1", replicas=3, value_max=1000))
+REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
+RESPONSES = Responses(Settings(id="n1"))
 NOW_MS = 1_700_000_000_500
 VERSION = (NOW_MS - 10_000).to_bytes(6, "big") + b"\x00\x07" + b"writertg"
 
@@ -132,8 +139,8 @@ def test_a_key_of_1024_bytes_is_taken_however_it_is_spelled():
 def test_every_key_survives_its_spellings(key):
     everything_encoded = b"/kv/" + b"".join(b"%%%02x" % byte for byte in key)
     assert parse_key(path_of(key)) == parse_key(everything_encoded) == key
-    assert parse_key(b"/kv/" + contract.key_text(key).encode()) == key
-    json.dumps(contract.key_text(key))
+    assert parse_key(b"/kv/" + key_text(key).encode()) == key
+    json.dumps(key_text(key))
 
 
 def test_percent_decoding_agrees_with_the_standard_library():
@@ -170,13 +177,13 @@ def test_no_path_makes_anything_but_a_key_or_a_refusal(path):
         ("0.0001", 1),
         ("0.1ms", 1),
         ("0.0014", 1),
-        ("3650d", contract.TTL_MS_MAX),
-        ("315360000", contract.TTL_MS_MAX),
+        ("3650d", TTL_MS_MAX),
+        ("315360000", TTL_MS_MAX),
         ("%33%30", 30_000),
     ],
 )
 def test_a_ttl_is_read_in_whole_milliseconds(text, ttl_ms):
-    request = CONTRACT.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
+    request = REQUESTS.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
     assert request.ttl_ms == ttl_ms
 
 
@@ -189,35 +196,35 @@ def test_a_ttl_is_read_in_whole_milliseconds(text, ttl_ms):
 )  # fmt: skip
 def test_a_ttl_that_is_none_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
+        REQUESTS.write_request("PUT", Target(b"/kv/a", b"ttl=" + text.encode()))
     assert status_of(refused) == 400
 
 
-@given(st.integers(min_value=1, max_value=contract.TTL_MS_MAX))
+@given(st.integers(min_value=1, max_value=TTL_MS_MAX))
 def test_every_ttl_in_milliseconds_is_read_back(ttl_ms):
-    assert contract.parse_ttl_ms(f"{ttl_ms}ms") == ttl_ms
-    assert contract.parse_ttl_ms(f"{ttl_ms / 1000:.3f}") == ttl_ms
+    assert parse_ttl_ms(f"{ttl_ms}ms") == ttl_ms
+    assert parse_ttl_ms(f"{ttl_ms / 1000:.3f}") == ttl_ms
 
 
 @given(st.text(max_size=20))
 def test_no_text_makes_anything_but_a_ttl_within_bounds_or_a_refusal(text):
     try:
-        ttl_ms = contract.parse_ttl_ms(text)
+        ttl_ms = parse_ttl_ms(text)
     except RefusedError as refused:
         assert refused.problem.status == 400  # noqa: PT017  # refusing is one of the right answers
     else:
-        assert 1 <= ttl_ms <= contract.TTL_MS_MAX
+        assert 1 <= ttl_ms <= TTL_MS_MAX
 
 
 @pytest.mark.parametrize(("text", "timeout_s"), [("2", 2.0), ("60", 60.0), ("1m", 60.0), ("250ms", 0.25)])
 def test_a_timeout_is_read_like_a_ttl(text, timeout_s):
-    assert CONTRACT.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode())).timeout_s == timeout_s
+    assert REQUESTS.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode())).timeout_s == timeout_s
 
 
 @pytest.mark.parametrize("text", ["0", "60.001", "61", "2m", "x", "-1", "9" * 400])
 def test_a_timeout_out_of_bounds_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode()))
+        REQUESTS.read_request("GET", Target(b"/kv/a", b"timeout=" + text.encode()))
     assert status_of(refused) == 400
 
 
@@ -238,14 +245,14 @@ def test_a_timeout_out_of_bounds_is_refused(text):
 )
 def test_a_quorum_is_one_two_all_or_a_number_up_to_the_replicas(method, name, text, quorum):
     target = Target(b"/kv/a", f"{name}={text}".encode())
-    understand = CONTRACT.read_request if name == "r" else CONTRACT.write_request
+    understand = REQUESTS.read_request if name == "r" else REQUESTS.write_request
     assert understand(method, target).quorum == quorum
 
 
 @pytest.mark.parametrize("text", ["0", "4", "99", "-1", "1.5", "most", "9" * 5000, "%C2%B2", "+"])
 def test_a_quorum_that_no_cluster_of_this_setting_can_meet_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.read_request("GET", Target(b"/kv/a", b"r=" + text.encode()))
+        REQUESTS.read_request("GET", Target(b"/kv/a", b"r=" + text.encode()))
     assert status_of(refused) == 400
     assert len(refused.value.detail) < 200, "a client's text is quoted shortened"
 
@@ -287,7 +294,7 @@ def test_a_quorum_that_no_cluster_of_this_setting_can_meet_is_refused(text):
     ],
 )
 def test_a_parameter_that_is_unknown_empty_or_twice_is_refused(method, query):
-    understand = CONTRACT.read_request if method == "GET" else CONTRACT.write_request
+    understand = REQUESTS.read_request if method == "GET" else REQUESTS.write_request
     with pytest.raises(RefusedError) as refused:
         understand(method, Target(b"/kv/a", query))
     assert status_of(refused) == 400
@@ -296,14 +303,14 @@ def test_a_parameter_that_is_unknown_empty_or_twice_is_refused(method, query):
 def test_all_parameters_together_make_one_request():
     target = Target(b"/kv/a%20b", b"w=all&timeout=1.5s&ttl=7d")
     expected = WriteRequest(b"a b", None, content_type=b"text/plain", ttl_ms=604_800_000, quorum="all", timeout_s=1.5)
-    assert CONTRACT.write_request("PUT", target, b"text/plain") == expected
-    assert CONTRACT.read_request("GET", Target(b"/kv/a", b"")) == ReadRequest(b"a")
+    assert REQUESTS.write_request("PUT", target, b"text/plain") == expected
+    assert REQUESTS.read_request("GET", Target(b"/kv/a", b"")) == ReadRequest(b"a")
 
 
 @pytest.mark.parametrize("text", ["true", "false"])
 @pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
 def test_a_write_is_sloppy_when_it_says_so(method, text):
-    request = CONTRACT.write_request(method, Target(b"/kv/a", b"sloppy=" + text.encode()))
+    request = REQUESTS.write_request(method, Target(b"/kv/a", b"sloppy=" + text.encode()))
     assert isinstance(request, WriteRequest)
     assert request.is_sloppy == (text == "true")
 
@@ -326,12 +333,12 @@ MET = Condition(True, ())
     ],
 )  # fmt: skip
 def test_a_change_that_depends_on_what_stands_is_an_update(method, query, conditions, expected):
-    assert CONTRACT.write_request(method, Target(b"/kv/a", query), b"t", conditions) == expected
+    assert REQUESTS.write_request(method, Target(b"/kv/a", query), b"t", conditions) == expected
 
 
 def test_a_change_that_depends_on_what_stands_is_never_sloppy():
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.write_request("PUT", Target(b"/kv/a", b"sloppy=true"), b"", (MET,))
+        REQUESTS.write_request("PUT", Target(b"/kv/a", b"sloppy=true"), b"", (MET,))
     assert status_of(refused) == 400
 
 
@@ -343,7 +350,7 @@ def test_a_change_that_depends_on_what_stands_is_never_sloppy():
     ],
 )  # fmt: skip
 def test_a_step_is_an_integer_of_64_bits(text, step):
-    request = CONTRACT.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
+    request = REQUESTS.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
     assert isinstance(request, UpdateRequest)
     assert request.step == step
 
@@ -357,28 +364,28 @@ def test_a_step_is_an_integer_of_64_bits(text, step):
 )  # fmt: skip
 def test_a_step_that_is_none_is_refused(text):
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
+        REQUESTS.write_request("POST", Target(b"/kv/a", b"incr=" + text.encode()))
     assert status_of(refused) == 400
     assert len(refused.value.detail) < 200
 
 
 def test_a_deletion_takes_no_content_type():
-    assert CONTRACT.write_request("DELETE", Target(b"/kv/a", b""), b"x" * 300) == WriteRequest(b"a", None)
+    assert REQUESTS.write_request("DELETE", Target(b"/kv/a", b""), b"x" * 300) == WriteRequest(b"a", None)
 
 
 def test_pages_take_the_first_parameter_of_a_name_and_ignore_the_others():
-    assert contract.lenient_parameter(b"a=1&key=%2F+&key=2", "key") == b"/ "
-    assert contract.lenient_parameter(b"key", "key") == b""
-    assert contract.lenient_parameter(b"", "key") is None
+    assert lenient_parameter(b"a=1&key=%2F+&key=2", "key") == b"/ "
+    assert lenient_parameter(b"key", "key") == b""
+    assert lenient_parameter(b"", "key") is None
     with pytest.raises(RefusedError):
-        contract.lenient_parameter(b"key=%", "key")
+        lenient_parameter(b"key=%", "key")
 
 
 def test_a_moment_is_a_number_of_milliseconds():
-    assert contract.parse_unix_ms("1700000000000") == 1_700_000_000_000
+    assert parse_unix_ms("1700000000000") == 1_700_000_000_000
     for text in ("", "-1", "1.5", "now", "9" * 16):
         with pytest.raises(RefusedError):
-            contract.parse_unix_ms(text)
+            parse_unix_ms(text)
 
 
 # --- headers of a request -------------------------------------------------------------------------------
@@ -386,20 +393,20 @@ def test_a_moment_is_a_number_of_milliseconds():
 
 @pytest.mark.parametrize("raw", [b"", b"text/plain; charset=utf-8", b"a/b;\tc=d", b"x" * 255, b"caf\xe9", "é".encode()])
 def test_a_content_type_is_kept_as_it_came(raw):
-    assert contract.parse_content_type(raw) == raw
+    assert parse_content_type(raw) == raw
 
 
 @pytest.mark.parametrize("raw", [b"x" * 256, b"a\x00b", b"a\r\nX: y", b"\x7f"])
 def test_a_content_type_that_could_not_be_sent_again_is_refused(raw):
     with pytest.raises(RefusedError) as refused:
-        contract.parse_content_type(raw)
+        parse_content_type(raw)
     assert status_of(refused) == 400
 
 
 @pytest.mark.parametrize(
     ("method", "name", "status"),
     [
-        *[(method, "If-Unmodified-Since", 501) for method in contract.KV_METHODS],
+        *[(method, "If-Unmodified-Since", 501) for method in KV_METHODS],
         ("PUT", "Content-Range", 400),
         ("POST", "Content-Range", 400),
         ("PUT", "Transfer-Encoding", 501),
@@ -408,23 +415,23 @@ def test_a_content_type_that_could_not_be_sent_again_is_refused(raw):
 )
 def test_a_header_that_is_not_obeyed_is_never_ignored(method, name, status):
     with pytest.raises(RefusedError) as refused:
-        contract.parse_conditions(method, {name: '"x"'})
+        parse_conditions(method, {name: '"x"'})
     assert status_of(refused) == status
 
 
-@pytest.mark.parametrize("method", contract.KV_METHODS)
+@pytest.mark.parametrize("method", KV_METHODS)
 def test_conditions_are_noticed_and_other_headers_are_no_obstacle(method):
     others = {"Host": "h", "If-Modified-Since": "x", "If-Range": "x", "Range": "bytes=0-1", "Content-Encoding": "gzip"}
-    assert not contract.parse_conditions(method, others)
-    assert not contract.parse_conditions(method, {"Transfer-Encoding": "Chunked"})
-    assert contract.parse_conditions(method, {"If-None-Match": "*"})
-    assert contract.parse_conditions(method, {"If-Match": "*"})
-    assert contract.parse_conditions(method, {"If-Match": "*", "If-Unmodified-Since": "x"})
+    assert not parse_conditions(method, others)
+    assert not parse_conditions(method, {"Transfer-Encoding": "Chunked"})
+    assert parse_conditions(method, {"If-None-Match": "*"})
+    assert parse_conditions(method, {"If-Match": "*"})
+    assert parse_conditions(method, {"If-Match": "*", "If-Unmodified-Since": "x"})
 
 
 def conditions(if_match: bytes | None, if_none_match: bytes | None) -> tuple[Condition, ...]:
     lists = {"If-Match": if_match, "If-None-Match": if_none_match}
-    return contract.parse_conditions("GET", {name: raw.decode() for name, raw in lists.items() if raw is not None})
+    return parse_conditions("GET", {name: raw.decode() for name, raw in lists.items() if raw is not None})
 
 
 def test_conditions_are_read_in_the_order_in_which_they_count():
@@ -439,9 +446,9 @@ def test_conditions_are_read_in_the_order_in_which_they_count():
 
 
 def test_a_value_may_be_as_large_as_the_setting_says_and_no_larger():
-    CONTRACT.check_length(1000)
+    REQUESTS.check_length(1000)
     with pytest.raises(RefusedError) as refused:
-        CONTRACT.check_length(1001)
+        REQUESTS.check_length(1001)
     assert status_of(refused) == 413
 
 
@@ -451,16 +458,16 @@ def test_a_value_may_be_as_large_as_the_setting_says_and_no_larger():
 @pytest.mark.parametrize("is_found", [True, False])
 def test_a_read_by_a_replica_that_is_not_sure_to_be_one_says_so(is_found):
     record = pack_record(HybridLogicalClock("n1").stamp(1000), b"value") if is_found else None
-    response = CONTRACT.outcome_of_read(Outcome(record=record, is_unconfirmed=True), 2000)
+    response = RESPONSES.outcome_of_read(Outcome(record=record, is_unconfirmed=True), 2000)
     assert response.status == (200 if is_found else 404)
     assert header(response, b"X-Zephyr-Authority") == b"unconfirmed"
-    sure = CONTRACT.outcome_of_read(Outcome(record=record), 2000)
+    sure = RESPONSES.outcome_of_read(Outcome(record=record), 2000)
     assert b"X-Zephyr-Authority" not in dict(sure.headers)
 
 
 def test_a_found_value_is_answered_with_all_that_a_cache_wants_to_know():
     record = pack_record(VERSION, b"value", content_type=b"text/plain")
-    response = CONTRACT.outcome_of_read(Outcome(record=record, answered=2, asked=3), NOW_MS)
+    response = RESPONSES.outcome_of_read(Outcome(record=record, answered=2, asked=3), NOW_MS)
     assert (response.status, response.headers, response.body) == (
         200,
         (
@@ -480,8 +487,8 @@ def test_a_found_value_is_answered_with_all_that_a_cache_wants_to_know():
 
 @given(st.binary(max_size=2000), st.binary(max_size=255).filter(lambda raw: not re.search(rb"[\x00-\x1f\x7f]", raw)))
 def test_every_value_and_content_type_come_out_as_they_went_in(value, content_type):
-    record = pack_record(VERSION, value, content_type=contract.parse_content_type(content_type))
-    response = CONTRACT.outcome_of_read(Outcome(record=record), NOW_MS)
+    record = pack_record(VERSION, value, content_type=parse_content_type(content_type))
+    response = RESPONSES.outcome_of_read(Outcome(record=record), NOW_MS)
     assert response.body == value
     assert header(response, b"Content-Type") == (content_type or b"application/octet-stream")
 
@@ -489,24 +496,24 @@ def test_every_value_and_content_type_come_out_as_they_went_in(value, content_ty
 @pytest.mark.parametrize(("left_ms", "expected"), [(1, b"0"), (999, b"0"), (1000, b"1"), (59_999, b"59"), (-5, b"0")])
 def test_the_time_left_is_rounded_down(left_ms, expected):
     record = pack_record(VERSION, b"", expires_unix_ms=NOW_MS + left_ms)
-    response = CONTRACT.outcome_of_read(Outcome(record=record), NOW_MS)
+    response = RESPONSES.outcome_of_read(Outcome(record=record), NOW_MS)
     assert header(response, b"X-Zephyr-Ttl") == expected
     assert header(response, b"Age") is None
 
 
 def test_nothing_was_modified_later_than_now():
     ahead = (NOW_MS + 400).to_bytes(6, "big") + bytes(10)
-    response = CONTRACT.outcome_of_read(Outcome(record=pack_record(ahead, b"")), NOW_MS + 200)
-    assert header(response, b"Last-Modified") == contract.http_date(NOW_MS // 1000)
+    response = RESPONSES.outcome_of_read(Outcome(record=pack_record(ahead, b"")), NOW_MS + 200)
+    assert header(response, b"Last-Modified") == http_date(NOW_MS // 1000)
 
 
 @given(st.datetimes(min_value=datetime(1970, 1, 1), max_value=datetime(9999, 12, 31)))  # noqa: DTZ001  # UTC below
 def test_dates_are_those_of_the_standard_library(moment):
     moment = moment.replace(tzinfo=UTC, microsecond=0)
-    assert contract.http_date(round(moment.timestamp())).decode() == format_datetime(moment, usegmt=True)
+    assert http_date(round(moment.timestamp())).decode() == format_datetime(moment, usegmt=True)
 
 
-TAG = contract.entity_tag(VERSION)
+TAG = entity_tag(VERSION)
 
 
 @pytest.mark.parametrize(
@@ -531,7 +538,7 @@ TAG = contract.entity_tag(VERSION)
 )
 def test_conditions_of_a_read_decide_between_200_304_and_412(if_match, if_none_match, status):
     outcome = Outcome(record=pack_record(VERSION, b"value", expires_unix_ms=NOW_MS + 5000))
-    response = CONTRACT.outcome_of_read(outcome, NOW_MS, conditions(if_match, if_none_match))
+    response = RESPONSES.outcome_of_read(outcome, NOW_MS, conditions(if_match, if_none_match))
     assert response.status == status
     if status == 412:
         assert problem(response)["type"] == "urn:zephyr:problem:precondition-failed"
@@ -545,7 +552,7 @@ def test_conditions_of_a_read_decide_between_200_304_and_412(if_match, if_none_m
 
 def test_a_missing_key_is_a_problem_whatever_the_condition():
     for lists in ((None, None), (None, b"*"), (None, TAG), (b"*", None), (TAG, TAG)):
-        response = CONTRACT.outcome_of_read(Outcome(answered=2, asked=2), NOW_MS, conditions(*lists))
+        response = RESPONSES.outcome_of_read(Outcome(answered=2, asked=2), NOW_MS, conditions(*lists))
         assert problem(response)["type"] == "urn:zephyr:problem:not-found"
         assert response.status == 404
         assert header(response, b"X-Zephyr-Replicas") == b"2/2"
@@ -563,7 +570,7 @@ def test_a_missing_key_is_a_problem_whatever_the_condition():
     ],
 )
 def test_a_write_is_answered_by_what_stood_there(method, existed, status, tagged):
-    response = CONTRACT.outcome_of_write(method, Outcome(version=VERSION, existed=existed, answered=2, asked=3))
+    response = RESPONSES.outcome_of_write(method, Outcome(version=VERSION, existed=existed, answered=2, asked=3))
     assert response.status == status
     assert response.body == b""
     assert header(response, b"ETag") == (TAG if tagged else None)
@@ -589,9 +596,9 @@ def test_a_write_is_answered_by_what_stood_there(method, existed, status, tagged
 def test_a_failure_is_a_problem_with_its_own_type(failure, status, retry_after, retryable):
     outcome = Outcome(failure, "one of two answered", answered=1, asked=2)
     for response in (
-        CONTRACT.outcome_of_read(outcome, NOW_MS, (Condition(False, ()),)),
-        CONTRACT.outcome_of_write("PUT", outcome),
-        CONTRACT.outcome_of_write("PATCH", outcome, UpdateRequest(b"a", "expire")),
+        RESPONSES.outcome_of_read(outcome, NOW_MS, (Condition(False, ()),)),
+        RESPONSES.outcome_of_write("PUT", outcome),
+        RESPONSES.outcome_of_write("PATCH", outcome, UpdateRequest(b"a", "expire")),
     ):
         document = problem(response)
         assert response.status == status
@@ -604,7 +611,7 @@ def test_a_failure_is_a_problem_with_its_own_type(failure, status, retry_after, 
 
 def test_an_increment_is_answered_with_the_new_number():
     outcome = Outcome(record=pack_record(VERSION, b"-42"), version=VERSION, answered=2, asked=3, hinted=("n2",))
-    response = CONTRACT.outcome_of_write("POST", outcome, UpdateRequest(b"a", "increment"))
+    response = RESPONSES.outcome_of_write("POST", outcome, UpdateRequest(b"a", "increment"))
     assert (response.status, response.headers, response.body) == (
         200,
         (
@@ -629,7 +636,7 @@ def test_an_increment_is_answered_with_the_new_number():
     ],
 )
 def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, value_bytes, timeout_s):
-    answers = Contract(Settings(id="n1", request_timeout=2.0))
+    answers = Requests(Settings(id="n1", request_timeout=2.0))
     write = answers.write_request("PUT", Target(b"/kv/a", query))
     answers.take_value(write, bytes(value_bytes))
     assert len(write.value) == value_bytes
@@ -637,7 +644,7 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
 
 
 def test_a_new_deadline_is_a_new_version_without_a_body():
-    response = CONTRACT.outcome_of_write("PATCH", Outcome(version=VERSION), UpdateRequest(b"a", "expire"))
+    response = RESPONSES.outcome_of_write("PATCH", Outcome(version=VERSION), UpdateRequest(b"a", "expire"))
     assert (response.status, response.body, header(response, b"ETag")) == (204, b"", TAG)
     assert header(response, b"Content-Length") is None
 
@@ -648,27 +655,27 @@ def test_a_new_deadline_is_a_new_version_without_a_body():
 )
 def test_a_conditional_write_is_answered_like_any_other(kind, method, existed, status):
     outcome = Outcome(version=VERSION, existed=existed)
-    response = CONTRACT.outcome_of_write(method, outcome, UpdateRequest(b"a", kind))
-    assert response == CONTRACT.outcome_of_write(method, outcome)
+    response = RESPONSES.outcome_of_write(method, outcome, UpdateRequest(b"a", kind))
+    assert response == RESPONSES.outcome_of_write(method, outcome)
     assert response.status == status
 
 
 @pytest.mark.parametrize("failure", [None, Failure.UNKNOWN])
 def test_owners_for_which_another_node_keeps_a_write_are_named(failure):
-    response = CONTRACT.outcome_of_write("PUT", Outcome(failure, hinted=("n2", "n4")))
+    response = RESPONSES.outcome_of_write("PUT", Outcome(failure, hinted=("n2", "n4")))
     assert header(response, b"X-Zephyr-Hinted") == b"n2, n4"
-    assert header(CONTRACT.outcome_of_write("PUT", Outcome(failure)), b"X-Zephyr-Hinted") is None
+    assert header(RESPONSES.outcome_of_write("PUT", Outcome(failure)), b"X-Zephyr-Hinted") is None
 
 
 def test_every_failure_has_an_answer():
     for failure in Failure:
-        response = CONTRACT.outcome_of_write("PUT", Outcome(failure))
+        response = RESPONSES.outcome_of_write("PUT", Outcome(failure))
         assert response.status >= 400
         assert problem(response)["detail"], "it says something, even where the cluster did not"
 
 
 def test_a_refused_method_names_those_that_would_do():
-    response = CONTRACT.refusal(errors.method_not_allowed(contract.KV_METHODS))
+    response = RESPONSES.refusal(errors.method_not_allowed(KV_METHODS))
     assert problem(response)["retryable"] is False
     assert response.status == 405
     assert header(response, b"Allow") == b"GET, HEAD, PUT, POST, DELETE, PATCH"

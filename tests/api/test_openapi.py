@@ -10,11 +10,14 @@ from unittest.mock import create_autospec
 import pytest
 import schemathesis
 
+from zephyr.api import errors
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
-from zephyr.api.http import batch, contract, errors, openapi
+from zephyr.api.http import batch, openapi
 from zephyr.api.http import server as http
+from zephyr.api.http.parameters import PARAMETERS
 from zephyr.api.http.server import HttpApi
+from zephyr.api.http.targets import KV_METHODS, KV_PREFIX, PAGE_METHODS
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
 from zephyr.telemetry.metrics import Metrics
@@ -62,9 +65,9 @@ def test_every_path_is_described_and_no_other(free_standing_api):
     files = {path.decode() for path in set(assets()) - {PAGE_PATH}}
     routes = {(route.method, route.resource.canonical) for route in free_standing_api.pages.application.router.routes()}
     expected = {(method, path) for method, path in routes if path not in files}
-    expected |= {(method, http.SCAN_PATH.decode()) for method in contract.PAGE_METHODS}
-    expected |= {(method, "/kv/{key}") for method in contract.KV_METHODS}
-    expected |= {("DELETE", contract.KV_PREFIX.decode()), ("POST", http.BATCH_PATH.decode())}
+    expected |= {(method, http.SCAN_PATH.decode()) for method in PAGE_METHODS}
+    expected |= {(method, "/kv/{key}") for method in KV_METHODS}
+    expected |= {("DELETE", KV_PREFIX.decode()), ("POST", http.BATCH_PATH.decode())}
     assert set(OPERATIONS) == expected
 
 
@@ -89,10 +92,10 @@ def test_every_problem_is_described_where_it_may_happen():
     assert described == {errors.PROBLEM_TYPE_PREFIX + problem.name for problem in problems - NEVER_MEANT}
 
 
-@pytest.mark.parametrize("method", contract.KV_METHODS)
+@pytest.mark.parametrize("method", KV_METHODS)
 def test_every_parameter_under_kv_is_described(method):
     parameters = [resolved(item) for item in OPERATIONS[method, "/kv/{key}"]["parameters"]]
-    assert {item["name"] for item in parameters if item["in"] == "query"} == set(contract.PARAMETERS[method])
+    assert {item["name"] for item in parameters if item["in"] == "query"} == set(PARAMETERS[method])
     assert {item["name"] for item in parameters if item["in"] == "header"} == {
         "If-Match",
         "If-None-Match",

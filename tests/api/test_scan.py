@@ -7,20 +7,23 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zephyr.api.errors import RefusedError
 from zephyr.api.http import scan
-from zephyr.api.http.contract import Contract, Target, key_text
-from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.requests import Requests
+from zephyr.api.http.responses import Responses
 from zephyr.api.http.scan import Scan, cursor_text, parse_cursor
+from zephyr.api.http.targets import Target, key_text
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import Failure, ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
 
-CONTRACT = Contract(Settings(id="n1"))
+REQUESTS = Requests(Settings(id="n1"))
+RESPONSES = Responses(Settings(id="n1"))
 TIMEOUT_S = 2.0
 
 
 def listing(query: bytes = b"") -> Scan:
-    return Scan(CONTRACT, Target(b"/scan", query), TIMEOUT_S)
+    return Scan(REQUESTS, Target(b"/scan", query), TIMEOUT_S)
 
 
 def after(key: bytes) -> ScanCursor:
@@ -32,7 +35,7 @@ def base64url(raw: bytes) -> str:
 
 
 def document(answered: Scan) -> dict:
-    response = answered.response()
+    response = answered.response(RESPONSES)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
     assert dict(response.headers)[b"Cache-Control"] == b"no-store"

@@ -9,14 +9,15 @@ from http_served import a_lonely_node, serving
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.api.http import contract
+from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import Batch
-from zephyr.api.http.contract import Contract, Target
-from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.parameters import lenient_parameter
+from zephyr.api.http.requests import Requests
+from zephyr.api.http.targets import Target
 from zephyr.config import Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
 
-CONTRACT = Contract(Settings(id="n1", replicas=3))
+REQUESTS = Requests(Settings(id="n1", replicas=3))
 PUT = {"op": "put", "key": "a", "value": "dg=="}
 BINARY = bytes(range(256))
 
@@ -43,31 +44,31 @@ BINARY = bytes(range(256))
     ],
 )
 def test_a_query_means_the_same_in_other_spellings(kind, typed, canonical):
-    assert CONTRACT.options(kind, typed) == CONTRACT.options(kind, canonical)
+    assert REQUESTS.options(kind, typed) == REQUESTS.options(kind, canonical)
 
 
 def test_an_ambiguous_duration_is_refused_with_advice():
     with pytest.raises(RefusedError, match="minutes or months"):
-        CONTRACT.options("PUT", b"ttl=1M")
+        REQUESTS.options("PUT", b"ttl=1M")
 
 
 def test_a_query_has_a_bound():
     with pytest.raises(RefusedError, match="a query has at most"):
-        CONTRACT.options("/scan", b"cursor=" + b"A" * 30_000)
+        REQUESTS.options("/scan", b"cursor=" + b"A" * 30_000)
 
 
 @given(st.binary(max_size=20) | st.text(" +'\"aA&=%", max_size=8).map(str.encode))
 def test_keys_in_a_query_survive_form_encoding_and_percent_encoding(key):
     for encoded in (urlencode({"": key}), f"={quote(key, safe='')}"):
-        assert CONTRACT.flush(f"prefix{encoded}".encode())[0] == key
-        assert CONTRACT.options("/scan", f"prefix{encoded}".encode()).prefix == key
-        assert contract.lenient_parameter(f"key{encoded}".encode(), "key") == key
+        assert REQUESTS.flush(f"prefix{encoded}".encode())[0] == key
+        assert REQUESTS.options("/scan", f"prefix{encoded}".encode()).prefix == key
+        assert lenient_parameter(f"key{encoded}".encode(), "key") == key
 
 
 @pytest.mark.parametrize("query", [b"prefix=&", b"prefix=a&", b"prefix=a&&timeout=1"])
 def test_a_flush_refuses_a_stray_ampersand_because_it_may_belong_to_the_prefix(query):
     with pytest.raises(RefusedError, match="%26"):
-        CONTRACT.flush(query)
+        REQUESTS.flush(query)
 
 
 async def test_a_plus_is_a_space_in_a_query_and_a_plus_in_a_path():
@@ -95,7 +96,7 @@ async def test_a_plan_takes_a_list_of_members():
 
 
 def requests_of(body) -> list[ReadRequest | WriteRequest]:
-    operations = Batch(CONTRACT, Target(b"/batch", b""), 2.0)
+    operations = Batch(REQUESTS, Target(b"/batch", b""), 2.0)
     operations.read(body if isinstance(body, bytes) else json.dumps([body]).encode())
     return operations.due(0)
 
@@ -163,7 +164,7 @@ def test_base64_that_is_standard_or_no_word_or_holds_text_is_stored(text):
 @pytest.mark.parametrize("query", [b"ttl=0", b"ttl=-1"])
 def test_the_refusal_of_a_ttl_suggests_none(query):
     with pytest.raises(RefusedError, match="none for no expiry"):
-        CONTRACT.options("PUT", query)
+        REQUESTS.options("PUT", query)
 
 
 async def test_a_flush_without_its_slash_is_pointed_to_the_right_path():

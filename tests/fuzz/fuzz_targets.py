@@ -19,9 +19,11 @@ from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
 
 from zephyr import config
+from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import Batch
-from zephyr.api.http.contract import Contract, Target
-from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.requests import Requests
+from zephyr.api.http.responses import Responses
+from zephyr.api.http.targets import Target
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
@@ -36,21 +38,22 @@ from zephyr.ring.record import decode_record
 from zephyr.text import readers
 from zephyr.text.redact import redact
 
-CONTRACT = Contract(config.Settings(id="n1"))
+REQUESTS = Requests(config.Settings(id="n1"))
+RESPONSES = Responses(config.Settings(id="n1"))
 MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")
 RING_VERSION = bytes(RING_VERSION_BYTES)
 SETTING_OF_KIND = {spec.kind: name for name, spec in config.SPECS.items()}
 
 
 def batch(data: bytes) -> bool:
-    operations, backend = Batch(CONTRACT, Target(b"/batch", b""), 2.0), FakeNode()
+    operations, backend = Batch(REQUESTS, Target(b"/batch", b""), 2.0), FakeNode()
     try:
         operations.read(data)
     except RefusedError:
         return False
     while requests := operations.due(0):
         operations.take([backend.decide(request) for request in requests])
-    rows = json.loads(operations.response().body)
+    rows = json.loads(operations.response(RESPONSES).body)
     assert len(rows) == len(json.loads(data, parse_int=float))
     return all(row["status"] < 400 for row in rows)
 

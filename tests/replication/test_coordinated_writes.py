@@ -16,7 +16,7 @@ from sides import (
     use_ring,
 )
 
-from zephyr.api.http.contract import server_timing
+from zephyr.api.http.responses import server_timing
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.requests import OTHER_RING_PAUSE_S, Pending

@@ -13,7 +13,7 @@ entries. Fields that most values do not need take no room:
     16      flags, bit 0: tombstone, bit 1: has a deadline, bit 2: has a content type
     17..    with bit 1: the deadline, unix ms, 6 bytes, not 0
             with bit 2: length of the content type, then it; without: application/octet-stream. Header lines that are
-            sent again with the value may stand behind it, each after a CR LF (`zephyr.api.http.contract.parse_content`)
+            sent again with the value may stand behind it, each after a CR LF (`zephyr.api.http.headers.parse_content`)
             the value
 
 Source: Kulkarni et al., "Logical Physical Clocks" (2014), for the clock.

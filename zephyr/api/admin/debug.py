@@ -16,7 +16,7 @@ from urllib.parse import quote
 import msgspec
 
 from zephyr import __version__
-from zephyr.api.http.contract import key_text
+from zephyr.api.http.targets import key_text
 from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus

@@ -16,17 +16,22 @@ from typing import Any, cast
 import structlog
 from aiohttp import web
 
+from zephyr.api import errors
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.backend import Backend
-from zephyr.api.http import contract, errors, openapi
+from zephyr.api.errors import RefusedError
+from zephyr.api.http import openapi
 from zephyr.api.http.connection import CLOSE, HttpLimits, Page
-from zephyr.api.http.contract import Contract, Target
-from zephyr.api.http.errors import RefusedError
+from zephyr.api.http.headers import parse_event_id
+from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_unix_ms
 from zephyr.api.http.response import Response
+from zephyr.api.http.responses import Responses
+from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_node_id
+from zephyr.api.limits import checked_key
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
@@ -58,7 +63,7 @@ class Pages:
 
     settings: Settings
     backend: Backend
-    answers: Contract
+    answers: Responses
     dispatch: Callable[[OperatorEvent], None]
     now: Callable[[], Instant]
     metrics: Metrics
@@ -147,7 +152,7 @@ class Pages:
                 raise web.HTTPNotFound  # noqa: TRY301  # refused like the rest
             response = await handler(request)
         except web.HTTPMethodNotAllowed as error:
-            allowed = tuple(method for method in contract.KV_METHODS if method in error.allowed_methods)
+            allowed = tuple(method for method in KV_METHODS if method in error.allowed_methods)
             response = _written(self.answers.refusal(errors.method_not_allowed(allowed)))
         except web.HTTPNotFound:
             hint = "; keys are at /kv/KEY, and a flush is DELETE /kv/?prefix=TEXT" if request.path == "/kv" else ""
@@ -236,10 +241,10 @@ class Pages:
 
     async def _ring(self, request: web.Request) -> web.Response:
         node = self.served_node()
-        raw_key = contract.lenient_parameter(_target(request).query, "key")
+        raw_key = lenient_parameter(_target(request).query, "key")
         if raw_key is not None:
-            key = contract.checked_key(raw_key)
-            return self._json({**debug.ring_key_page(node, key), "explain": EXPLAIN_PREFIX + contract.key_text(key)})
+            key = checked_key(raw_key)
+            return self._json({**debug.ring_key_page(node, key), "explain": EXPLAIN_PREFIX + key_text(key)})
         while not node.ring.fill():  # noqa: ASYNC110  # it works and waits for nothing: slice by slice: filling it at once would stall the loop
             await asyncio.sleep(0)
         return self._json(debug.ring_page(node))
@@ -247,9 +252,9 @@ class Pages:
     async def _plan(self, request: web.Request) -> web.Response:
         """Show the slots that a change of the ring would move. The plan is computed in slices, like a new ring."""
         node = self.served_node()
-        added = contract.parse_count("add", request.query["add"], MEMBERS_MAX) if "add" in request.query else 0
+        added = parse_count("add", request.query["add"], MEMBERS_MAX) if "add" in request.query else 0
         names = [name for text in request.query.getall("remove", ()) for name in split_list(text) or [text]]
-        removed = dict.fromkeys(map(contract.parse_node_id, names))
+        removed = dict.fromkeys(map(parse_node_id, names))
         if not added and not removed:
             raise RefusedError(
                 errors.BAD_PARAMETER, "say what to plan: add=NUMBER of new members, remove=ID of one, or both"
@@ -277,7 +282,7 @@ class Pages:
     async def _timeline(self, request: web.Request) -> web.Response:
         node = self.served_node()
         since = request.query.get("since")
-        return self._json(debug.timeline_page(node, contract.parse_unix_ms(since) if since else 0))
+        return self._json(debug.timeline_page(node, parse_unix_ms(since) if since else 0))
 
     async def _certificate(self, request: web.Request) -> web.Response:
         node_id = _named(request)
@@ -287,7 +292,7 @@ class Pages:
         return self._json(debug.certificate_page(held))
 
     async def _explain(self, request: web.Request) -> web.Response:
-        key = contract.parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
+        key = parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
         self.served_node()
         explanation = await self.backend.explain(key)
         if explanation.failure is not None:
@@ -302,7 +307,7 @@ class Pages:
         response = web.StreamResponse(headers=_EVENT_STREAM)
         if request.method == "HEAD":
             return response
-        follower = Follower(node, contract.parse_event_id(request.headers.get("Last-Event-ID")))
+        follower = Follower(node, parse_event_id(request.headers.get("Last-Event-ID")))
         page = cast("Page", request.transport)
         page.header = CLOSE
         news = self.streams[page] = asyncio.Event()
@@ -374,4 +379,4 @@ def _target(request: web.Request) -> Target:
 
 def _named(request: web.Request) -> NodeId:
     """Return the id at the end of a path. Raises `RefusedError` (404)."""
-    return contract.parse_node_id(request.match_info["id"])
+    return parse_node_id(request.match_info["id"])

@@ -20,10 +20,15 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from zephyr.api.http import contract, errors
-from zephyr.api.http.contract import Contract, Target
-from zephyr.api.http.errors import Problem, RefusedError
+from zephyr.api import errors
+from zephyr.api.errors import Problem, RefusedError, shown
+from zephyr.api.http.headers import parse_content_type
+from zephyr.api.http.parameters import parse_optional_ttl_ms
+from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
+from zephyr.api.http.responses import Responses, entity_tag
+from zephyr.api.http.targets import Target, key_text, parse_key
+from zephyr.api.limits import TIMEOUT_S_MAX
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.store.record import record_content_type, record_value, record_version
@@ -78,13 +83,13 @@ def check_length(body_bytes: int) -> None:
 class Batch:
     """One client's batch."""
 
-    def __init__(self, answers: Contract, target: Target, timeout_s: float) -> None:
+    def __init__(self, requests: Requests, target: Target, timeout_s: float) -> None:
         """Read the query. `timeout_s` is the cluster's deadline of one operation.
 
         Raises `RefusedError` (400) for a bad parameter.
         """
-        self._options = answers.options("/batch", target.query)
-        self._answers = answers
+        self._options = requests.options("/batch", target.query)
+        self._requests = requests
         self.timeout_s = self._options.timeout or timeout_s
         """The client's deadline for the whole batch, or else the cluster's for each operation."""
         self._rows: list[bytes] = []
@@ -128,16 +133,16 @@ class Batch:
             raise RefusedError(BAD_OPERATION, "an operation is a JSON object")
         name = _word("op", item.get("op"), FIELDS, _SYNONYMS)
         if unknown := item.keys() - FIELDS[name]:
-            raise RefusedError(BAD_OPERATION, f"{name} takes no {contract.shown(min(unknown))}")
-        key = contract.parse_key(_encoded("key", _literal(item.get("key"))), prefix=b"")  # Encoded as in a path.
+            raise RefusedError(BAD_OPERATION, f"{name} takes no {shown(min(unknown))}")
+        key = parse_key(_encoded("key", _literal(item.get("key"))), prefix=b"")  # Encoded as in a path.
         if name == "get":
             return ReadRequest(key, self._options.r)
         write = WriteRequest(key, None, quorum=self._options.w, is_sloppy=self._options.sloppy)
         if name == "put":
             write.value = _value(item)
-            self._answers.check_length(len(write.value))
+            self._requests.check_length(len(write.value))
             if "content_type" in item:
-                write.content_type = contract.parse_content_type(_encoded("content_type", item["content_type"]))
+                write.content_type = parse_content_type(_encoded("content_type", item["content_type"]))
             elif "text" in item:
                 write.content_type = TEXT_CONTENT_TYPE
             if "ttl" in item:
@@ -153,7 +158,7 @@ class Batch:
         """
         assert not self._running
         # Without `timeout`, each operation still has the cluster's deadline.
-        remaining_s = (self._options.timeout or contract.TIMEOUT_S_MAX) - elapsed_s
+        remaining_s = (self._options.timeout or TIMEOUT_S_MAX) - elapsed_s
         is_usual = self._options.timeout is None and remaining_s >= self.timeout_s
         for key, operations in self._waiting.items():
             while operations and key not in self._running and len(self._running) < AT_ONCE_MAX:
@@ -187,7 +192,7 @@ class Batch:
         if isinstance(request, WriteRequest):
             if request.value is None:
                 return {"status": 204}
-            return {"status": 204 if outcome.existed else 201, "etag": contract.entity_tag(outcome.version).decode()}
+            return {"status": 204 if outcome.existed else 201, "etag": entity_tag(outcome.version).decode()}
         if outcome.record is None:
             self.misses += 1
             return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
@@ -202,7 +207,7 @@ class Batch:
         found: dict[str, Any] = {
             "status": 200,
             "value": b64encode(value).decode() if text is None else None,
-            "etag": contract.entity_tag(record_version(outcome.record)).decode(),
+            "etag": entity_tag(record_version(outcome.record)).decode(),
             "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
         }
         if text is not None:
@@ -212,14 +217,14 @@ class Batch:
         return found
 
     def _finish(self, place: int, key: bytes, members: dict[str, Any]) -> None:
-        self._rows[place] = _row(contract.key_text(key), members)
+        self._rows[place] = _row(key_text(key), members)
 
     # --- the answer ---------------------------------------------------------------------------------
 
-    def response(self) -> Response:
+    def response(self, responses: Responses) -> Response:
         """Return the answer, after all operations have their rows."""
         assert all(self._rows)
-        return self._answers.page(b"[%b]\n" % b",\n".join(self._rows), b"application/json")
+        return responses.page(b"[%b]\n" % b",\n".join(self._rows), b"application/json")
 
 
 def _items(body: bytes) -> list[Any]:
@@ -255,7 +260,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any] | RefusedError:
     if len(names) == len(pairs):
         return {name: value for name, value in pairs if value is not None} if None in names.values() else names
     ((repeated, _),) = Counter(name for name, _ in pairs).most_common(1)
-    return RefusedError(BAD_OPERATION, f"{contract.shown(repeated)} is given twice")
+    return RefusedError(BAD_OPERATION, f"{shown(repeated)} is given twice")
 
 
 def _literal(value: Any) -> Any:
@@ -310,7 +315,7 @@ def _ttl_ms(ttl: Any) -> int | None:
     text = f"{float(ttl.text):.9f}" if isinstance(ttl, _Number) else ttl
     if not isinstance(text, str):
         raise RefusedError(BAD_OPERATION, "ttl is a text such as 500ms, or a number of seconds")
-    return contract.parse_optional_ttl_ms(text)
+    return parse_optional_ttl_ms(text)
 
 
 def _row(key: str | None, members: dict[str, Any]) -> bytes:

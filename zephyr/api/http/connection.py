@@ -29,10 +29,10 @@ from functools import partial
 from math import inf
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias, cast
 
-from zephyr.api.http import errors
-from zephyr.api.http.contract import Target
-from zephyr.api.http.errors import Problem, RefusedError
+from zephyr.api import errors
+from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.http.parser import BODY_BUFFER_BYTES, Parser, Request
+from zephyr.api.http.targets import Target
 from zephyr.system.pauses import Backlog, Pauses
 from zephyr.telemetry.metrics import Metrics
 

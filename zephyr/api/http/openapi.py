@@ -14,9 +14,11 @@ import msgspec
 from msgspec import Meta
 
 from zephyr import __version__
-from zephyr.api.http import batch, cache_control, contract, errors, scan
-from zephyr.api.http.contract import PARAMETERS
-from zephyr.api.http.errors import FAILURES, Problem
+from zephyr.api import errors
+from zephyr.api.errors import FAILURES, Problem
+from zephyr.api.http import batch, cache_control, scan
+from zephyr.api.http.parameters import PARAMETERS, Options
+from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
@@ -319,8 +321,8 @@ def _parameters(settings: Settings) -> dict[str, Json]:
     key = Annotated[str, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
     prefix = Annotated[str, Meta(max_length=KEY_BYTES_MAX)]
     cursor = Annotated[str, Meta(max_length=scan.CURSOR_CHARACTERS_MAX)]
-    step = Annotated[int, Meta(ge=contract.STEP_MIN, le=contract.STEP_MAX)]
-    limit = {"type": "integer", "minimum": 1, "maximum": contract.SCAN_LIMIT_MAX, "default": contract.Options().limit}
+    step = Annotated[int, Meta(ge=STEP_MIN, le=STEP_MAX)]
+    limit = {"type": "integer", "minimum": 1, "maximum": SCAN_LIMIT_MAX, "default": Options().limit}
     deadline = "seconds (`30`, `1.5`) or with unit (`500ms`, `1.5s`, `5m`, `1h30m`, `7d`), above 0"
     above_members = "503 if the cluster has fewer members now."
     parameters = {
@@ -332,7 +334,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         ),
         "r": _parameter("query", quorum, f"Replicas that must answer. {above_members}"),
         "w": _parameter("query", quorum, f"Replicas that must acknowledge. {above_members}"),
-        "timeout": _parameter("query", duration, f"Deadline: {deadline}, at most {contract.TIMEOUT_S_MAX:.0f} s."),
+        "timeout": _parameter("query", duration, f"Deadline: {deadline}, at most {TIMEOUT_S_MAX:.0f} s."),
         "sloppy": _parameter(
             "query", {"type": "boolean", "default": False},
             "Other live nodes may keep the value and acknowledge for owners. Not with conditions or `incr`.",
@@ -488,7 +490,7 @@ def _schemas() -> dict[str, Json]:
         "Flush": _object(
             prefix=Annotated[str, Meta(description="Percent-encoded.")], flushed=Literal[True], version=_Version
         ),
-        "ScanPage": _object(keys=Annotated[list[_Key], Meta(max_length=contract.SCAN_LIMIT_MAX)], cursor=str | None),
+        "ScanPage": _object(keys=Annotated[list[_Key], Meta(max_length=SCAN_LIMIT_MAX)], cursor=str | None),
         "Explanation": _object(
             key_owners,
             replicas=[

@@ -10,8 +10,8 @@ from typing import Any
 
 from httptools import HttpParserCallbackError, HttpParserError, HttpParserUpgrade, HttpRequestParser
 
-from zephyr.api.http import errors
-from zephyr.api.http.errors import RefusedError
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
 from zephyr.protocol.model import Trace
 
 BODY_BUFFER_BYTES = 64 << 10

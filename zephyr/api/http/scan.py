@@ -17,10 +17,12 @@ from __future__ import annotations
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
-from zephyr.api.http import contract, errors
-from zephyr.api.http.contract import Contract, Target
-from zephyr.api.http.errors import RefusedError
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
+from zephyr.api.http.responses import Responses
+from zephyr.api.http.targets import Target, key_text
 from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
@@ -56,10 +58,10 @@ def parse_cursor(text: str) -> ScanCursor:
 class Scan:
     """One client's listing."""
 
-    def __init__(self, answers: Contract, target: Target, timeout_s: float) -> None:
+    def __init__(self, requests: Requests, target: Target, timeout_s: float) -> None:
         """Read the query. `timeout_s` is the default deadline. Raises `RefusedError` (400)."""
-        self._options = answers.options("/scan", target.query)
-        self._answers = answers
+        self._options = requests.options("/scan", target.query)
+        self._requests = requests
         self.timeout_s = self._options.timeout or timeout_s
         self._cursor: ScanCursor | None = parse_cursor(self._options.cursor) if self._options.cursor else BEGINNING
         self._keys: list[bytes] = []
@@ -86,8 +88,8 @@ class Scan:
             problem = errors.FAILURES[page.failure]
             raise RefusedError(problem, page.detail or problem.title)
 
-    def response(self) -> Response:
+    def response(self, responses: Responses) -> Response:
         """Return the keys and the next cursor."""
         cursor = None if self._cursor is None else cursor_text(self._cursor)
-        document = {"keys": [contract.key_text(key) for key in self._keys], "cursor": cursor}
-        return self._answers.page(json.dumps(document).encode() + b"\n", b"application/json")
+        document = {"keys": [key_text(key) for key in self._keys], "cursor": cursor}
+        return responses.page(json.dumps(document).encode() + b"\n", b"application/json")

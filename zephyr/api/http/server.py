@@ -21,16 +21,29 @@ from typing import Final, cast
 
 import structlog
 
+from zephyr.api import errors
 from zephyr.api.admin.pages import PATH_BYTES_MAX, Pages
 from zephyr.api.backend import Backend
-from zephyr.api.http import batch, contract, errors
+from zephyr.api.errors import Problem, RefusedError
+from zephyr.api.http import batch
 from zephyr.api.http.batch import Batch
 from zephyr.api.http.connection import CLOSE, Acceptor, Answer, Connection, Connections, HttpLimits, Page
-from zephyr.api.http.contract import KV_PREFIX, Contract, Options, Target
-from zephyr.api.http.errors import Problem, RefusedError
+from zephyr.api.http.headers import (
+    check_no_body,
+    check_no_conditions,
+    check_no_content_coding,
+    check_origin,
+    check_transfer_coding,
+    parse_conditions,
+    parse_content,
+)
+from zephyr.api.http.parameters import Options
 from zephyr.api.http.parser import Request
+from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
+from zephyr.api.http.responses import STATUS_LINES, Responses, http_date, server_timing
 from zephyr.api.http.scan import Scan
+from zephyr.api.http.targets import ACTION_METHODS, KV_METHODS, KV_PREFIX, PAGE_METHODS, Target, parse_key, parse_target
 from zephyr.config import KEY_BYTES_MAX, Settings, format_address
 from zephyr.node import Node
 from zephyr.protocol.events import OperatorEvent
@@ -98,7 +111,8 @@ class HttpApi:
             bodies_bytes_max=max(memory_shares(settings).buffer, batch.BODY_BYTES_MAX),
             idle_s=settings.idle_timeout,
         )
-        self._contract = Contract(settings)
+        self._requests = Requests(settings)
+        self._responses = Responses(settings)
         self._tracer = Tracer(settings) if settings.otlp_endpoint else None
         self._heads: dict[int, bytes] = {}
         """Status -> status line and date."""
@@ -110,7 +124,7 @@ class HttpApi:
         self.bound_address: Address = settings.http
         """The address for clients. After `bind`, it contains the actual port if the setting has port 0."""
         self.pages = Pages(
-            settings, backend=backend, answers=self._contract, dispatch=dispatch, now=now, metrics=metrics,
+            settings, backend=backend, answers=self._responses, dispatch=dispatch, now=now, metrics=metrics,
             limits=self._limits,
         )  # fmt: skip
         self._reads: set[bytes] = set()
@@ -200,10 +214,10 @@ class HttpApi:
         if not is_plain:
             return
         try:
-            contract.check_origin(request.method, headers)
-            contract.parse_conditions(request.method, headers)
-            content_type = contract.parse_content(headers)
-            self._contract.check_length(length)
+            check_origin(request.method, headers)
+            parse_conditions(request.method, headers)
+            content_type = parse_content(headers)
+            self._requests.check_length(length)
         except RefusedError:
             return
         if len(self._reads) + len(self._writes) >= BLOCKS_MAX:
@@ -235,7 +249,7 @@ class HttpApi:
         try:
             if _QUESTION_MARK in key:
                 key, _, query = key.partition(b"?")
-                options = self._contract.options("GET" if method == b"GET" else "PUT", query)
+                options = self._requests.options("GET" if method == b"GET" else "PUT", query)
             if key.translate(_PLAIN) is not key or not 0 < len(key) <= KEY_BYTES_MAX:
                 key = _decoded_key(key)
         except RefusedError:
@@ -260,9 +274,9 @@ class HttpApi:
 
     def _plain_response(self, operation: int, began: Instant, now: Instant, outcome: Outcome) -> Response:
         if operation == GET:
-            response = self._contract.outcome_of_read(outcome, now.unix_ms)
+            response = self._responses.outcome_of_read(outcome, now.unix_ms)
         else:
-            response = self._contract.outcome_of_write("PUT", outcome)
+            response = self._responses.outcome_of_write("PUT", outcome)
         self._counts.observe(operation, response.status, monotonic_s() - began.monotonic_s)
         return response
 
@@ -285,8 +299,8 @@ class HttpApi:
         try:
             if request.refusal is not None:
                 raise request.refusal  # noqa: TRY301  # handled like all other refusals
-            contract.check_origin(request.method, request.headers)
-            target = contract.parse_target(request.target)
+            check_origin(request.method, request.headers)
+            target = parse_target(request.target)
             if not target.path.startswith(KV_PREFIX) and target.path not in {BATCH_PATH, SCAN_PATH}:
                 return await self._page(request, connection, target)
             operation = _operation_of(request.method, target)
@@ -295,12 +309,12 @@ class HttpApi:
             response = await self._response(request, connection, target)
         except RefusedError as refused:
             operation = OTHER if refused.problem is errors.METHOD_NOT_ALLOWED else operation
-            response = self._contract.refusal(refused)
+            response = self._responses.refusal(refused)
         except ConnectionError:
             return Answer(b"", b"", is_kept=False)  # The client is gone.
         except Exception:
             log.exception("request-failed", method=request.method)
-            response = self._contract.problem(errors.INTERNAL_ERROR, "the node's log says more")
+            response = self._responses.problem(errors.INTERNAL_ERROR, "the node's log says more")
         ended = self._now()
         self._counts.observe(operation, response.status, ended.monotonic_s - began.monotonic_s)
         if self._tracer is not None and request.trace is not None and "Traceparent" in request.headers:
@@ -315,7 +329,7 @@ class HttpApi:
 
     async def _response(self, request: Request, connection: Connection, target: Target) -> Response:
         """Carry out a request for keys."""
-        allowed = _METHODS.get(target.path, contract.KV_METHODS)
+        allowed = _METHODS.get(target.path, KV_METHODS)
         if request.method not in allowed:
             raise errors.method_not_allowed(allowed)
         node = self.pages.served_node()
@@ -339,35 +353,35 @@ class HttpApi:
     async def _value(self, request: Request, connection: Connection, target: Target) -> Response:
         """Carry out a request for one key."""
         method, headers = request.method, request.headers
-        conditions = contract.parse_conditions(method, headers)
+        conditions = parse_conditions(method, headers)
         wanted: ReadRequest | WriteRequest | UpdateRequest
-        if method in contract.PAGE_METHODS:
-            wanted = self._contract.read_request(method, target)
+        if method in PAGE_METHODS:
+            wanted = self._requests.read_request(method, target)
         else:
-            content_type = contract.parse_content(headers) if method in {"PUT", "POST"} else b""
-            wanted = self._contract.write_request(method, target, content_type, conditions)
+            content_type = parse_content(headers) if method in {"PUT", "POST"} else b""
+            wanted = self._requests.write_request(method, target, content_type, conditions)
             if type(wanted) is UpdateRequest and wanted.kind in {"increment", "expire"}:
-                await self._body(request, connection, contract.check_no_body)
+                await self._body(request, connection, check_no_body)
             elif method != "DELETE":
-                self._contract.take_value(wanted, await self._body(request, connection, self._contract.check_length))
+                self._requests.take_value(wanted, await self._body(request, connection, self._requests.check_length))
         wanted.trace = request.trace
         began = self._begin(connection, wanted.timeout_s)
         outcome = await _awaited(self._submit(wanted, began))
         if type(wanted) is ReadRequest:
-            response = self._contract.outcome_of_read(outcome, self._now().unix_ms, conditions)
+            response = self._responses.outcome_of_read(outcome, self._now().unix_ms, conditions)
         else:
             update = wanted if type(wanted) is UpdateRequest else None
-            response = self._contract.outcome_of_write(method, outcome, update)
+            response = self._responses.outcome_of_write(method, outcome, update)
         if request.trace is not None and TRACE_HEADER in headers:
             took_s = monotonic_s() - began.monotonic_s
-            response.lines += contract.server_timing(self._settings.id, took_s, request.trace)
+            response.lines += server_timing(self._settings.id, took_s, request.trace)
         return response
 
     async def _batch(self, request: Request, connection: Connection, target: Target) -> Response:
-        contract.check_no_conditions(request.headers)
-        contract.check_transfer_coding(request.headers)
-        contract.check_no_content_coding(request.headers)
-        operations = Batch(self._contract, target, self._settings.request_timeout)
+        check_no_conditions(request.headers)
+        check_transfer_coding(request.headers)
+        check_no_content_coding(request.headers)
+        operations = Batch(self._requests, target, self._settings.request_timeout)
         operations.read(await self._body(request, connection, batch.check_length))
         began, began_s, elapsed_s = self._begin(connection, operations.timeout_s), monotonic_s(), 0.0
         reading_s = self._pauses.total_s(began.monotonic_s)
@@ -379,15 +393,15 @@ class HttpApi:
             elapsed_s = inf if reading_s - before_s > operations.timeout_s else monotonic_s() - began_s
         self._counts.batch_hits += operations.hits
         self._counts.batch_misses += operations.misses
-        return operations.response()
+        return operations.response(self._responses)
 
     async def _scan(self, connection: Connection, target: Target) -> Response:
-        scan = Scan(self._contract, target, self._settings.request_timeout)
+        scan = Scan(self._requests, target, self._settings.request_timeout)
         self._begin(connection, scan.timeout_s)
         began_s = monotonic_s()
         while (wanted := scan.due(monotonic_s() - began_s)) is not None:
             scan.take(await self._backend.scan(wanted))
-        return scan.response()
+        return scan.response(self._responses)
 
     async def _flush(self, request: Request, connection: Connection, target: Target, node: Node) -> Response:
         """Remove all keys with a prefix.
@@ -395,8 +409,8 @@ class HttpApi:
         The flush needs a version that owners have acknowledged. The node gets it by deleting an unused key with this
         prefix.
         """
-        contract.check_no_conditions(request.headers)
-        prefix, timeout_s = self._contract.flush(target.query)
+        check_no_conditions(request.headers)
+        prefix, timeout_s = self._requests.flush(target.query)
         began = self._begin(connection, timeout_s)
         outcome = node.flush_objection(prefix, began)
         if outcome is None:
@@ -404,12 +418,12 @@ class HttpApi:
             delete = WriteRequest(unused_key, None, timeout_s=timeout_s)
             stamp = await _awaited(self._submit(delete, began))
             if stamp.failure is not None:
-                return self._contract.outcome_of_write("DELETE", stamp)
+                return self._responses.outcome_of_write("DELETE", stamp)
             left_s = max(0.0, timeout_s - (self._now().monotonic_s - began.monotonic_s))
             outcome = await _awaited(self._backend.flush(FlushRequest(prefix, stamp.version, left_s)))
         if outcome.failure is not None:
             raise RefusedError(errors.FLUSH_FAILURES[outcome.failure], outcome.detail)
-        return self._contract.flushed(prefix, outcome.version)
+        return self._responses.flushed(prefix, outcome.version)
 
     async def _page(self, request: Request, connection: Connection, target: Target) -> Answer:
         """Let the server of the pages answer, without the headers that only concern the client's connection."""
@@ -417,7 +431,7 @@ class HttpApi:
             raise RefusedError(errors.UNKNOWN_PAGE, "there is no page at this path")
         if len(target.path) > PATH_BYTES_MAX:
             raise RefusedError(errors.KEY_TOO_LONG, f"the path of a page has at most {PATH_BYTES_MAX} bytes")
-        if request.method not in contract.PAGE_METHODS:
+        if request.method not in PAGE_METHODS:
             self._begin(connection, None)
         header = self._connection_header(request, connection)
         path, query = target.path.decode("latin-1"), target.query.decode("latin-1")
@@ -465,12 +479,12 @@ class HttpApi:
     def _write_heads(self, unix_s: int) -> None:
         """Prepare the first lines of all answers in one second."""
         self._heads_ms = unix_s * 1000
-        date = b"Date: %b\r\n" % contract.http_date(unix_s)
-        self._heads = {status: line + date for status, line in contract.STATUS_LINES.items()}
+        date = b"Date: %b\r\n" % http_date(unix_s)
+        self._heads = {status: line + date for status, line in STATUS_LINES.items()}
 
     def last_words(self, problem: Problem, detail: str) -> bytes:
         """Return the last answer to a client whose connection is being closed."""
-        response = self._contract.problem(problem, detail)
+        response = self._responses.problem(problem, detail)
         return self._head(response, self._now().unix_ms, CLOSE) + response.body
 
 
@@ -483,7 +497,7 @@ def _operation_of(method: str, target: Target) -> int:
     return _OPERATIONS.get(method, PUT)
 
 
-_METHODS = {BATCH_PATH: contract.ACTION_METHODS, SCAN_PATH: contract.PAGE_METHODS, KV_PREFIX: ("DELETE",)}
+_METHODS = {BATCH_PATH: ACTION_METHODS, SCAN_PATH: PAGE_METHODS, KV_PREFIX: ("DELETE",)}
 """The methods of requests for many keys, by path."""
 _OPERATIONS = {"GET": GET, "HEAD": HEAD, "DELETE": DELETE, "PATCH": PATCH}
 _UNKNOWN: Final = (-1, b"")
@@ -504,7 +518,7 @@ def _decoded_key(text: bytes) -> bytes:
     """
     if text.translate(None, _VISIBLE) or b"#" in text:
         raise RefusedError(errors.MALFORMED, "a request target is visible ASCII")
-    return contract.parse_key(text, prefix=b"")
+    return parse_key(text, prefix=b"")
 
 
 async def _awaited(outcome: Outcome | Awaitable[Outcome]) -> Outcome:

@@ -12,6 +12,8 @@ from zephyr.errors import RequestError
 from zephyr.protocol.model import Failure
 
 PROBLEM_TYPE_PREFIX = "urn:zephyr:problem:"
+SHOWN_CHARACTERS_MAX = 64
+"""Limit of a client's text that is quoted in an error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,3 +121,8 @@ def problem_members(problem: Problem, detail: str) -> dict[str, Any]:
         "detail": detail,
         "retryable": problem.retryable,
     }
+
+
+def shown(text: str) -> str:
+    """Quote a client's text, shortened to keep an error to one sentence."""
+    return repr(text if len(text) <= SHOWN_CHARACTERS_MAX else text[:SHOWN_CHARACTERS_MAX] + "...")

@@ -1,0 +1,163 @@
+"""Turns an HTTP request for a key into a read, a write or an update (RFC 9110).
+
+No parameter or condition is silently ignored if a client could rely on it. If the node cannot obey it, it refuses the
+request.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError, shown
+from zephyr.api.http.parameters import (
+    MAY_BE_EMPTY,
+    PARAMETERS,
+    QUERY_BYTES_MAX,
+    Options,
+    form_decoded,
+    parse_count,
+    parse_optional_ttl_ms,
+    parse_prefix,
+    parse_sloppy,
+    parse_step,
+    parse_timeout_s,
+    read_parameter,
+    wrong,
+)
+from zephyr.api.http.targets import Target, parse_key
+from zephyr.api.limits import FLUSH_TIMEOUT_S, SCAN_LIMIT_MAX
+from zephyr.config import Settings
+from zephyr.protocol.limits import transfer_s
+from zephyr.protocol.model import (
+    Condition,
+    ReadRequest,
+    UpdateRequest,
+    WriteRequest,
+)
+from zephyr.text import readers
+
+COUNTER_CONTENT_TYPE = b"text/plain"
+"""Content type of a number that `incr` created, and of the answer to `incr`."""
+
+
+class Requests:
+    """Reads requests for keys, within the limits of the node's settings."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._replicas = settings.replicas
+        self._value_bytes_max = settings.value_max
+        self._request_timeout_s = settings.request_timeout
+        self.options = functools.lru_cache(maxsize=1024)(self._parse_options)  # Clients repeat their queries.
+        self._parsers: dict[str, Callable[[str], Any]] = {
+            "r": partial(self._quorum, "r"),
+            "w": partial(self._quorum, "w"),
+            "timeout": parse_timeout_s,
+            "ttl": parse_optional_ttl_ms,
+            "sloppy": parse_sloppy,
+            "incr": parse_step,
+            "prefix": parse_prefix,
+            "limit": partial(parse_count, "limit", most=SCAN_LIMIT_MAX),
+            "cursor": str,
+        }
+
+    def read_request(self, method: str, target: Target) -> ReadRequest:
+        """Read a GET or HEAD under `/kv/`. Raises `RefusedError`."""
+        key, options = parse_key(target.path), self.options(method, target.query)
+        return ReadRequest(key, options.r, options.timeout)
+
+    def write_request(
+        self, method: str, target: Target, content_type: bytes = b"", conditions: tuple[Condition, ...] = ()
+    ) -> WriteRequest | UpdateRequest:
+        """Read a PUT, POST, DELETE or PATCH under `/kv/`. Its value follows in `take_value`.
+
+        `content_type` is the result of `parse_content`. Raises `RefusedError`.
+        """
+        key, options = parse_key(target.path), self.options(method, target.query)
+        if method not in {"PUT", "POST"}:
+            content_type = b""
+        if not conditions and method != "PATCH" and options.incr is None:
+            return WriteRequest(key, None, content_type, options.ttl, options.w, options.timeout, options.sloppy)
+        if options.sloppy:
+            reason = "sloppy: not allowed with a condition or incr, because an owner must make the change"
+            raise RefusedError(errors.BAD_PARAMETER, reason)
+        update = UpdateRequest(
+            key, "put", conditions, content_type=content_type, ttl_ms=options.ttl or None, quorum=options.w,
+            timeout_s=options.timeout,
+        )  # fmt: skip
+        if method == "DELETE":
+            update.kind = "delete"
+        elif method == "PATCH":
+            update.kind = "expire"
+            if options.ttl is None:
+                reason = "ttl is missing: give the time to keep the value from now on, or none"
+                raise RefusedError(errors.BAD_PARAMETER, reason)
+        elif options.incr is not None:
+            update.kind = "increment"
+            update.step = options.incr
+            update.content_type = COUNTER_CONTENT_TYPE
+        return update
+
+    def _parse_options(self, kind: str, query: bytes) -> Options:
+        """Read a query strictly. Each character of a value stands for one byte.
+
+        Raises `RefusedError` (400) for a parameter that is unknown, empty, repeated or malformed.
+        """
+        if len(query) > QUERY_BYTES_MAX:
+            raise RefusedError(errors.BAD_PARAMETER, f"a query has at most {QUERY_BYTES_MAX} bytes")
+        known = PARAMETERS[kind]
+        options: dict[str, Any] = {}
+        for part in filter(None, query.split(b"&")):
+            raw_name, equals, raw_value = part.partition(b"=")
+            name = form_decoded(raw_name, "a parameter").lower().decode("latin-1")
+            text = form_decoded(raw_value, "a parameter").decode("latin-1")
+            if name not in known:
+                raise RefusedError(errors.BAD_PARAMETER, f"{shown(name)} is unknown here; known are {', '.join(known)}")
+            if name in options:
+                raise RefusedError(errors.BAD_PARAMETER, f"{name} is given twice")
+            if name == "sloppy" and not equals:
+                text = "true"
+            if not text and name not in MAY_BE_EMPTY:
+                raise RefusedError(errors.BAD_PARAMETER, f"{name} is empty")
+            options[name] = self._parsers[name](text)
+        if kind == "PATCH" and "ttl" in options:
+            options["ttl"] = options["ttl"] or 0
+        return Options(**options)
+
+    def _quorum(self, name: str, text: str) -> str:
+        """Read `r` or `w`. Raises `RefusedError` (400) if no cluster with these settings can meet it."""
+        expected = f"quorum, all or a number between 1 and {self._replicas}"
+        quorum = read_parameter(readers.parse_quorum, name, text, expected)
+        if quorum.isdigit() and int(quorum) > self._replicas:
+            raise wrong(name, text, f"is not {expected}")
+        return quorum
+
+    def flush(self, query: bytes) -> tuple[bytes, float]:
+        """Read a flush: (prefix of the keys to remove, deadline in seconds). Even an empty prefix must be given.
+
+        Raises `RefusedError` (400).
+        """
+        options = self.options("/kv/", query)
+        if options.prefix is None:
+            raise RefusedError(
+                errors.BAD_PARAMETER,
+                "prefix is missing: /kv/?prefix=a%2F removes the keys that begin with a/, /kv/?prefix= all keys",
+            )
+        if b"" in query.split(b"&"):  # If it belongs to the prefix, ignoring it would remove too many keys.
+            raise RefusedError(errors.BAD_PARAMETER, "the query has a stray &: remove it, or write %26 in a prefix")
+        return options.prefix, options.timeout or FLUSH_TIMEOUT_S
+
+    def check_length(self, value_bytes: int) -> None:
+        """Refuse a value that is too large (413), before or while it is read."""
+        if value_bytes > self._value_bytes_max:
+            raise RefusedError(errors.VALUE_TOO_LARGE, f"the most is {self._value_bytes_max} bytes")
+
+    def take_value(self, write: WriteRequest | UpdateRequest, value: bytes) -> None:
+        """Complete a write with its value. A large value gets more time, unless the client set its own deadline."""
+        write.value = value
+        more_s = transfer_s(len(value))
+        if more_s and write.timeout_s is None:
+            write.timeout_s = self._request_timeout_s + more_s

@@ -1,0 +1,180 @@
+"""Turns outcomes and errors into HTTP responses (RFC 9110, 9111 and 9457)."""
+
+from __future__ import annotations
+
+import functools
+import json
+from binascii import hexlify
+from dataclasses import replace
+from http import HTTPStatus
+from typing import Final
+from wsgiref.handlers import format_date_time
+
+from zephyr.api import errors
+from zephyr.api.errors import Problem, RefusedError
+from zephyr.api.http import cache_control
+from zephyr.api.http.cache_control import MUST_ASK
+from zephyr.api.http.conditions import is_met
+from zephyr.api.http.requests import COUNTER_CONTENT_TYPE
+from zephyr.api.http.response import Response
+from zephyr.api.http.targets import key_text
+from zephyr.config import Settings
+from zephyr.protocol.model import (
+    Condition,
+    Failure,
+    NodeId,
+    Outcome,
+    Trace,
+    UpdateRequest,
+    Version,
+)
+from zephyr.store.record import (
+    DEFAULT_CONTENT_TYPE,
+    FLAGS_AT,
+    HEADER_BYTES,
+    VERSION_BYTES,
+    record_value,
+    unpack_record,
+    version_unix_ms,
+)
+
+
+@functools.lru_cache(maxsize=4096)  # Values are read far more often than written. The cache holds one hour of seconds.
+def http_date(unix_s: int) -> bytes:
+    """Return a time in HTTP's format (IMF-fixdate, RFC 9110, section 5.6.7)."""
+    return format_date_time(unix_s).encode()
+
+
+def entity_tag(version: Version) -> bytes:
+    """Return the ETag of a version. It is the same on every replica."""
+    return b'"%b"' % version.hex().encode()
+
+
+class Responses:
+    """Builds the responses of one node, which name it in a header."""
+
+    def __init__(self, settings: Settings) -> None:
+        self._origin = b"%bX-Zephyr-Coordinator: %b\r\n" % (_NOSNIFF, settings.id.encode())
+        self._own_origin = self._origin + b"X-Zephyr-Replicas: 1/1\r\n"
+
+    def outcome_of_read(self, outcome: Outcome, now_unix_ms: int, conditions: tuple[Condition, ...] = ()) -> Response:
+        """Answer a GET or HEAD with 200, 304, 404, 412 or a failure. For an absent key, conditions do not count."""
+        record = outcome.record
+        if record is None:
+            if outcome.failure is not None:
+                return self._failed(outcome.failure, outcome)
+            return self.problem(errors.NOT_FOUND, "no value is stored under this key", self._origin_of(outcome))
+        version, lifetime = record[:VERSION_BYTES], b""
+        if record[FLAGS_AT]:
+            content_type, freshness, lifetime, value = _described(record, now_unix_ms)
+        else:  # Most values have neither a deadline nor a content type.
+            content_type, freshness, value = DEFAULT_CONTENT_TYPE, MUST_ASK, record[HEADER_BYTES:]
+        # A version may be slightly ahead of the wall clock, but no value may be modified later than it is served.
+        written_ms = version_unix_ms(record)
+        modified_ms = written_ms if written_ms < now_unix_ms else now_unix_ms  # noqa: FURB136  # `min` is slow
+        lines = _FOUND % (
+            content_type, len(value), hexlify(version), http_date(modified_ms // 1000), freshness,
+            self._own_origin if outcome.asked == 1 and not outcome.is_unconfirmed else self._origin_of(outcome),
+        )  # fmt: skip
+        if lifetime:
+            lines += lifetime
+        for condition in conditions:
+            if not is_met(condition, version):
+                if condition.is_match:
+                    origin = self._origin_of(outcome)
+                    return self.problem(errors.PRECONDITION_FAILED, "the value has another version", origin)
+                return Response(304, lines[lines.index(b"\r\nETag: ") + 2 :])
+        return Response(200, lines, value)
+
+    def outcome_of_write(self, method: str, outcome: Outcome, update: UpdateRequest | None = None) -> Response:
+        """Answer a PUT, POST, DELETE or PATCH with 201, 204, a new number or a failure.
+
+        `update` is the request if the change depended on the current record.
+        """
+        if outcome.failure is not None:
+            is_repeatable = update is None or (update.kind == "expire" and not update.conditions)
+            return self._failed(outcome.failure, outcome, is_repeatable=is_repeatable)
+        origin = self._origin_of(outcome)
+        if method == "DELETE":
+            return Response(204, origin)
+        lines = b'ETag: "%b"\r\n%b' % (hexlify(outcome.version), origin)
+        if update is not None and update.kind == "increment":
+            assert outcome.record is not None, "the record of an increment is its answer"
+            number = record_value(outcome.record)
+            head = b"Content-Type: %b\r\nContent-Length: %d\r\n%b"
+            return Response(200, head % (COUNTER_CONTENT_TYPE, len(number), lines), number)
+        if outcome.existed or method == "PATCH":
+            return Response(204, lines)
+        return Response(201, b"Content-Length: 0\r\n" + lines)
+
+    def _origin_of(self, outcome: Outcome) -> bytes:
+        """Return the header lines with the coordinator and the number of replicas."""
+        if outcome.asked == 1 == outcome.answered and not outcome.is_unconfirmed and not outcome.hinted:
+            return self._own_origin
+        lines = b"%bX-Zephyr-Replicas: %d/%d\r\n" % (self._origin, outcome.answered, outcome.asked)
+        if outcome.is_unconfirmed:
+            lines += b"X-Zephyr-Authority: unconfirmed\r\n"
+        return lines + b"X-Zephyr-Hinted: %b\r\n" % ", ".join(outcome.hinted).encode() if outcome.hinted else lines
+
+    def problem(self, problem: Problem, detail: str, origin: bytes = b"") -> Response:
+        """Build the answer for an error. `detail` is one sentence for a person."""
+        body = json.dumps(errors.problem_members(problem, detail)).encode()
+        lines = _CONTENT % (b"application/problem+json", len(body)) + (origin or self._origin)
+        if problem.status in errors.WAIT_STATUSES:
+            lines += b"Retry-After: %d\r\n" % problem.retry_after_s
+        return Response(problem.status, lines, body)
+
+    def refusal(self, refused: RefusedError) -> Response:
+        """Build the answer to a refused request."""
+        return self.problem(refused.problem, refused.detail, self._origin + refused.lines)
+
+    def page(self, body: bytes, content_type: bytes, status: int = 200) -> Response:
+        """Build an answer that is not a value. It names this node, and no cache may store it."""
+        return Response(status, _CONTENT % (content_type, len(body)) + self._origin, body)
+
+    def flushed(self, prefix: bytes, version: Version) -> Response:
+        """Answer a request that removed all keys with a prefix."""
+        document = {"prefix": key_text(prefix), "flushed": True, "version": version.hex()}
+        return self.page(json.dumps(document).encode() + b"\n", b"application/json")
+
+    def _failed(self, failure: Failure, outcome: Outcome, *, is_repeatable: bool = True) -> Response:
+        """Answer a failure. `is_repeatable` says that sending the request twice has the same effect as once."""
+        problem = errors.FAILURES[failure]
+        if failure is Failure.UNKNOWN and not is_repeatable:
+            problem = replace(problem, retryable=False)
+        return self.problem(problem, outcome.detail or problem.title, self._origin_of(outcome))
+
+
+STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
+"""Status -> first line of the answer."""
+_CONTENT: Final = b"Content-Type: %b\r\nContent-Length: %d\r\nCache-Control: no-store\r\n"
+_NOSNIFF: Final = b"X-Content-Type-Options: nosniff\r\n"
+_FOUND: Final = (
+    b"Content-Type: %b\r\nContent-Length: %d\r\n"
+    # A value may claim to be a web page. The sandbox keeps its scripts out of the origin of /debug and of operators'
+    # requests.
+    b'Content-Security-Policy: sandbox\r\nETag: "%b"\r\nLast-Modified: %b\r\nCache-Control: %b\r\n%b'
+)
+"""Headers of a value. From the ETag on, they are also those of an answer that the value has not changed."""
+_CR = ord("\r")
+
+
+def _described(record: bytes, now_unix_ms: int) -> tuple[bytes, bytes, bytes, bytes]:
+    """Return (content type, `Cache-Control`, header line with the remaining time to live, value) of a record."""
+    expires_unix_ms, content_type, value = unpack_record(record)
+    left_s = max(0, (expires_unix_ms - now_unix_ms) // 1000)
+    freshness = MUST_ASK
+    if _CR in content_type:
+        content_type, freshness = cache_control.split(content_type, left_s if expires_unix_ms else None)
+    return content_type, freshness, b"X-Zephyr-Ttl: %d\r\n" % left_s if expires_unix_ms else b"", value
+
+
+def server_timing(node_id: NodeId, took_s: float, trace: Trace) -> bytes:
+    """Return the header with the time of a request in ms: in total, waiting for replicas, and at each replica."""
+    answers = [(call.node_id, call.answered_s, call.asked_s) for call in trace.values() if call.answered_s is not None]
+    waited_s = max((at_s for _, at_s, _ in answers), default=0.0) - min((at_s for _, _, at_s in answers), default=0.0)
+    parts = [f'total;desc="{node_id}";dur={took_s * 1000:.3f}', f"wait;dur={waited_s * 1000:.3f}"]
+    for call in trace.values():
+        lasted = "" if call.answered_s is None else f";dur={(call.answered_s - call.asked_s) * 1000:.3f}"
+        parts.append(f'replica;desc="{call.node_id}"{lasted}')
+    return f"Server-Timing: {', '.join(parts)}\r\n".encode()

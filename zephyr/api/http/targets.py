@@ -1,0 +1,87 @@
+"""Request targets, and the keys in them.
+
+Keys are never normalised. The key is the raw path after `/kv/`, percent-decoded once. `//`, `..`, `%2F` and `%00` are
+bytes of the key, and `+` is a plus. Two spellings of the same bytes are the same key.
+"""
+
+from __future__ import annotations
+
+import re
+from binascii import a2b_qp
+from typing import Final, NamedTuple
+from urllib.parse import quote_from_bytes
+
+from zephyr.api import errors
+from zephyr.api.errors import Problem, RefusedError
+from zephyr.api.limits import checked_key
+from zephyr.config import KEY_BYTES_MAX, NODE_ID_PATTERN
+from zephyr.protocol.model import (
+    NodeId,
+)
+
+KV_PREFIX: Final = b"/kv/"
+KV_METHODS = ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH")
+PAGE_METHODS = ("GET", "HEAD")
+ACTION_METHODS = ("POST",)
+"""Methods of operators' requests."""
+_PERCENT_MALFORMED = re.compile(rb"%(?![0-9A-Fa-f]{2})")
+_AUTHORITY = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*")
+
+
+class Target(NamedTuple):
+    """A request target, split into path and query, but not decoded."""
+
+    path: bytes
+    query: bytes
+    """The part after the first `?`. Empty without one."""
+
+
+def parse_target(target: bytes) -> Target:
+    """Split a request target.
+
+    An absolute form (`http://host/kv/x`) loses its host. Other forms (`*`, `host:port`) stay as they are, and match no
+    page. Raises `RefusedError` (400) for a `#`, which no target may contain.
+    """
+    if _HASH in target:
+        raise RefusedError(errors.MALFORMED, "a request target holds no '#'; in a key it is written %23")
+    if not target.startswith(b"/") and (authority := _AUTHORITY.match(target)):
+        target = target[authority.end() :]
+        target = target if target.startswith(b"/") else b"/" + target
+    path, _, query = target.partition(b"?")
+    return Target(path, query)
+
+
+def parse_key(path: bytes, prefix: bytes = KV_PREFIX) -> bytes:
+    """Return the key in a path with this prefix.
+
+    Raises `RefusedError`: 404 for an empty key, 400 for a malformed `%`, 414 for more than `KEY_BYTES_MAX` bytes.
+    """
+    key = path[len(prefix) :]
+    if len(key) > 3 * KEY_BYTES_MAX:  # Too long in any spelling, so it is not worth decoding.
+        raise RefusedError(errors.KEY_TOO_LONG, f"the key has more than {KEY_BYTES_MAX} bytes")
+    return checked_key(percent_decoded(key, errors.BAD_KEY, "the key"))
+
+
+def key_text(key: bytes) -> str:
+    """Return a key as text for JSON and paths. All bytes are percent-encoded except letters, digits and `_.-~`."""
+    return quote_from_bytes(key, safe="")
+
+
+def parse_node_id(text: str) -> NodeId:
+    """Check the id of a node. Raises `RefusedError` (404) if no node can have it."""
+    if not NODE_ID_PATTERN.fullmatch(text):
+        raise RefusedError(errors.UNKNOWN_MEMBER, "an id is 1 to 64 letters, digits, dots, underscores or dashes")
+    return text
+
+
+_HASH, _PERCENT = b"#%"  # `in` is far faster for a byte than for `bytes`.
+
+
+def percent_decoded(text: bytes, problem: Problem, what: str) -> bytes:
+    """Decode the text once. Raises `RefusedError` (400, with this problem) for a malformed `%`."""
+    if _PERCENT not in text:
+        return text
+    if _PERCENT_MALFORMED.search(text):
+        raise RefusedError(problem, f"{what} holds a % that two hexadecimal digits do not follow")
+    # Quoted-printable has the same escapes with `=`, and a decoder in C. A batch may hold a million escapes.
+    return a2b_qp(text.replace(b"=", b"=3D").replace(b"%", b"="))

@@ -1,0 +1,26 @@
+"""Limits of client requests that hold in every protocol."""
+
+from __future__ import annotations
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.config import KEY_BYTES_MAX
+
+TTL_MS_MAX = 10 * 365 * 86_400_000
+"""Ten years of 365 days. Cached values live far shorter, and 48 bits of unix ms have room for far more."""
+TIMEOUT_S_MAX = 60.0
+"""Longest deadline of a client's request, because each request in flight uses one of a limited number of places."""
+STEP_MIN, STEP_MAX = -(1 << 63), (1 << 63) - 1
+"""The range of `incr`: 64 bits, like the number that it changes."""
+SCAN_LIMIT_MAX = 1000
+FLUSH_TIMEOUT_S = 10.0
+"""Default deadline of a flush. It may have to wait for members that were cut off a moment ago."""
+
+
+def checked_key(key: bytes) -> bytes:
+    """Return a key after a check of its length. Raises `RefusedError`: 404 if it is empty, 414 if it is too long."""
+    if not key:
+        raise RefusedError(errors.UNKNOWN_PAGE, "a key has at least one byte")
+    if len(key) > KEY_BYTES_MAX:
+        raise RefusedError(errors.KEY_TOO_LONG, f"the key has {len(key)} bytes, the most is {KEY_BYTES_MAX}")
+    return key
