@@ -18,7 +18,7 @@ COMPILED = (
     "zephyr/api/http/conditions.py", "zephyr/api/http/headers.py", "zephyr/api/http/requests.py",
     "zephyr/api/http/responses.py", "zephyr/api/http/targets.py",
     "zephyr/gossip/*.py", "zephyr/membership/*.py", "zephyr/replication/*.py",
-    "zephyr/replication/repair/*.py", "zephyr/protocol/gossip.py", "zephyr/ring/*.py", "zephyr/store/*.py",
+    "zephyr/replication/repair/*.py", "zephyr/ring/*.py", "zephyr/store/*.py",
     # `make simulate COMPILED=1` uses these, too.
     "zephyr/chaos/sim/etcd_model.py", "zephyr/chaos/sim/gossip_world.py", "zephyr/chaos/sim/network.py",
     "zephyr/chaos/sim/recorded.py", "zephyr/chaos/sim/simulator.py",
@@ -26,6 +26,8 @@ COMPILED = (
 INTERPRETED = {
     # mypyc compiles neither msgspec's classes nor classes with weak references.
     "zephyr/ring/record.py", "zephyr/ring/ring.py", "zephyr/ring/transition.py",
+    # It reads annotations at run time.
+    "zephyr/gossip/codec.py",
     # These only do I/O.
     "zephyr/gossip/udp.py",
 }  # fmt: skip

@@ -11,6 +11,7 @@ import heapq
 import math
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from zephyr.chaos.sim.etcd_model import EtcdModel
@@ -55,6 +56,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
+from zephyr.protocol.identity import ForeignClusterError
 from zephyr.protocol.model import (
     Explanation,
     FlushRequest,
@@ -183,8 +185,9 @@ class Simulation:
         member = Member(node_id, f"{host}:80", f"{host}:79", address, now.unix_ms + number)
         settings = self.settings_of(node_id)
         rng = random.Random(f"{self.seed}/{node_id}/{number}")
-        envelope = Envelope(settings.cluster, node_id, None, rng.randbytes)
-        simulated = SimulatedNode(Node(settings, member, rng, now), host, address, envelope)
+        node = Node(settings, member, rng, now)
+        envelope = Envelope(settings.cluster, node_id, None, rng.randbytes, node.swim.packet_identity)
+        simulated = SimulatedNode(node, host, address, envelope)
         self.nodes[host] = simulated
         self.record(host, f"started epoch={member.epoch}")
         self._handle(simulated, Started())
@@ -407,7 +410,8 @@ class Simulation:
             target = self.nodes.get(receiver)
             if target is None or target.stopped or self._is_paused(target, arrive):
                 return
-            self._handle(target, DatagramReceived(source, target.envelope.open(packet)))
+            with suppress(ForeignClusterError):
+                self._handle(target, DatagramReceived(source, target.envelope.open(packet)))
 
         self.at(self.now_s + self._latency_s(), arrive)
 
@@ -433,12 +437,14 @@ class Simulation:
 
             self._streams += 1
             target.streams[self._streams] = reply
-            self._handle(target, StreamReceived(self._streams, target.envelope.open_stream(packet)))
+            with suppress(ForeignClusterError):
+                self._handle(target, StreamReceived(self._streams, target.envelope.open_stream(packet)))
 
         def receive(answer: bytes) -> None:
             if not outcome and not sender.stopped and not self._is_paused(sender, lambda: receive(answer)):
-                outcome.append(StreamReplied(effect.stream_id, sender.envelope.open_stream(answer)))
-                self._handle(sender, outcome[0])
+                with suppress(ForeignClusterError):
+                    outcome.append(StreamReplied(effect.stream_id, sender.envelope.open_stream(answer)))
+                    self._handle(sender, outcome[0])
 
         self.at(self.now_s + effect.timeout_s, end)
         if self._passes(me, receiver):
@@ -532,12 +538,18 @@ class Simulation:
             host = peer.peer.partition(":")[0]
             target = self.nodes.get(host)
             standing = simulated.connected.get(peer.id)
-            if target is None or target.stopped or target.address != peer.peer:
+            if target is None or target.stopped or target.address != peer.peer or _are_foreign(simulated, target):
                 if simulated.connected.pop(peer.id, None) is not None:
                     self._handle(simulated, PeerDisconnected(peer.id, "connection ended"))
             elif standing is None and (me, host) not in self.cuts and (host, me) not in self.cuts:
                 simulated.connected[peer.id] = (host, target.node.member.epoch)
                 self._handle(simulated, PeerConnected(target.node.member))
+
+
+def _are_foreign(one: SimulatedNode, other: SimulatedNode) -> bool:
+    """Return whether either node would refuse the other's hello."""
+    first, second = one.node.swim.identity, other.node.swim.identity
+    return not (first.admits(second.sent_ids) and second.admits(first.sent_ids))
 
 
 def _host_of(caller: SimulatedNode, node_id: NodeId) -> str:
@@ -549,7 +561,7 @@ def _check_proposal(node: Node, effect: TransactKey) -> None:
     """Check that a member that gossip hears is removed only at its own request or by an operator."""
     known, proposed = node.cluster.record, decode_record(effect.value)
     removed = [item for item in known.ids if item not in proposed.ids] if known is not None else []
-    members = node.swim.table.members
+    members = node.swim.statuses()
     leaving = {item for item, record in members.items() if record.member.state == "leaving"}
     if node.etcd is not None:
         leaving |= {item for item, known in node.etcd.registrations.items() if known.member.state == "leaving"}

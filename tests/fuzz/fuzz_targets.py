@@ -31,6 +31,7 @@ from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import STREAM_BYTES_MAX, Envelope
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
+from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES, Member
@@ -120,13 +121,14 @@ def key_file(data: bytes) -> bool:
 KEY = bytes(range(224, 256))
 KEY_SEEDS = [b"\xef\xbb\xbf# keys\r\n%b # new\n\n%b\n%b" % (base64.b64encode(KEY), b"_" * 22, b"A" * 21)]
 KEYRING = Keyring((KEY,))
-ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED = 1, 2, 4, 8, 16
+ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED, VERSION_2 = 1, 2, 4, 8, 16, 32
 
 
 def gossip(data: bytes) -> bool:
     """The first byte says how to wrap the rest, so that changed bodies get past checksum, cipher and zlib."""
     mode, body = int.from_bytes(data[:1]), data[1:]
-    envelope = Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes)
+    identity = Identity(2 if mode & VERSION_2 else 1)
+    envelope = Envelope("dev", "n2", KEYRING if mode & ENCRYPTED else None, bytes, lambda: identity)
     body = zlib.compress(body) if mode & DEFLATE else body
     packet = (
         body if mode & UNSEALED else envelope._protected(mode & (STREAM | COMPRESSED) if mode & STREAM else 0, body)
@@ -141,22 +143,23 @@ def gossip(data: bytes) -> bool:
     return True
 
 
-def sender() -> Envelope:
-    return Envelope("dev", "n1", None, bytes)
+def sender(version: int = 2) -> Envelope:
+    return Envelope("dev", "n1", None, bytes, lambda: Identity(version, ("ab" * 8,)))
 
 
 def gossip_seeds() -> list[bytes]:
     encoded = [
         encode_message(message)
         for message in (
-            messages.Ping(1, "n2"), messages.Ack(1, RING_VERSION, 2, True), messages.PingRequest(1, MEMBER),
-            messages.Nack(1), messages.Alive(MEMBER, 1), messages.Suspect("n3", 1, 1, "n1"),
+            messages.Ping(1, "n2"), messages.Ack(1, RING_VERSION + b"\1", 2), messages.PingRequest(1, MEMBER),
+            messages.Nack(1), messages.Alive(MEMBER.extended(a="b"), 1), messages.Suspect("n3", 1, 1, "n1"),
             messages.Exit("n3", 1, "n1"), messages.Dead("n3", 1, 1, "n1"), messages.Left("n3", 1, 1),
             messages.Sync((messages.SyncEntry(MEMBER, 1, "alive"),), True),
         )
     ]  # fmt: skip
-    datagram, stream = sender()._body(encoded[:-1], 1), sender()._body(encoded[-2:], 1)
+    datagram, stream = sender(1)._body(encoded[:-1], 1), sender(1)._body(encoded[-2:], 1)
     bodies = {
+        VERSION_2: sender()._body(encoded[:-1], 1), VERSION_2 | STREAM: sender()._body(encoded[-2:], 1),
         0: datagram, ENCRYPTED: datagram, UNSEALED: sender().seal(encoded[:1], 1), STREAM: stream,
         STREAM | COMPRESSED | DEFLATE: stream, STREAM | COMPRESSED | ENCRYPTED: zlib.compress(stream),
     }  # fmt: skip

@@ -108,6 +108,6 @@ def test_each_way_to_be_refused_has_its_own_count_and_changes_nothing(keyring):
 
 def test_of_a_packet_with_one_bad_message_nothing_is_applied():
     good = [encode_message(message) for message in CHANGES]
-    for bad in (b"\x92\x04\xc0", b"\x91\x63", b"\xc1"):
+    for bad in (b"\x92\x04\xc0", b"\x91\xc0", b"\x91\xc1"):
         envelope = Envelope("dev", "a", None, bytes)
         Shell(None).refuses(envelope.seal([*good, bad, encode_message(Nack(1))], EPOCH), "malformed")

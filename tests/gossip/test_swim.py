@@ -178,7 +178,7 @@ def test_a_ping_for_another_id_is_not_answered():
 def test_an_ack_carries_the_ring_of_its_sender():
     one = One("a")
     address, ping = one.ping()
-    one.hear("a", Ack(ping.sequence, b"ring" * 4, 0, is_copying=True))
+    one.hear("a", Ack(ping.sequence, b"ring" * 4 + b"\1", 0))
     record = one.swim.table.members["a"]
     assert (record.ring_version, record.is_copying) == (b"ring" * 4, True)
     assert address == "a:2"
@@ -266,9 +266,9 @@ def test_packets_that_waited_during_a_pause_are_no_silence_of_their_senders():
     one.hear("a", Nack(0))  # Read before any timer fires, as a shell does.
     one._did(one.swim.poll(at(one.now_s)))
     one.until(one.now_s + 1.0)
-    assert 0.0 < one.swim.phi(record, at(one.now_s)) < PHI_PROBE, "neither overdue nor out of measure"
+    assert 0.0 < one.swim.phi(record.member.id, at(one.now_s)) < PHI_PROBE, "neither overdue nor out of measure"
     one.until(one.now_s + 9.0)
-    assert one.swim.phi(record, at(one.now_s)) > PHI_PROBE, "its rhythm was not forgotten"
+    assert one.swim.phi(record.member.id, at(one.now_s)) > PHI_PROBE, "its rhythm was not forgotten"
 
 
 def test_in_a_cluster_that_grew_nobody_is_overdue_by_the_rhythm_of_the_small_one():
@@ -284,9 +284,9 @@ def test_in_a_cluster_that_grew_nobody_is_overdue_by_the_rhythm_of_the_small_one
         for address, ping in one.said(one.until(float(second)), Ping):
             if address != "a:2":
                 one.answer(address, ping)
-    assert one.swim.phi(record, at(one.now_s)) < PHI_PROBE
+    assert one.swim.phi(record.member.id, at(one.now_s)) < PHI_PROBE
     one.until(one.now_s + 60.0)
-    assert one.swim.phi(record, at(one.now_s)) > PHI_PROBE
+    assert one.swim.phi(record.member.id, at(one.now_s)) > PHI_PROBE
 
 
 # --- states of members --------------------------------------------------------------------------------

@@ -1,325 +1,275 @@
-"""Gossip messages as bytes."""
+"""Gossip messages as msgpack. The layouts follow from the declarations in `zephyr.protocol.gossip`.
+
+    message  [type, field, ...]
+    sync     [11, [entry, ...], field, ...]      entry: [member, incarnation, state, ...]
+    member   binary: [id, http, gossip, peer, epoch, weight, zone, state, protocol_min, protocol_max, extensions, ...]
+
+Readers skip unknown types, and unknown fields at the end of any array. A member is a binary value, so a known member
+costs one lookup, and its length is checked before it is decoded.
+
+Version 1 cannot grow. Its members end before the extensions, the payload of its ack has a fixed length, and its sync is
+flat: [11, is_join, member, incarnation, state, ...]. The state machine always encodes the newest form, and the envelope
+calls `as_version_1` where the cluster needs it.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable
+from functools import lru_cache, partial
 from itertools import islice
-from typing import Any, TypeAlias
+from operator import call
+from typing import Any, get_args, get_type_hints
 
 import msgpack
 
 from zephyr.errors import WireError
 from zephyr.protocol.gossip import (
+    COUNT_MAX,
+    LAG_MS_MAX,
+    MESSAGE_TYPES,
+    PAYLOAD_BYTES_MAX,
     Ack,
     Alive,
-    Dead,
-    Exit,
+    Count,
     GossipMessage,
     GossipState,
-    Left,
-    Nack,
-    Ping,
+    LagMs,
+    Payload,
     PingRequest,
-    Suspect,
     Sync,
     SyncEntry,
 )
-from zephyr.protocol.member import MEMBER_CHARACTERS_MAX, MEMBER_STATES, checked_member, is_id
+from zephyr.protocol.member import (
+    EXTENSION_BYTES_MAX,
+    EXTENSIONS_MAX,
+    MEMBER_CHARACTERS_MAX,
+    MEMBER_STATES,
+    checked_member,
+    is_id,
+)
 from zephyr.protocol.model import RING_VERSION_BYTES, Member, NodeId
 
-METADATA_BYTES_MAX = 512
-"""Limit of an encoded member. Two of them still fit into one packet."""
-_MEMBER_OVERHEAD_BYTES = 37
-"""Size of a member without the characters of its names: headers and numbers."""
-assert MEMBER_CHARACTERS_MAX + _MEMBER_OVERHEAD_BYTES <= METADATA_BYTES_MAX
+METADATA_BYTES_MAX = 920
+"""Limit of an encoded member. It fits into one packet beside a ping and an accusation."""
+_MEMBER_OVERHEAD_BYTES = 40 + 4 * EXTENSIONS_MAX
+"""Size of a member without its texts: headers and numbers."""
+assert MEMBER_CHARACTERS_MAX + EXTENSION_BYTES_MAX + _MEMBER_OVERHEAD_BYTES <= METADATA_BYTES_MAX
 SYNC_ENTRIES_MAX = 2048
 """Ten times the largest ring, because members that died or left are remembered, too."""
-COUNT_MAX = (1 << 63) - 1
-"""Limit of epochs, incarnations and sequences."""
 RING_BYTES = RING_VERSION_BYTES + 1
-"""The part of an ack about the sender's ring: its version, and whether the sender is still copying data."""
-LAG_MS_MAX = 600_000
-"""Limit of the lag in an ack. A longer lag is sent as this value, because ten minutes are as bad as any longer time."""
+"""Length of an ack's payload in version 1."""
+REMEMBERED_MAX = 2 * SYNC_ENTRIES_MAX
+"""Limit of members and ids whose validation is cached."""
 
-_SYNC = 11
-"""Type number of a sync. It is the only message that is decoded in parts, and only in streams. Number 10 is unused."""
-_MEMBER_FIELDS = 10
-_MESSAGE_FIELDS_MAX = 5
-"""Limit for all messages except a sync."""
-SYNC_FIELDS_MAX = 2 + 3 * SYNC_ENTRIES_MAX
-_STRING_BYTES_MAX = 512
-"""Limit of a string. Addresses are the longest ones."""
-_BINARY_BYTES_MAX = 1200
-_REMEMBERED_MAX = 4096
-"""Limit of members and ids whose validation is cached. It is twice the size of a sync, and takes under 6 MiB."""
+_MEMBER_FIELDS_MIN = 10
+_MEMBER_FIELDS_MAX = 32
+_GOSSIP_STATES: tuple[GossipState, ...] = get_args(GossipState)
+_NUMBERS = {kind: number for number, (kind, _) in MESSAGE_TYPES.items()}
+MESSAGE_NAMES = dict(MESSAGE_TYPES.values())
+"""Names of the messages in metrics."""
+
+UNPACK_BOUNDS: dict[str, Any] = {"use_list": False, "max_str_len": 512, "max_bin_len": 1200, "max_ext_len": 0}
+UNPACK_ERRORS = (ValueError, TypeError, msgpack.UnpackException)
 pack: Callable[[Any], bytes] = msgpack.Packer().pack
+_unpack_member = partial(msgpack.unpackb, max_array_len=_MEMBER_FIELDS_MAX, max_map_len=EXTENSIONS_MAX, **UNPACK_BOUNDS)
 
-# --- encode messages --------------------------------------------------------------------------------
-
-_MEMBER_STATE_NUMBERS = {state: number for number, state in enumerate(MEMBER_STATES)}
-_GOSSIP_STATES: tuple[GossipState, ...] = ("alive", "suspect", "dead", "left")
-_GOSSIP_STATE_NUMBERS: dict[GossipState, int] = {state: number for number, state in enumerate(_GOSSIP_STATES)}
-
-
-def encode_message(message: GossipMessage) -> bytes:
-    """Return a message's bytes for a packet. A `Sync` may only be in a stream.
-
-    Raises WireError("oversized") if a member is longer than `METADATA_BYTES_MAX`, or a sync has more than
-    `SYNC_ENTRIES_MAX` entries.
-    """
-    return _ENCODERS[type(message)](message)
+# --- fields: each decoder raises ValueError ---------------------------------------------------------
 
 
 def _encode_member(member: Member) -> bytes:
-    encoded = pack(
-        (
-            member.id,
-            member.http,
-            member.gossip,
-            member.peer,
-            member.epoch,
-            float(member.weight),
-            member.zone,
-            _MEMBER_STATE_NUMBERS[member.state],
-            *member.protocol,
-        )
-    )
+    names = member.id, member.http, member.gossip, member.peer
+    place = float(member.weight), member.zone, MEMBER_STATES.index(member.state)
+    encoded = pack((*names, member.epoch, *place, *member.protocol, dict(member.extensions)))
     if len(encoded) > METADATA_BYTES_MAX:
         raise WireError("oversized", f"{len(encoded)} bytes of metadata of {member.id}, at most {METADATA_BYTES_MAX}")
     return encoded
 
 
-def _encode_plainly(number: int, message: tuple[Any, ...]) -> bytes:
-    return pack((number, *message))
-
-
-def _encode_ack(message: Ack) -> bytes:
-    assert len(message.ring_version) in (0, RING_VERSION_BYTES)
-    ring = message.ring_version + bytes([message.is_copying]) if message.ring_version else None
-    return pack((2, message.sequence, ring, min(message.lag_ms, LAG_MS_MAX)))
-
-
-def _encode_ping_request(message: PingRequest) -> bytes:
-    return pack((3, message.sequence, _encode_member(message.target)))
-
-
-def _encode_alive(message: Alive) -> bytes:
-    return pack((5, _encode_member(message.member), message.incarnation))
-
-
-def _encode_sync(message: Sync) -> bytes:
-    if len(message.entries) > SYNC_ENTRIES_MAX:
-        raise WireError("oversized", f"a sync of {len(message.entries)} entries, at most {SYNC_ENTRIES_MAX}")
-    fields: list[Any] = [_SYNC, message.is_join]
-    for member, incarnation, state in message.entries:
-        fields += (_encode_member(member), incarnation, _GOSSIP_STATE_NUMBERS[state])
-    return pack(fields)
-
-
-_ENCODERS: dict[type, Callable[[Any], bytes]] = {
-    Ping: partial(_encode_plainly, 1),
-    Ack: _encode_ack,
-    PingRequest: _encode_ping_request,
-    Nack: partial(_encode_plainly, 4),
-    Alive: _encode_alive,
-    Suspect: partial(_encode_plainly, 6),
-    Exit: partial(_encode_plainly, 7),
-    Dead: partial(_encode_plainly, 8),
-    Left: partial(_encode_plainly, 9),
-    Sync: _encode_sync,
-}
-
-# --- decode messages --------------------------------------------------------------------------------
-# Decoders raise ValueError with the reason, and `decode_message` turns it into a WireError.
-
-
-SCALAR_BOUNDS: dict[str, Any] = {
-    "raw": False,
-    "use_list": False,
-    "max_map_len": 0,
-    "max_str_len": _STRING_BYTES_MAX,
-    "max_bin_len": _BINARY_BYTES_MAX,
-    # Extensions and maps may still be empty. The checks below refuse all of them.
-    "max_ext_len": 0,
-}
-_unpack_member: Callable[[bytes], Any] = partial(msgpack.unpackb, max_array_len=_MEMBER_FIELDS, **SCALAR_BOUNDS)
-UNPACK_ERRORS = (ValueError, TypeError, msgpack.UnpackException)
-
-# Values that were validated once. Validation depends only on the bytes, so all envelopes of a process share these
-# caches.
-_members: dict[bytes, Member] = {}
-_ids: dict[str, NodeId] = {}
-
-
-def _member(encoded: Any) -> Member:
+@lru_cache(REMEMBERED_MAX)
+def _decode_member(encoded: Any) -> Member:
     if type(encoded) is not bytes:
         raise ValueError("a member that is not binary")
-    return _members.get(encoded) or _read_member(encoded)
-
-
-def _read_member(encoded: bytes) -> Member:
     if len(encoded) > METADATA_BYTES_MAX:
         raise WireError("oversized", f"{len(encoded)} bytes of metadata, at most {METADATA_BYTES_MAX}")
-    try:
-        fields = _unpack_member(encoded)
-    except UNPACK_ERRORS as error:
-        raise ValueError(f"msgpack of a member: {error}") from None
-    if type(fields) is not tuple or len(fields) != _MEMBER_FIELDS:
-        raise ValueError("a member is an array of 10 elements")
-    *names, state, protocol_min, protocol_max = fields
-    if type(state) is not int or not 0 <= state < len(MEMBER_STATES):
-        raise ValueError("state of a member")
-    member = checked_member((*names, MEMBER_STATES[state], (protocol_min, protocol_max)))
-    if len(_members) >= _REMEMBERED_MAX:
-        _members.clear()
-    _members[encoded] = member
-    return member
+    fields = _unpack_member(encoded)
+    if type(fields) is not tuple or len(fields) < _MEMBER_FIELDS_MIN:
+        raise ValueError(f"a member is an array of at least {_MEMBER_FIELDS_MIN} elements")
+    *first, state, protocol_min, protocol_max = fields[:_MEMBER_FIELDS_MIN]
+    extensions = fields[_MEMBER_FIELDS_MIN] if len(fields) > _MEMBER_FIELDS_MIN else {}
+    if type(extensions) is not dict:
+        raise ValueError("extensions of a member")
+    state = _decode_choice(MEMBER_STATES, state)
+    return checked_member((*first, state, (protocol_min, protocol_max), sorted(extensions.items())))
 
 
+@lru_cache(REMEMBERED_MAX)
 def decode_id(value: Any) -> NodeId:
-    if type(value) is not str:
-        raise ValueError("an id that is no text")
-    return _ids.get(value) or _read_id(value)
-
-
-def _read_id(value: str) -> NodeId:
+    """Return a valid node id."""
     if not is_id(value):
         raise ValueError("id")
-    if len(_ids) >= _REMEMBERED_MAX:
-        _ids.clear()
-    _ids[value] = value
+    return str(value)
+
+
+def decode_count(value: Any, limit: int = COUNT_MAX) -> int:
+    """Return a whole number from 0 to `limit`."""
+    if type(value) is not int or not 0 <= value <= limit:
+        raise ValueError("a number out of range")
     return value
 
 
-def decode_count(value: Any) -> int:
-    if type(value) is not int or not 0 <= value <= COUNT_MAX:
-        raise ValueError("a count out of range")
+def _decode_choice(choices: tuple[str, ...], value: Any) -> str:
+    return choices[decode_count(value, len(choices) - 1)]
+
+
+def _decode_payload(value: Any) -> bytes:
+    if value is None:
+        return b""
+    if type(value) is not bytes or not 0 < len(value) <= PAYLOAD_BYTES_MAX:
+        raise ValueError("payload of an ack")
     return value
 
 
-def _decode_ping(fields: tuple[Any, ...]) -> Ping:
-    _, sequence, target = fields
-    return Ping(decode_count(sequence), decode_id(target))
+def _decode_flag(value: Any) -> bool:
+    if type(value) is not bool:
+        raise ValueError("a flag that is not boolean")
+    return value
 
 
-def _decode_ack(fields: tuple[Any, ...]) -> Ack:
-    _, sequence, ring, lag_ms = fields
-    if ring is None:
-        ring = b""
-    elif type(ring) is not bytes or len(ring) != RING_BYTES or ring[-1] > 1:
-        raise ValueError("ring of an ack")
-    if type(lag_ms) is not int or not 0 <= lag_ms <= LAG_MS_MAX:
-        raise ValueError("lag of an ack")
-    return Ack(decode_count(sequence), ring[:RING_VERSION_BYTES], lag_ms, ring[RING_VERSION_BYTES:] == b"\x01")
+def _check_entry_count(count: int) -> None:
+    if count > SYNC_ENTRIES_MAX:
+        raise WireError("oversized", f"a sync of {count} entries, at most {SYNC_ENTRIES_MAX}")
 
 
-def _decode_ping_request(fields: tuple[Any, ...]) -> PingRequest:
-    _, sequence, target = fields
-    return PingRequest(decode_count(sequence), _member(target))
+def _encode_entries(entries: tuple[SyncEntry, ...]) -> list[Any]:
+    _check_entry_count(len(entries))
+    return [[*map(call, _ENCODERS[SyncEntry], entry)] for entry in entries]
 
 
-def _decode_nack(fields: tuple[Any, ...]) -> Nack:
-    _, sequence = fields
-    return Nack(decode_count(sequence))
-
-
-def _decode_alive(fields: tuple[Any, ...]) -> Alive:
-    _, member, incarnation = fields
-    return Alive(_member(member), decode_count(incarnation))
-
-
-def _decode_suspect(fields: tuple[Any, ...]) -> Suspect:
-    _, node_id, epoch, incarnation, accuser = fields
-    return Suspect(decode_id(node_id), decode_count(epoch), decode_count(incarnation), decode_id(accuser))
-
-
-def _decode_exit(fields: tuple[Any, ...]) -> Exit:
-    _, node_id, epoch, observer = fields
-    return Exit(decode_id(node_id), decode_count(epoch), decode_id(observer))
-
-
-def _decode_dead(fields: tuple[Any, ...]) -> Dead:
-    _, node_id, epoch, incarnation, accuser = fields
-    return Dead(decode_id(node_id), decode_count(epoch), decode_count(incarnation), decode_id(accuser))
-
-
-def _decode_left(fields: tuple[Any, ...]) -> Left:
-    _, node_id, epoch, incarnation = fields
-    return Left(decode_id(node_id), decode_count(epoch), decode_count(incarnation))
-
-
-def _read_sync(unpacker: Any, size: int) -> Sync:
-    """Read the fields after the type, entry by entry, so that invalid entries do not fill the memory first."""
-    (is_join,) = taken(unpacker, 1)
-    if type(is_join) is not bool or size % 3 != 2:
-        raise ValueError("shape of a sync")
-    return Sync(tuple([_decode_entry(*taken(unpacker, 3)) for _ in range(size // 3)]), is_join)
-
-
-def _decode_entry(member: Any, incarnation: Any, state: Any) -> SyncEntry:
-    if type(state) is not int or not 0 <= state < len(_GOSSIP_STATES):
-        raise ValueError("state of a sync's entry")
-    return SyncEntry(_member(member), decode_count(incarnation), _GOSSIP_STATES[state])
-
-
-_Decoders: TypeAlias = Mapping[int, Callable[[tuple[Any, ...]], GossipMessage]]
-
-_DECODERS: _Decoders = {
-    1: _decode_ping,
-    2: _decode_ack,
-    3: _decode_ping_request,
-    4: _decode_nack,
-    5: _decode_alive,
-    6: _decode_suspect,
-    7: _decode_exit,
-    8: _decode_dead,
-    9: _decode_left,
+_FIELD_CODECS: dict[Any, tuple[Callable[[Any], Any], Callable[[Any], Any]]] = {
+    Count: (int, decode_count),
+    LagMs: (partial(min, LAG_MS_MAX), partial(decode_count, limit=LAG_MS_MAX)),
+    NodeId: (str, decode_id),
+    Payload: (lambda payload: payload or None, _decode_payload),  # Nil is one byte shorter than empty bytes.
+    Member: (_encode_member, _decode_member),
+    GossipState: (_GOSSIP_STATES.index, partial(_decode_choice, _GOSSIP_STATES)),
+    bool: (bool, _decode_flag),
+    tuple[SyncEntry, ...]: (_encode_entries, tuple),  # `read_message` has decoded the entries already.
 }
+"""The declared type of a field -> (encoder, decoder)."""
+_FIELDS = {kind: get_type_hints(kind, include_extras=True).values() for kind in (*_NUMBERS, SyncEntry)}
+_ENCODERS = {kind: [_FIELD_CODECS[field][0] for field in fields] for kind, fields in _FIELDS.items()}
+_DECODERS = {kind: [_FIELD_CODECS[field][1] for field in fields] for kind, fields in _FIELDS.items()}
+
+# --- messages: each decoder raises WireError or one of UNPACK_ERRORS --------------------------------
 
 
-def decode_message(fields: Any) -> GossipMessage:
-    """Validate one message. Raises WireError."""
-    if type(fields) is not tuple or not fields or type(fields[0]) is not int:
-        raise WireError("malformed", "a message is an array that begins with its type")
-    decode = _DECODERS.get(fields[0])
-    if decode is None:
-        raise WireError("malformed", f"no message here has type {fields[0]}")
-    try:
-        return decode(fields)
-    except ValueError as error:
-        raise WireError("malformed", f"message of type {fields[0]}: {error}") from None
+def encode_message(message: GossipMessage) -> bytes:
+    """Return a message's bytes for a packet. A `Sync` may only be in a stream.
+
+    Raises WireError("oversized") above `METADATA_BYTES_MAX` or `SYNC_ENTRIES_MAX`.
+    """
+    kind = type(message)
+    return pack((_NUMBERS[kind], *map(call, _ENCODERS[kind], message)))
 
 
-def read_message(unpacker: Any, size: int) -> GossipMessage:
-    """Read one message of a stream with `size` fields. Raises WireError, or the unpacker's own errors."""
-    head = taken(unpacker, min(size, 1))
-    if type(head[0] if head else None) is int and head[0] == _SYNC:
-        return _read_sync(unpacker, size)
-    if size > _MESSAGE_FIELDS_MAX:
-        raise WireError("malformed", f"a message of {size} fields")
-    return decode_message(head + taken(unpacker, size - len(head)))
+def message_name(message: bytes) -> str:
+    """Return the name of an encoded message in metrics."""
+    return MESSAGE_TYPES[message[1]][1]
+
+
+def decode_message(fields: Any) -> GossipMessage | None:
+    """Validate one message of a datagram. Return None for an unknown type."""
+    if type(fields) is not tuple or not fields:
+        raise ValueError("a message is an array that begins with its type")
+    kind = _kind(fields[0])
+    if kind is Sync:
+        raise ValueError("a sync outside a stream")
+    return None if kind is None else _build(kind, fields[1:])
+
+
+def read_message(unpacker: Any, version: int) -> GossipMessage | None:
+    """Read one message of a stream, value by value, so that invalid input cannot fill the memory first."""
+    count = unpacker.read_array_header() - 1
+    if count < 0:
+        raise ValueError("a message without a type")
+    kind = _kind(unpacker.unpack())
+    if kind is None:
+        _skip(unpacker, count)
+        return None
+    if kind is Sync:
+        return _read_flat_sync(unpacker, count) if version == 1 else _read_sync(unpacker, count)
+    message: GossipMessage = _read(kind, unpacker, count)
+    return message
 
 
 def taken(unpacker: Any, count: int) -> tuple[Any, ...]:
-    """Read the next values. Raises ValueError, or msgpack's own errors."""
+    """Read the next `count` values."""
     values = tuple(islice(unpacker, count))
     if len(values) != count:
         raise ValueError("incomplete")
     return values
 
 
-# --- names ------------------------------------------------------------------------------------------
-
-MESSAGE_NAMES: dict[type, str] = {
-    Ping: "ping", Ack: "ack", PingRequest: "ping-request", Nack: "nack", Alive: "alive", Suspect: "suspect",
-    Exit: "exit", Dead: "dead", Left: "left", Sync: "sync",
-}  # fmt: skip
-"""Names of the messages in metrics, in the order of their type numbers."""
-_NAMES = dict(zip((*_DECODERS, _SYNC), MESSAGE_NAMES.values(), strict=True))
+def _kind(number: Any) -> type | None:
+    known = MESSAGE_TYPES.get(decode_count(number))
+    return known[0] if known else None
 
 
-def message_name(message: bytes) -> str:
-    """Return the name of an encoded message in metrics."""
-    # The type number is the first element. Only a long sync has an array header of three bytes.
-    return "sync" if message[0] == 0xDC else _NAMES[message[1]]
+def _build(kind: type, values: tuple[Any, ...]) -> Any:
+    """Surplus values are ignored. Missing ones take their defaults, or raise TypeError."""
+    return kind(*map(call, _DECODERS[kind], values))
+
+
+def _skip(unpacker: Any, count: int) -> None:
+    for _ in range(count):
+        unpacker.skip()
+
+
+def _read(kind: type, unpacker: Any, count: int, first: tuple[Any, ...] = ()) -> Any:
+    """Read an array of `count` fields, of which the caller has read `first`."""
+    known = min(count, len(_DECODERS[kind]))
+    values = first + taken(unpacker, known - len(first))
+    _skip(unpacker, count - known)
+    return _build(kind, values)
+
+
+def _read_sync(unpacker: Any, count: int) -> Sync:
+    _check_entry_count(length := unpacker.read_array_header())
+    entries = [_read(SyncEntry, unpacker, unpacker.read_array_header()) for _ in range(length)]
+    sync: Sync = _read(Sync, unpacker, count, (entries,))
+    return sync
+
+
+# --- version 1 --------------------------------------------------------------------------------------
+
+
+def _read_flat_sync(unpacker: Any, count: int) -> Sync:
+    _check_entry_count(count // 3)
+    if count % 3 != 1:
+        raise ValueError("shape of a sync")
+    is_join = _decode_flag(unpacker.unpack())
+    return Sync(tuple([_build(SyncEntry, taken(unpacker, 3)) for _ in range(count // 3)]), is_join)
+
+
+@lru_cache(REMEMBERED_MAX)
+def _member_1(member: bytes) -> bytes:
+    return pack(_unpack_member(member)[:_MEMBER_FIELDS_MIN])
+
+
+def _sync_1(entries: list[Any], is_join: object, *_: object) -> tuple[Any, ...]:
+    return is_join, *[field for entry in entries for field in (_member_1(entry[0]), *entry[1:3])]
+
+
+_FIELDS_1: dict[int, Callable[..., tuple[Any, ...]]] = {
+    _NUMBERS[Ack]: lambda sequence, payload, lag_ms: (sequence, payload and payload[:RING_BYTES], lag_ms),
+    _NUMBERS[PingRequest]: lambda sequence, target: (sequence, _member_1(target)),
+    _NUMBERS[Alive]: lambda member, incarnation: (_member_1(member), incarnation),
+    _NUMBERS[Sync]: _sync_1,
+}
+"""The messages that have changed since version 1, and their fields there."""
+
+
+def as_version_1(message: bytes) -> bytes:
+    """Convert a result of `encode_message` for a cluster of version 1. It never gets longer."""
+    convert = _FIELDS_1.get(message[1])
+    return message if convert is None else pack((message[1], *convert(*msgpack.unpackb(message)[1:])))

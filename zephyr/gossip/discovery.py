@@ -22,7 +22,7 @@ from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Ping
-from zephyr.protocol.model import Instant, Member
+from zephyr.protocol.model import Address, Instant, Member
 
 SYNC_SCALE_MEMBERS = 32
 """Up to this many members, the profile's push-pull interval applies. Each doubling of the cluster adds one interval."""
@@ -59,6 +59,7 @@ class Discovery:
         self._timers = timers
         self._outbox = outbox
         self._rng = rng
+        self._seed_addresses: tuple[Address, ...] = ()
         self._seed_failures = 0
         self._resolving = self._introducing = False
         self._introduced: tuple[Member, ...] = ()
@@ -95,6 +96,8 @@ class Discovery:
             ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
             messages = [ping, record.accusation(self._own.member.id), self._own.alive_message]
             self._outbox.send(record.member.gossip, messages, with_broadcasts=False)
+            if record.member.gossip in self._seed_addresses:  # It may have restarted and founded another cluster.
+                self._outbox.sync_with(record.member.gossip, by_join=True)
 
     def _resolve_seeds(self, now: Instant) -> None:
         """Resolve the seeds again, and set the timer for the next time."""
@@ -114,11 +117,12 @@ class Discovery:
     def on_seeds_resolved(self, event: SeedsResolved, now: Instant) -> None:
         """Make a push-pull with seeds at which no live member is known."""
         self._resolving = False
+        self._seed_addresses = event.addresses
         living = {record.member.gossip: None for record in self._table.live}
         wanted = [item for item in event.addresses if item not in living and item != self._own.member.gossip]
         self._rng.shuffle(wanted)
         for address in wanted[:JOIN_ADDRESSES_MAX]:
-            self._outbox.sync_with(address)
+            self._outbox.sync_with(address, by_join=True)
         if not self._table.live and self._seed_failures == 1:
             for failure in event.failures:
                 self._outbox.note(now, "seed-unresolved", "", failure)

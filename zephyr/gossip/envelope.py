@@ -1,25 +1,16 @@
-"""The wire format of gossip: messages, packets, and the encryption of packets.
-
-This module decides whether bytes are valid gossip of this cluster, and decodes them. `zephyr.gossip.swim` reacts to the
-messages.
+"""Gossip packets: the header, checksum or encryption around the messages of `zephyr.gossip.codec`.
 
 A packet is a datagram of at most `PACKET_BYTES_MAX`. A stream packet is longer, and travels over TCP:
 
     byte 0   magic 0x5A
-    byte 1   schema version
+    byte 1   schema: 3 for cluster version 1, else 4
     byte 2   kind: 0 plain, 1 encrypted; of a stream 2 plain, 3 encrypted; of a stream with a zlib body 6 and 7
     plain    body, CRC-32 of all before (4 bytes, big-endian)
     else     nonce (12 bytes), AES-256-GCM of the body with its tag (16 bytes); additional data: bytes 0 to 2, cluster
 
-    body     [cluster, sender, boot epoch, sequence, message, message, ...]
-    message  [type, field, ...]
-    member   binary: [id, http, gossip, peer, epoch, weight, zone, state, protocol_min, protocol_max]
+    body     msgpack: [cluster, sender, boot epoch, sequence, cluster ids, message, message, ...]
 
-All arrays are msgpack. A member is a binary value inside its message. A packet with known members therefore costs one
-lookup for each, and a member's length is checked before it is decoded.
-
-Any change of the format needs a new `SCHEMA_VERSION`. Within one version, the format is exact, and unknown types are
-refused.
+Schema 3 has no cluster ids. A node reads both schemas, and sends that of its cluster's version.
 
 A plain ack is never longer than the ping that it answers. An attacker with a forged address can therefore not use this
 node to amplify traffic. For this reason, all sequences have the same length, and an ack without a ring has no
@@ -40,7 +31,7 @@ from __future__ import annotations
 
 import io
 import zlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
@@ -50,9 +41,9 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from zephyr.errors import WireError
 from zephyr.gossip.codec import (
-    SCALAR_BOUNDS,
-    SYNC_FIELDS_MAX,
+    UNPACK_BOUNDS,
     UNPACK_ERRORS,
+    as_version_1,
     decode_count,
     decode_id,
     decode_message,
@@ -62,7 +53,17 @@ from zephyr.gossip.codec import (
 )
 from zephyr.gossip.replay import ReplayWindow
 from zephyr.protocol.gossip import (
+    GossipMessage,
     Packet,
+    Sync,
+)
+from zephyr.protocol.identity import (
+    CLUSTER_ID_BYTES,
+    CLUSTER_IDS_MAX,
+    ForeignClusterError,
+    Identity,
+    decode_ids,
+    encode_ids,
 )
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import is_id
@@ -70,6 +71,8 @@ from zephyr.protocol.model import NodeId
 
 MAGIC = 0x5A
 SCHEMA_VERSION = 3
+"""The schema of cluster version 1."""
+SCHEMA_GROWING = 4
 
 PACKET_BYTES_MAX = 1400
 """Fits into one Ethernet frame, with room for IPv6 and the headers of a tunnel. Larger packets would be split into IP
@@ -77,7 +80,7 @@ fragments, and the loss of one fragment loses the packet."""
 STREAM_BYTES_MAX = 1 << 18
 """Limit before and after compression. It has room for `SYNC_ENTRIES_MAX` members of usual length."""
 MESSAGES_MAX = 252
-"""Limit of messages in a packet. With the four fields of the head, a packet has 256 array items. msgpack allocates an
+"""Limit of messages in a packet. With the fields of its head, a packet has up to 257 array items. msgpack allocates an
 array when it reads its header. Nested headers of 3 bytes that claim this many items therefore cost just under 1 MiB in
 total."""
 STREAM_MESSAGES_MAX = 16
@@ -85,13 +88,16 @@ STREAM_MESSAGES_MAX = 16
 NONCE_BYTES = 12
 TAG_BYTES = 16
 CHECKSUM_BYTES = 4
-SYNC_BYTES_MAX = STREAM_BYTES_MAX - 256
+SYNC_BYTES_MAX = STREAM_BYTES_MAX - 512
 """Limit of an encoded sync. Even with the longest names and an encryption tag, it fits into a stream packet."""
 
 _HEADER_BYTES = 3
 _BODY_BYTES_MIN = 7
 """Array header, two ids of one character, two counts."""
-_HEAD_FIELDS = 4
+_HEAD_FIELDS = {SCHEMA_VERSION: 4, SCHEMA_GROWING: 5}
+_BODY_ITEMS_MAX = _HEAD_FIELDS[SCHEMA_GROWING] + MESSAGES_MAX
+_MAP_ITEMS_MAX = 16
+"""No message has a map yet, but a newer release may append one."""
 _COMPRESSED_BYTES_MIN = 512
 """Shorter bodies are not compressed, because they fit into one segment anyway."""
 _PIECE_BYTES = 1 << 16
@@ -101,18 +107,14 @@ _PLAIN, _ENCRYPTED = 0, 1
 _STREAM = 2
 _COMPRESSED = 4
 
-_unpack: Callable[[bytes], Any] = partial(msgpack.unpackb, max_array_len=_HEAD_FIELDS + MESSAGES_MAX, **SCALAR_BOUNDS)
-_ARRAY_HEADERS = tuple(
-    bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big")
-    for items in range(_HEAD_FIELDS + MESSAGES_MAX + 1)
+_unpack: Callable[[bytes], Any] = partial(
+    msgpack.unpackb, max_array_len=_BODY_ITEMS_MAX, max_map_len=_MAP_ITEMS_MAX, **UNPACK_BOUNDS
 )
-_PACKET_KINDS = {bytes((MAGIC, SCHEMA_VERSION, kind)): kind for kind in (_PLAIN, _ENCRYPTED)}
-_STREAM_KINDS = {
-    bytes((MAGIC, SCHEMA_VERSION, kind)): kind
-    for packing in (_STREAM, _STREAM | _COMPRESSED)
-    for kind in (packing | _PLAIN, packing | _ENCRYPTED)
-}
-_KIND_HEADERS = {kind: header for header, kind in (_PACKET_KINDS | _STREAM_KINDS).items()}
+_ARRAY_HEADERS = tuple(
+    bytes((0x90 | items,)) if items < 16 else b"\xdc" + items.to_bytes(2, "big") for items in range(_BODY_ITEMS_MAX + 1)
+)
+_PACKET_KINDS = frozenset({_PLAIN, _ENCRYPTED})
+_STREAM_KINDS = frozenset(_STREAM | packing | kind for packing in (0, _COMPRESSED) for kind in _PACKET_KINDS)
 
 
 class Envelope:
@@ -122,26 +124,18 @@ class Envelope:
     sealed.
     """
 
-    __slots__ = (
-        "_additional",
-        "_cluster",
-        "_epoch",
-        "_head",
-        "_names",
-        "_random_bytes",
-        "_sender",
-        "_sequence",
-        "_window",
-        "keyring",
-        "overhead_bytes",
-    )
-
     def __init__(
-        self, cluster: str, sender: NodeId, keyring: Keyring | None, random_bytes: Callable[[int], bytes]
+        self,
+        cluster: str,
+        sender: NodeId,
+        keyring: Keyring | None,
+        random_bytes: Callable[[int], bytes],
+        identity: Callable[[], Identity] = Identity,
     ) -> None:
         """Create the envelope of one process.
 
-        `random_bytes(count)` must be safe for nonces. It is os.urandom, except in a simulation.
+        `random_bytes(count)` must be safe for nonces. It is os.urandom, except in a simulation. `identity` returns
+        the current identity of this node.
         """
         assert is_id(cluster)
         assert is_id(sender)
@@ -151,17 +145,18 @@ class Envelope:
         self._sender = sender
         self._random_bytes = random_bytes
         self._names = pack(cluster) + pack(sender)
-        self._additional = {kind: header + cluster.encode() for kind, header in _KIND_HEADERS.items()}
+        self._identity = identity
         self._epoch = -1
         self._head = b""
         self._sequence = 0
         self._window = ReplayWindow()
         counts_bytes = 2 * 9  # Two counts of 64 bits each.
+        ids_bytes = 2 + CLUSTER_IDS_MAX * CLUSTER_ID_BYTES
         array_header_bytes = 3
         self.overhead_bytes: int = (
-            _HEADER_BYTES + NONCE_BYTES + array_header_bytes + len(self._names) + counts_bytes + TAG_BYTES
+            _HEADER_BYTES + NONCE_BYTES + array_header_bytes + len(self._names) + counts_bytes + ids_bytes + TAG_BYTES
         )
-        """Upper limit of the bytes that `seal` adds to its messages, with any keyring."""
+        """Upper limit of the bytes that `seal` adds to its messages, with any keyring and identity."""
 
     def seal(self, messages: Sequence[bytes], epoch: int) -> bytes:
         """Return a packet with at least one message from `encode_message`. `epoch` is this node's boot epoch.
@@ -179,15 +174,14 @@ class Envelope:
     def open(self, packet: bytes) -> Packet:
         """Return the messages of an authentic, new packet from another member. Raises WireError(cause)."""
         body = self._authentic(packet, PACKET_BYTES_MAX, _PACKET_KINDS)
+        start = _HEAD_FIELDS[packet[1]]
         try:
             fields = _unpack(body)
+            if type(fields) is not tuple or not 0 < len(fields) - start <= MESSAGES_MAX:
+                raise WireError("malformed", "a body is an array of a head and messages")
+            return self._admitted(fields[:start], map(decode_message, fields[start:]), packet)
         except UNPACK_ERRORS as error:
-            raise WireError("malformed", f"msgpack: {error}") from None
-        if type(fields) is not tuple or len(fields) <= _HEAD_FIELDS:
-            raise WireError("malformed", "a body is an array of four fields and messages")
-        sender, epoch = self._admitted(fields[:_HEAD_FIELDS])
-        messages = tuple([decode_message(item) for item in fields[_HEAD_FIELDS:]])
-        return Packet(sender, epoch, messages, len(packet))
+            raise WireError("malformed", str(error)) from None
 
     def seal_stream(self, messages: Sequence[bytes], epoch: int) -> bytes:
         """Return a stream packet with at least one message. It is compressed if that makes it shorter.
@@ -213,27 +207,25 @@ class Envelope:
         if data[2] & _COMPRESSED:
             body = _inflated(body)
         try:
-            return self._read_stream(body, len(data))
+            return self._read_stream(body, data)
         except UNPACK_ERRORS as error:
-            raise WireError("malformed", f"msgpack: {error}") from None
+            raise WireError("malformed", str(error)) from None
 
-    def _read_stream(self, body: bytes, size_bytes: int) -> Packet:
+    def _read_stream(self, body: bytes, data: bytes) -> Packet:
         # Values are read one by one, and none may be an array, because small nested arrays would take forty times their
         # bytes. The input is read in pieces, because an unpacker copies it.
-        unpacker = msgpack.Unpacker(io.BytesIO(body), read_size=_PIECE_BYTES, max_array_len=0, **SCALAR_BOUNDS)
-        items = unpacker.read_array_header()
-        if not _HEAD_FIELDS < items <= _HEAD_FIELDS + STREAM_MESSAGES_MAX:
-            raise WireError("malformed", f"a body of {items} elements")
-        sender, epoch = self._admitted(taken(unpacker, _HEAD_FIELDS))
-        messages = []
-        for _ in range(items - _HEAD_FIELDS):
-            size = unpacker.read_array_header()
-            if size > SYNC_FIELDS_MAX:
-                raise WireError("oversized", f"a message of {size} fields, at most {SYNC_FIELDS_MAX}")
-            messages.append(read_message(unpacker, size))
+        unpacker = msgpack.Unpacker(
+            io.BytesIO(body), read_size=_PIECE_BYTES, max_array_len=0, max_map_len=0, **UNPACK_BOUNDS
+        )
+        start, version = _HEAD_FIELDS[data[1]], 1 if data[1] == SCHEMA_VERSION else 2
+        count = unpacker.read_array_header() - start
+        if not 0 < count <= STREAM_MESSAGES_MAX:
+            raise WireError("malformed", f"a body of {count} messages")
+        head = taken(unpacker, start)
+        messages = [read_message(unpacker, version) for _ in range(count)]
         if unpacker.tell() != len(body):
             raise WireError("malformed", "bytes after the last message")
-        return Packet(sender, epoch, tuple(messages), size_bytes)
+        return self._admitted(head, messages, data)
 
     def _body(self, messages: Sequence[bytes], epoch: int) -> bytes:
         if epoch != self._epoch:
@@ -243,59 +235,70 @@ class Envelope:
         sequence = self._sequence
         # The first 2^32 sequences of a process take five bytes each. One key is not good for more packets anyway.
         packed = b"\xce" + sequence.to_bytes(4, "big") if sequence < 1 << 32 else pack(sequence)
-        return b"".join((_ARRAY_HEADERS[_HEAD_FIELDS + len(messages)], self._head, packed, *messages))
+        identity = self._identity()
+        rest = map(as_version_1, messages) if identity.version == 1 else (_packed_ids(identity), *messages)
+        return b"".join((_ARRAY_HEADERS[_HEAD_FIELDS[_schema(identity)] + len(messages)], self._head, packed, *rest))
 
     def _protected(self, kind: int, body: bytes) -> bytes:
-        keyring = self.keyring
+        keyring, schema = self.keyring, _schema(self._identity())
         if keyring is None:
-            unchecked = _KIND_HEADERS[kind] + body
+            unchecked = bytes((MAGIC, schema, kind)) + body
             return unchecked + zlib.crc32(unchecked).to_bytes(CHECKSUM_BYTES, "big")
-        kind |= _ENCRYPTED
-        nonce = self._random_bytes(NONCE_BYTES)
-        return _KIND_HEADERS[kind] + nonce + keyring.ciphers[0].encrypt(nonce, body, self._additional[kind])
+        header, nonce = bytes((MAGIC, schema, kind | _ENCRYPTED)), self._random_bytes(NONCE_BYTES)
+        return header + nonce + keyring.ciphers[0].encrypt(nonce, body, header + self._cluster.encode())
 
-    def _authentic(self, data: bytes, bytes_max: int, kinds: Mapping[bytes, int]) -> bytes:
-        """Return the body, which may still be compressed. `kinds` contains the valid headers."""
+    def _authentic(self, data: bytes, bytes_max: int, kinds: frozenset[int]) -> bytes:
+        """Return the body, which may still be compressed."""
         if len(data) > bytes_max:
             raise WireError("oversized", f"{len(data)} bytes, at most {bytes_max}")
         if len(data) < _HEADER_BYTES + _BODY_BYTES_MIN + CHECKSUM_BYTES:
             raise WireError("truncated", f"{len(data)} bytes")
-        kind = kinds.get(data[:_HEADER_BYTES])
-        if kind is None:
+        kind = data[2]
+        if data[0] != MAGIC or data[1] not in _HEAD_FIELDS or kind not in kinds:
             raise _refused_header(data)
         keyring = self.keyring
         if keyring is not None:
             if not kind & _ENCRYPTED:
                 raise WireError("plaintext")
-            return _decrypted(data, keyring.ciphers, self._additional[kind])
+            return _decrypted(data, keyring.ciphers, data[:_HEADER_BYTES] + self._cluster.encode())
         if kind & _ENCRYPTED:
             raise WireError("encrypted")
         if zlib.crc32(data[:-CHECKSUM_BYTES]) != int.from_bytes(data[-CHECKSUM_BYTES:], "big"):
             raise WireError("checksum")
         return data[_HEADER_BYTES:-CHECKSUM_BYTES]
 
-    def _admitted(self, head: tuple[Any, ...]) -> tuple[NodeId, int]:
-        """Return sender and epoch of a new packet, if it is from this cluster and another process."""
-        cluster, sender, epoch, sequence = head
+    def _admitted(self, head: tuple[Any, ...], decoded: Iterable[GossipMessage | None], data: bytes) -> Packet:
+        """Return the content of `data`, if it is a new packet from this cluster and another process."""
+        cluster, sender, epoch, sequence, *rest = head
         if cluster != self._cluster:
             if not is_id(cluster):
                 raise WireError("malformed", "cluster name")
             raise WireError("foreign-cluster", cluster)
-        try:
-            sender, epoch, sequence = decode_id(sender), decode_count(epoch), decode_count(sequence)
-        except ValueError as error:
-            raise WireError("malformed", f"head: {error}") from None
+        sender, epoch, sequence = decode_id(sender), decode_count(epoch), decode_count(sequence)
+        ids, identity = decode_ids(rest[0]) if rest else (), self._identity()
+        messages = tuple(filter(None, decoded))
+        # Before the replay window: the other cluster may have the same key and node ids, with later epochs.
+        if not identity.admits(ids, by_join=bool(messages) and type(messages[0]) is Sync and messages[0].by_join):
+            raise ForeignClusterError(sender, ids, identity.ids)
         if sender == self._sender and epoch == self._epoch:
             raise WireError("own")
         if self.keyring is not None and not self._window.admit(sender, epoch, sequence):
             raise WireError("replayed", f"packet {sequence} of {sender}")
-        return sender, epoch
+        return Packet(sender, epoch, messages, len(data), ids)
+
+
+def _schema(identity: Identity) -> int:
+    return SCHEMA_VERSION if identity.version == 1 else SCHEMA_GROWING
+
+
+def _packed_ids(identity: Identity) -> bytes:
+    return b"" if identity.version == 1 else pack(encode_ids(identity.ids))
 
 
 def _refused_header(data: bytes) -> WireError:
     if data[0] != MAGIC:
         return WireError("malformed", "no magic")
-    if data[1] != SCHEMA_VERSION:
+    if data[1] not in _HEAD_FIELDS:
         return WireError("version", f"schema version {data[1]}")
     return WireError("malformed", f"kind {data[2]}")
 
@@ -340,11 +343,11 @@ def _inflated_bytes(data: bytes) -> int:
     return size
 
 
-def plain_overhead_bytes(cluster: str, sender: NodeId) -> int:
-    """Return how many bytes `seal` adds to up to eleven messages without encryption, for the first 2^32 packets."""
+def plain_overhead_bytes(cluster: str, sender: NodeId, identity: Identity | None = None) -> int:
+    """Return how many bytes `seal` adds to up to ten messages without encryption, for the first 2^32 packets."""
     epoch_bytes, sequence_bytes, array_header_bytes = 9, 5, 1
     head_bytes = array_header_bytes + len(pack(cluster) + pack(sender)) + epoch_bytes + sequence_bytes
-    return _HEADER_BYTES + head_bytes + CHECKSUM_BYTES
+    return _HEADER_BYTES + head_bytes + len(_packed_ids(identity or Identity())) + CHECKSUM_BYTES
 
 
 def packet_room_bytes(cluster: str, sender: NodeId) -> int:

@@ -37,7 +37,7 @@ class Outbox:
     """The effects that the caller must carry out, and the messages that wait for a packet."""
 
     def __init__(
-        self, settings: Settings, me: NodeId, table: Table, timers: Timers, *, sync: Callable[[], bytes],
+        self, settings: Settings, me: NodeId, table: Table, timers: Timers, *, sync: Callable[..., bytes],
         merge: Callable[[Packet | None, Instant], None],
     ) -> None:  # fmt: skip
         self.effects: list[Effect] = []
@@ -53,7 +53,7 @@ class Outbox:
         """Whether packets are encrypted. Then every sender is known, and its address is not forged."""
         self._pace = GOSSIP_PACES[settings.gossip_profile]
         self._room_bytes = packet_room_bytes(settings.cluster, me)
-        self._plain_overhead_bytes = plain_overhead_bytes(settings.cluster, me)
+        self.plain_overhead_bytes = plain_overhead_bytes(settings.cluster, me)
         self._table = table
         self._timers = timers
         self._sync = sync
@@ -100,7 +100,7 @@ class Outbox:
         if self.has_keys or (record is not None and record.member.epoch == packet.epoch):
             self.send(source, messages, with_broadcasts=with_broadcasts and source == home)
             return
-        size_bytes = self._plain_overhead_bytes
+        size_bytes = self.plain_overhead_bytes
         fitting = []
         for message in messages:
             if size_bytes + len(message) <= self.stranger_room_bytes:
@@ -135,9 +135,9 @@ class Outbox:
             self._gossip_armed = True
             self._timers.at(now.monotonic_s + self._pace.gossip_interval_s, self._gossip)
 
-    def sync_with(self, address: Address, timeout_s: float = SYNC_TIMEOUT_S) -> None:
+    def sync_with(self, address: Address, timeout_s: float = SYNC_TIMEOUT_S, *, by_join: bool = False) -> None:
         """Make a push-pull: exchange all that this node and the member at this address know of the members."""
-        self.open_stream(address, [self._sync()], timeout_s, self._merge)
+        self.open_stream(address, [self._sync(by_join=by_join)], timeout_s, self._merge)
 
     def open_stream(
         self, address: Address, messages: list[bytes], timeout_s: float, done: Callable[[Packet | None, Instant], None]

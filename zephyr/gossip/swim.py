@@ -59,15 +59,17 @@ from zephyr.gossip.certificate import Certificates, ExitEvidence, FailedProbe, V
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.discovery import INTRODUCE_RETRY_S, Discovery
 from zephyr.gossip.duplicates import DUPLICATE_TIMEOUT_S, Duplicates
-from zephyr.gossip.envelope import SYNC_BYTES_MAX
+from zephyr.gossip.envelope import SYNC_BYTES_MAX, plain_overhead_bytes
 from zephyr.gossip.exits import Exits
+from zephyr.gossip.neighbors import Neighbors
 from zephyr.gossip.outbox import GOSSIP_FANOUT, STREAMS_MAX, Outbox
 from zephyr.gossip.suspicion import Suspicion, confirmations_expected, suspicion_min_s
-from zephyr.gossip.table import Record, Table
+from zephyr.gossip.table import MemberStatus, Record, Table
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
+    ForeignRefused,
     LoopLagged,
     PeerConnected,
     PeerDisconnected,
@@ -93,12 +95,15 @@ from zephyr.protocol.gossip import (
     Sync,
     SyncEntry,
 )
+from zephyr.protocol.identity import ClusterId, Identity
 from zephyr.protocol.model import Address, Instant, Member, NodeId
 
 HELPERS = 3
 """Members that a node asks to ping a silent member on its behalf (k in the paper)."""
 PING_ALL_MAX = 200
 """Limit of members that `ping_all` asks. The largest ring has as many."""
+OPEN_PINGS_MAX = 4 * PING_ALL_MAX
+"""Limit of unanswered pings that are kept from earlier calls of `ping_all`."""
 PING_ALL_STREAMS_MAX = 32
 """`ping_all` opens no more streams when this many are open, because probes need some."""
 HEALTH_MAX = 8
@@ -177,11 +182,13 @@ class Swim:
         """Last known lag of the event loop."""
         self.heard_s = -inf
         """Monotonic seconds of the last packet from any other member."""
+        self.identity = Identity()
+        self.ack_payload = b""
+        """Membership sets it, and each ack carries it."""
         self.ring_version = b""
         self.is_copying = False
-        """The node sets `ring_version` and `is_copying`, and each ack carries them."""
-        self.change_count = self.ring_report_count = self.refutation_count = 0
-        """Running totals: changes in this node's view of the members, rings that members reported, and accusations that
+        self.change_count = self.payload_count = self.refutation_count = 0
+        """Running totals: changes in this node's view of the members, payloads that they reported, and accusations that
         this node refuted."""
         self.is_leaving = False
         """Whether this node has said goodbye."""
@@ -195,6 +202,7 @@ class Swim:
         self._rng = rng
         self._timers = Timers()
         self._outbox = Outbox(settings, member.id, self.table, self._timers, sync=self._sync, merge=self._merge)
+        self._neighbors = Neighbors(self._outbox)
         self.duplicates = Duplicates(self, self._timers, self._outbox)
         self._exits = Exits(self, settings, self.table, self._timers, self._outbox)
         self._discovery = Discovery(
@@ -208,7 +216,8 @@ class Swim:
         self._pinged_all: dict[int, tuple[NodeId, float]] = {}
         """Pings of the last `ping_all`: sequence -> (member, monotonic seconds of the ping)."""
         self._exit_refuted_s = self._lag_counted_s = -inf
-        self._sync_cache: tuple[int, bytes] = (-1, b"")
+        self._outdated: tuple[int, list[Record]] = (-1, [])
+        self._sync_cache: tuple[tuple[int, bool], bytes] = ((-1, False), b"")
         self._handlers, self._on_message = self._table_of_events(), self._table_of_messages()
         self._announce()
 
@@ -222,6 +231,7 @@ class Swim:
             LoopLagged: self._on_lag,
             PeerConnected: self._on_peer_connected,
             PeerDisconnected: self._exits.on_disconnected,
+            ForeignRefused: self._neighbors.on_refused,
             PeerRefused: self._exits.on_refused,
         }
 
@@ -272,6 +282,29 @@ class Swim:
             self._renew(member, self.incarnation + 1 if member.epoch == self.member.epoch else 0, now)
         return self._outbox.flush()
 
+    def set_identity(self, identity: Identity, now: Instant) -> list[Effect]:
+        """Use this identity from now on. The transports read it here."""
+        if identity == self.identity:
+            return []
+        is_upgraded, self.identity = identity.version > self.identity.version, identity
+        self._outbox.plain_overhead_bytes = plain_overhead_bytes(self._settings.cluster, self.member.id, identity)
+        if is_upgraded and not self.is_leaving:  # The new format may carry more of this member.
+            self._outbox.spread(self.member.id, self.alive_message, now, at_once=True)
+        return self._outbox.flush()
+
+    def packet_identity(self) -> Identity:
+        """Return the identity for the envelope. Its version is 1 while an admitted member reads nothing newer."""
+        if not self.identity.admits_version_1:
+            return self.identity
+        if self._outdated[0] != self.change_count:
+            records = self.table.members.values()
+            self._outdated = self.change_count, [record for record in records if record.member.version_max == 1]
+        for record in self._outdated[1]:
+            # A dead one that was heard last needs an accusation that it can read, so that it can refute.
+            if record.live_index >= 0 or record.since_s < record.heard_s == self.heard_s:
+                return replace(self.identity, version=1)
+        return self.identity
+
     def introduce(self, members: Iterable[Member], now: Instant) -> list[Effect]:
         """Contact those of `members` that gossip does not know yet.
 
@@ -286,7 +319,8 @@ class Swim:
         Members with blocked UDP are pinged by TCP too. `silent` names dead members, which get one more ping by UDP and
         TCP.
         """
-        self._pinged_all = {}
+        for expired in list(self._pinged_all)[:-OPEN_PINGS_MAX]:
+            del self._pinged_all[expired]
         for node_id in silent:
             if (dead := self.table.members.get(node_id)) is not None:
                 ping = self._ping_messages(dead, self._outbox.next_sequence())
@@ -349,12 +383,37 @@ class Swim:
             if member.id != self.member.id:
                 self.table.add(Record(member, 0, now.monotonic_s))
 
-    def phi(self, record: Record, now: Instant) -> float:
+    def status(self, node_id: NodeId) -> MemberStatus | None:
+        """Return what gossip knows about another member, or None."""
+        record = self.table.members.get(node_id)
+        return None if record is None else record.status()
+
+    def statuses(self) -> dict[NodeId, MemberStatus]:
+        """Return the status of all other members, dead and departed ones included."""
+        return {node_id: record.status() for node_id, record in self.table.members.items()}
+
+    def is_live(self, node_id: NodeId) -> bool:
+        """Return whether another member is alive or suspected."""
+        record = self.table.members.get(node_id)
+        return record is not None and record.live_index >= 0
+
+    @property
+    def joined_ids(self) -> dict[ClusterId, float]:
+        """The other clusters that `--join` connected with this one, each with the time of the last contact."""
+        return self._neighbors.joined
+
+    @property
+    def ring_report_count(self) -> int:
+        """See `payload_count`."""
+        return self.payload_count
+
+    def phi(self, node_id: NodeId, now: Instant) -> float:
         """Return how surprising the silence of a member is.
 
         The value orders members and is shown to people. It never leads to a verdict.
         """
-        return record.phi(now.monotonic_s - self._paused_s)
+        record = self.table.members.get(node_id)
+        return 0.0 if record is None else record.phi(now.monotonic_s - self._paused_s)
 
     @property
     def size(self) -> int:
@@ -527,7 +586,8 @@ class Swim:
         self._outbox.send(source, answer, with_broadcasts=source == record.member.gossip)
 
     def _ack(self, sequence: int) -> bytes:
-        return encode_message(Ack(sequence, self.ring_version, int(self.lag_s * 1000), self.is_copying))
+        payload = self.ack_payload or (self.ring_version and self.ring_version + bytes([self.is_copying]))
+        return encode_message(Ack(sequence, payload, int(self.lag_s * 1000)))
 
     def _on_ack(self, message: Ack, packet: Packet, _source: Address, now: Instant) -> None:
         probe = self._probe
@@ -546,7 +606,7 @@ class Swim:
         if probe.answered or not (is_direct or packet.sender in probe.helpers):
             return
         probe.answered = True
-        if is_direct or message.ring_version:
+        if is_direct or message.payload:
             # A helper passes on the target's own words. Two members may hear each other only in this way.
             self._record_ring(target, message, packet.epoch if is_direct else probe.epoch, probe.sent_s)
         if is_direct:
@@ -556,10 +616,9 @@ class Swim:
 
     def _record_ring(self, record: Record, message: Ack, epoch: int, sent_s: float) -> None:
         """Record the ring that a member reported when it answered a ping. `epoch` is that of the answering life."""
-        if epoch == record.member.epoch and sent_s > record.ring_version_s:
-            record.ring_version, record.ring_version_s = message.ring_version, sent_s
-            record.is_copying = message.is_copying
-            self.ring_report_count += 1
+        if epoch == record.member.epoch and sent_s > record.payload_s:
+            record.payload, record.payload_s = message.payload, sent_s
+            self.payload_count += 1
 
     def _set_udp_blocked(self, record: Record, *, blocked: bool) -> None:
         record.is_udp_blocked = blocked
@@ -610,10 +669,26 @@ class Swim:
 
     def _on_datagram(self, event: DatagramReceived, now: Instant) -> None:
         packet, source = event.packet, event.source
+        if self._is_from_outdated(packet):
+            return
         self._on_packet_from(packet, now)
         self._outbox.stranger_room_bytes = packet.size_bytes
         for message in packet.messages:
             self._on_message[type(message)](message, packet, source, now)
+
+    def _is_from_outdated(self, packet: Packet) -> bool:
+        """Return whether the sender cannot read this cluster's packets. It would accuse every member."""
+        if packet.cluster_ids:
+            return False
+        record = self.table.members.get(packet.sender)
+        described = [record.member] if record is not None else []
+        for message in packet.messages:
+            if type(message) is Alive:
+                described.append(message.member)
+            elif type(message) is Sync and message.entries:
+                described.append(message.entries[0].member)
+        life = packet.sender, packet.epoch
+        return any((item.id, item.epoch) == life and item.version_max < self.identity.version_min for item in described)
 
     def _on_packet_from(self, packet: Packet, now: Instant) -> None:
         """Count a packet as a heartbeat of its sender, whatever the packet says."""
@@ -644,6 +719,8 @@ class Swim:
         record = self.table.members.get(event.member.id)
         if record is not None and event.member.epoch >= record.member.epoch:
             record.clear_exit()
+            record.greeting = event.member
+            self.change_count += record.learn_extensions(event.member)
         if self._discovery.is_stranger(event.member) and not self.is_leaving:
             self._outbox.sync_with(event.member.gossip)
 
@@ -654,6 +731,8 @@ class Swim:
         them, because a push-pull gets an answer anyway.
         """
         member = message.member
+        if member.version_max < self.identity.version_min:
+            return
         if member.id == self.member.id:
             self._on_alive_about_self(message, now)
             return
@@ -668,6 +747,10 @@ class Swim:
             if is_first and packet is not None:  # A member found this node, which knows no others.
                 self._outbox.sync_with(member.gossip)
             return
+        if record.learn_extensions(member):
+            self.change_count += 1
+            news = record.alive() if record.state == "alive" else record.accusation(self.member.id)
+            self._outbox.spread(member.id, news, now)
         order = (member.epoch, message.incarnation)
         known = (record.member.epoch, record.incarnation)
         if order <= known or (record.state == "left" and member.epoch == record.member.epoch):
@@ -683,8 +766,10 @@ class Swim:
         """Accept a member's statement about itself that is newer than the known one."""
         member = message.member
         is_new_life = member.epoch > record.member.epoch
-        before = record.state
+        before, known = record.state, record.member
         record.member, record.incarnation, record.alive_message = member, message.incarnation, None
+        record.learn_extensions(known)
+        record.learn_extensions(record.greeting)
         if is_new_life:
             record.phi_estimate, record.life_since_s = None, now.monotonic_s
         record.clear_exit()
@@ -847,7 +932,9 @@ class Swim:
             pause_s=self._paused_s,
             accusers=tuple(suspicion.accusers),
             evidence=ExitEvidence(record.is_refused, record.is_silent, record.exit_observers, exit_s),
-            verdict=Verdict(self.phi(record, now), record.rtt_s * 1000 or None, self.health, self.lag_s, self.size),
+            verdict=Verdict(
+                self.phi(record.member.id, now), record.rtt_s * 1000 or None, self.health, self.lag_s, self.size
+            ),
             now=now,
         )
 
@@ -961,30 +1048,32 @@ class Swim:
 
     # --- push-pull ----------------------------------------------------------------------------------
 
-    def _sync(self) -> bytes:
+    def _sync(self, *, by_join: bool) -> bytes:
         """Return all that this node knows of the members, as an encoded `Sync`."""
-        if self._sync_cache[0] != self.change_count:
+        if self._sync_cache[0] != (self.change_count, by_join):
             own = SyncEntry(self.member, self.incarnation, "left" if self.is_leaving else "alive")
             entries = [SyncEntry(item.member, item.incarnation, item.state) for item in self.table.members.values()]
             is_join = not self.table.live
-            message = encode_message(Sync((own, *entries), is_join))
+            message = encode_message(Sync((own, *entries), is_join, by_join))
             while len(message) > SYNC_BYTES_MAX:  # Many long names: the dead are left out first.
                 entries.sort(key=lambda entry: entry.state in ("dead", "left"))
                 kept = int(len(entries) * SYNC_BYTES_MAX / len(message) * SYNC_TRIM)
                 self._overflows["sync-entries"] += len(entries) - kept
                 del entries[kept:]
-                message = encode_message(Sync((own, *entries), is_join))
-            self._sync_cache = (self.change_count, message)
+                message = encode_message(Sync((own, *entries), is_join, by_join))
+            self._sync_cache = ((self.change_count, by_join), message)
         return self._sync_cache[1]
 
     def _on_stream(self, event: StreamReceived, now: Instant) -> None:
         packet = event.packet
+        if self._is_from_outdated(packet):
+            return
         self._on_heartbeat(packet, now)
         self._on_packet_from(packet, now)
         for message in packet.messages:
             if type(message) is Sync:
                 self._merge(packet, now)
-                self._outbox.effects.append(ReplyStream(event.stream_id, (self._sync(),)))
+                self._outbox.effects.append(ReplyStream(event.stream_id, (self._sync(by_join=message.by_join),)))
                 return
             if type(message) is Ping and message.target == self.member.id:
                 for told in packet.messages:
@@ -1002,6 +1091,9 @@ class Swim:
         for message in packet.messages:
             if type(message) is not Sync:
                 continue
+            if message.by_join and packet.cluster_ids and set(packet.cluster_ids).isdisjoint(self.identity.ids):
+                self._neighbors.on_joined(packet.cluster_ids[0], now)
+                self.change_count += 1
             for member, incarnation, state in message.entries:
                 if not self.duplicates.accepts(member, packet):
                     continue

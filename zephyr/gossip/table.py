@@ -13,6 +13,9 @@ from __future__ import annotations
 
 import random
 from math import inf
+from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.phi import PhiEstimate
@@ -32,6 +35,51 @@ ATTEMPTS_FACTOR = 4
 """Random draws for each wanted member. After that, the caller gets fewer members."""
 
 
+class MemberStatus(NamedTuple):
+    """What gossip knows about another member at one moment. Times are monotonic seconds, and -inf means never."""
+
+    member: Member
+    state: GossipState = "alive"
+    incarnation: int = 0
+    since_s: float = -inf
+    """When the member entered its state."""
+    heard_s: float = -inf
+    """When the last packet from the member itself arrived."""
+    is_exit_seen: bool = False
+    """Whether any member saw its process exit."""
+    is_udp_blocked: bool = False
+    rtt_s: float = 0.0
+    payload: bytes = b""
+    """The payload of its latest ack."""
+    payload_s: float = -inf
+    """When this node sent the ping for that ack. The payload is no older than that."""
+
+    @property
+    def is_live(self) -> bool:
+        """Whether the member is alive or suspected."""
+        return self.state in ("alive", "suspect")
+
+    @property
+    def has_ended(self) -> bool:
+        """Whether its process is known to have exited. A member that is merely silent may still serve others."""
+        return self.state == "left" or (self.state == "dead" and self.is_exit_seen)
+
+    @property
+    def ring_version(self) -> bytes:
+        """Version of the ring that the member reported last."""
+        return self.payload[:16]
+
+    @property
+    def ring_version_s(self) -> float:
+        """See `payload_s`."""
+        return self.payload_s
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether the member still had data to copy."""
+        return self.payload[16:17] == b"\x01"
+
+
 class Record:
     """This node's knowledge of one other member."""
 
@@ -42,9 +90,9 @@ class Record:
         "exit_sequence",
         "exit_testimony_s",
         "forget_armed",
+        "greeting",
         "heard_s",
         "incarnation",
-        "is_copying",
         "is_in_round",
         "is_refused",
         "is_silent",
@@ -54,10 +102,10 @@ class Record:
         "life_since_s",
         "live_index",
         "member",
+        "payload",
+        "payload_s",
         "phi_estimate",
         "refusals_ignored_until_s",
-        "ring_version",
-        "ring_version_s",
         "since_s",
         "state",
         "suspicion",
@@ -92,12 +140,10 @@ class Record:
         at another address."""
         self.heard_s = -inf
         """Monotonic seconds of the last packet from this life itself."""
-        self.is_copying = False
-        """Whether the member still had data to copy when it last reported its ring."""
-        self.ring_version = b""
-        """Version of the ring that the member reported last."""
-        self.ring_version_s = -inf
-        """Monotonic seconds at which this node sent the ping that the member answered with `ring_version`."""
+        self.payload = b""
+        self.payload_s = -inf
+        self.greeting = member
+        """The member as its last peer hello described it. That may be a life that gossip has not heard of yet."""
         self.ended_epoch = -1
         """Boot epoch of the life that this node knew when the member's connection ended without a goodbye. -1 when
         there was none, or when this node had only just heard of that life."""
@@ -106,6 +152,35 @@ class Record:
         self.exit_testimony_s = -inf
         """Monotonic seconds at which another member last reported that it saw this member exit."""
         self.clear_exit()
+
+    def status(self) -> MemberStatus:
+        """Return a snapshot for other packages."""
+        return MemberStatus(
+            self.member, self.state, self.incarnation, self.since_s, self.heard_s, bool(self.exit_observers),
+            self.is_udp_blocked, self.rtt_s, self.payload, self.payload_s,
+        )  # fmt: skip
+
+    def learn_extensions(self, source: Member) -> bool:
+        """Take missing extensions from another description of the same life. Return whether they were new."""
+        if self.member.extensions or not source.extensions or source.epoch != self.member.epoch:
+            return False
+        self.member, self.alive_message = replace(self.member, extensions=source.extensions), None
+        return True
+
+    @property
+    def ring_version(self) -> bytes:
+        """Version of the ring that the member reported last."""
+        return self.payload[:16]
+
+    @property
+    def ring_version_s(self) -> float:
+        """See `payload_s`."""
+        return self.payload_s
+
+    @property
+    def is_copying(self) -> bool:
+        """Whether the member still had data to copy."""
+        return self.payload[16:17] == b"\x01"
 
     def clear_exit(self) -> None:
         """Drop all exit evidence, because the process has shown that it runs."""

@@ -39,6 +39,7 @@ from zephyr.gossip.envelope import PACKET_BYTES_MAX, STREAM_BYTES_MAX, Envelope
 from zephyr.protocol.events import (
     DatagramReceived,
     Event,
+    ForeignRefused,
     GossipEffect,
     OpenStream,
     ReplyStream,
@@ -49,6 +50,7 @@ from zephyr.protocol.events import (
     StreamReplied,
 )
 from zephyr.protocol.gossip import Packet
+from zephyr.protocol.identity import ForeignClusterError
 from zephyr.protocol.model import Address
 from zephyr.system.addresses import open_socket, preferred, refusal
 from zephyr.system.clock import monotonic_s
@@ -313,7 +315,7 @@ class GossipTransport:
         try:
             content = self._opened(packet, transport)
         except WireError as error:
-            self.counters.drops[error.cause] += 1
+            self._drop(error, source)
         else:
             self._host.dispatch(DatagramReceived(source, content))
 
@@ -435,7 +437,7 @@ class GossipTransport:
             self.counters.streams["late"] += 1
             return StreamFailed(effect.stream_id, f"{address} is silent: no answer within {effect.timeout_s:g} s")
         except WireError as error:
-            self.counters.drops[error.cause] += 1
+            self._drop(error, address)
             return StreamFailed(effect.stream_id, f"the answer of {address} is not authentic: {error}")
         except OSError as error:
             return StreamFailed(effect.stream_id, _describe_failure(error, address))
@@ -547,7 +549,7 @@ class GossipTransport:
         except TimeoutError:
             counters.streams["late"] += 1
         except WireError as error:
-            counters.drops[error.cause] += 1
+            self._drop(error, "")
         except OSError:  # The other side has closed the connection.
             pass
 
@@ -615,6 +617,11 @@ class GossipTransport:
         for message in content.messages:
             counters.messages[MESSAGE_NAMES[type(message)], "received"] += 1
         return content
+
+    def _drop(self, error: WireError, source: Address) -> None:
+        self.counters.drops[error.cause] += 1
+        if isinstance(error, ForeignClusterError) and error.cause == "foreign-id":
+            self._host.dispatch(ForeignRefused(error.sender, source, error.cluster_id))
 
     def _count_sent(self, transport: str, messages: Sequence[bytes], packet: bytes) -> None:
         counters = self.counters

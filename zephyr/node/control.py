@@ -25,6 +25,7 @@ from zephyr.protocol.events import (
     EtcdWatched,
     EtcdWatchEnded,
     EvictionRequested,
+    ForeignRefused,
     LeaseGranted,
     LeaseKeptAlive,
     LeaseRevoked,
@@ -90,7 +91,16 @@ class ControlPlane:
             PeerDisconnected: self._on_peer_disconnected,
         }
         handlers |= dict.fromkeys(
-            (DatagramReceived, StreamReceived, StreamReplied, StreamFailed, SeedsResolved, LoopLagged, PeerRefused),
+            (
+                DatagramReceived,
+                StreamReceived,
+                StreamReplied,
+                StreamFailed,
+                SeedsResolved,
+                LoopLagged,
+                PeerRefused,
+                ForeignRefused,
+            ),
             self.swim.handle,
         )
         if self.etcd is not None:
@@ -179,8 +189,8 @@ class ControlPlane:
         if self._ring_reports_seen != self.swim.ring_report_count:
             self._ring_reports_seen = self.swim.ring_report_count
             version = version_of(self.cluster.record)
-            for record in self.swim.table.live:
-                if record.ring_version > version:
+            for record in self.swim.statuses().values():
+                if record.is_live and record.ring_version > version:
                     self.exchange.ask(record.member.id)
         effects += self.exchange.poll(self.links.connected, now)
         if self.etcd is not None:

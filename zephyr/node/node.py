@@ -272,8 +272,7 @@ class Node:
         return self._control.on_peer_connected(event, now)
 
     def _phi_of(self, node_id: NodeId, now: Instant) -> float:
-        record = self.swim.table.members.get(node_id)
-        return self.swim.phi(record, now) if record is not None else 0.0
+        return self.swim.phi(node_id, now)
 
     def _on_peer_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
         if event.call_id >= HINTS_CALL_ID_MIN:

@@ -136,12 +136,12 @@ class Readiness:
 
     def _copying(self, view: ClusterView) -> list[NodeId]:
         """Return the live members of the ring that have not yet reported that they hold all their data."""
-        members = self._swim.table.members
+        members = self._swim.statuses()
         return [
             node_id
             for node_id in view.owners
             if node_id in members
-            and members[node_id].live_index >= 0
+            and members[node_id].is_live
             and (members[node_id].is_copying or members[node_id].ring_version != view.version)
         ]
 

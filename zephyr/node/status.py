@@ -124,19 +124,19 @@ class GossipStatus(NamedTuple):
 
 def of_gossip(swim: Swim, now: Instant) -> GossipStatus:
     """Take a snapshot of gossip."""
-    others = swim.table.members.values()
+    others = swim.statuses().values()
     states = Counter(other.state for other in others)
     states["left" if swim.is_leaving else "alive"] += 1
     return GossipStatus(
         states=states,
-        phi={other.member.id: swim.phi(other, now) for other in others},
+        phi={other.member.id: swim.phi(other.member.id, now) for other in others},
         rtt_s={other.member.id: other.rtt_s for other in others if other.rtt_s},
         health=swim.health,
         probe_interval_s=swim.probe_interval_s,
         detections=(swim.detections, swim.detections_s),
         refutations=swim.refutation_count,
         overflows=dict(swim.overflows),
-        other_rings=sum(other.ring_version not in (b"", swim.ring_version) for other in swim.table.live),
+        other_rings=sum(other.ring_version not in (b"", swim.ring_version) for other in others if other.is_live),
     )
 
 

@@ -237,4 +237,7 @@ class PeerTransport(Shared):
         now_s = monotonic_s()
         for link in self._links.values():
             link.sweep(now_s)
+        for connection in list(self.connections):
+            if connection.open and connection.greeted:  # The cluster's id or version may have changed since.
+                connection.admit(connection.greeted)
         self._sweep_timer = self.loop.call_later(SWEEP_INTERVAL_S, self._sweep)

@@ -176,6 +176,15 @@ class PeerDisconnected(Struct, frozen=True):
     """Whether one of the two sides closed the connection on purpose, and said so."""
 
 
+class ForeignRefused(Struct, frozen=True):
+    """A transport refused a packet or a connection from a cluster with another id."""
+
+    node_id: NodeId
+    address: Address
+    """Empty if it is unknown."""
+    cluster_id: str
+
+
 class PeerRefused(Struct, frozen=True):
     """The permanent connection to a member ended without a goodbye, and the attempt to reconnect was refused."""
 
@@ -249,7 +258,7 @@ EtcdEvent: TypeAlias = (
     | EtcdTransactionDone
     | EtcdCallFailed
 )
-PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | PeerAnswered
+PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
 OperatorEvent: TypeAlias = EvictionRequested | DrainRequested
 Event: TypeAlias = Started | TimerFired | LeaveRequested | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent

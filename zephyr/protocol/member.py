@@ -21,7 +21,10 @@ WEIGHT_MIN, WEIGHT_MAX = SPECS["weight"].low or 0, SPECS["weight"].high or 0
 ADDRESS_CHARACTERS_MAX = 262
 """A DNS name of 253 characters, brackets, a colon and a port, rounded up."""
 MEMBER_CHARACTERS_MAX = 475
-"""Limit of id, addresses and zone together. Two members fit into one gossip packet."""
+"""Limit of id, addresses and zone together."""
+EXTENSIONS_MAX = 16
+EXTENSION_BYTES_MAX = 336
+"""Limit of the names and values of all extensions together."""
 PROTOCOL_NUMBER_MAX = 0xFFFF
 MEMBER_STATES = ("serving", "leaving")
 
@@ -47,6 +50,7 @@ class MemberFields(Struct, frozen=True):
     zone: Zone = ""
     state: MemberState = "serving"
     protocol: tuple[ProtocolNumber, ProtocolNumber] = (1, 1)
+    extensions: Annotated[tuple[tuple[Id, str], ...], Meta(max_length=EXTENSIONS_MAX)] = ()
 
     def __post_init__(self) -> None:
         """Check the rules that the types do not express. Raises ValueError."""
@@ -55,6 +59,9 @@ class MemberFields(Struct, frozen=True):
                 raise ValueError(f"{name} address of {self.id}")
         if self.protocol[0] > self.protocol[1]:
             raise ValueError(f"protocol numbers of {self.id}")
+        text = "".join(name + value for name, value in self.extensions)
+        if not text.isprintable() or len(text.encode()) > EXTENSION_BYTES_MAX:
+            raise ValueError(f"extensions of {self.id}: at most {EXTENSION_BYTES_MAX} bytes of printable text")
         characters = sum(map(len, (self.id, self.http, self.gossip, self.peer, self.zone)))
         if characters > MEMBER_CHARACTERS_MAX:
             raise ValueError(f"names of {self.id}: {characters} characters together, at most {MEMBER_CHARACTERS_MAX}")
@@ -68,11 +75,11 @@ _FIELDS = len(MemberFields.__struct_fields__)
 
 
 def checked_member(fields: Sequence[Any]) -> Member:
-    """Return the member for nine values of unknown types, in the order of its fields.
+    """Return the member for values of unknown types, in the order of its fields. Surplus values are skipped.
 
     Raises ValueError with the name of the wrong field.
     """
-    return msgspec.convert(dict(zip(MemberFields.__struct_fields__, fields, strict=True)), MemberFields).member()
+    return msgspec.convert(dict(zip(MemberFields.__struct_fields__, fields, strict=False)), MemberFields).member()
 
 
 def is_id(value: Any) -> bool:

@@ -12,6 +12,7 @@ import enum
 from typing import Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 NodeId: TypeAlias = str
 """Matches `[A-Za-z0-9._-]{1,64}`; see `zephyr.config.NODE_ID_PATTERN`."""
@@ -37,8 +38,11 @@ NO_RING: RingVersion = bytes(RING_VERSION_BYTES)
 
 PROTOCOL_MIN = 3
 """Oldest peer protocol that this program supports."""
-PROTOCOL_MAX = 4
-"""Newest peer protocol that this program supports. From version 4 on, both sides of a connection answer requests."""
+CLUSTER_VERSION_MAX = 2
+"""Highest cluster version that this program knows."""
+PROTOCOL_MAX = PROTOCOL_MIN + CLUSTER_VERSION_MAX
+"""Newest peer protocol that this program supports. It also announces `CLUSTER_VERSION_MAX`, because nodes of version 1
+relay this number, and would drop a new field."""
 
 
 class Instant(Struct, frozen=True, gc=False):
@@ -63,6 +67,22 @@ class Member(Struct, frozen=True):
     zone: str = ""
     state: MemberState = "serving"
     protocol: tuple[int, int] = (PROTOCOL_MIN, PROTOCOL_MAX)
+    extensions: tuple[tuple[str, str], ...] = ()
+    """Further facts as (name, value), sorted. They never change within a process. Nodes relay all of them, known or
+    not. Gossip of version 1 cannot, so empty may mean "not heard yet"."""
+
+    @property
+    def version_max(self) -> int:
+        """The highest cluster version that the member knows."""
+        return max(1, self.protocol[1] - PROTOCOL_MIN)
+
+    def extension(self, name: str) -> str:
+        """Return the value of an extension, or an empty string."""
+        return dict(self.extensions).get(name, "")
+
+    def extended(self, **extensions: str) -> Member:
+        """Return this member with more extensions."""
+        return replace(self, extensions=tuple(sorted((dict(self.extensions) | extensions).items())))
 
 
 class Registration(Struct, frozen=True):

@@ -5,7 +5,7 @@ frame means for the cluster, and has no socket or clock.
 
 A frame is a 4-byte big-endian length and one msgpack array. The first element of the array is the kind of the frame:
 
-    hello    1, protocol_min, protocol_max, cluster, frame_bytes_max, member
+    hello    1, protocol_min, protocol_max, cluster, frame_bytes_max, member, cluster_ids
     request  2, call_id, operation, ring_version, allowance_ms, arguments
     reply    3, call_id, status, payload
     goodbye  4, reason
@@ -42,6 +42,7 @@ from msgspec.structs import astuple
 
 from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.errors import WireError
+from zephyr.protocol.identity import decode_ids
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX, FRAME_BYTES_MAX_HIGH, HELLO_BYTES_MAX
 from zephyr.protocol.member import Id, ProtocolNumber, checked_member
 from zephyr.protocol.model import RING_VERSION_BYTES, Member
@@ -148,11 +149,14 @@ class Hello(Struct, array_like=True, tag=1):
     """Longest frame that the sender reads after its hello, without the 4 bytes of the length."""
     member: Any
     """The sender, as a `Member`."""
+    cluster_ids: bytes = b""
+    """See `zephyr.protocol.identity`."""
 
     def __post_init__(self) -> None:
         """Check the order of the protocols, and decode the member."""
         if self.protocol_min > self.protocol_max:
             raise ValueError("protocol numbers")
+        decode_ids(self.cluster_ids)
         if type(self.member) is not Member:
             self.member = decode_member(self.member)
 
@@ -208,7 +212,7 @@ _pack: Callable[[Any], bytes] = Encoder().encode
 
 def encode_hello(hello: Hello) -> bytes:
     """Return a hello as a frame."""
-    return _framed((1, *astuple(hello)[:-1], astuple(hello.member)))
+    return _framed((1, *astuple(hello)[:4], astuple(hello.member), hello.cluster_ids))
 
 
 def encode_request(
@@ -340,7 +344,8 @@ def decode_frame(body: bytes | memoryview) -> Frame:
     try:
         return convert(fields, frame_type)
     except ValidationError as error:
-        is_complete = len(fields) == 1 + len(frame_type.__struct_fields__)
+        missing = 1 + len(frame_type.__struct_fields__) - len(fields)
+        is_complete = 0 <= missing <= len(frame_type.__struct_defaults__)
         raise WireError("field" if is_complete else "shape", f"{frame_type.__name__.lower()}: {error}") from None
 
 
@@ -353,8 +358,8 @@ def decode_member(value: Any) -> Member:
     Raises WireError("member", reason).
     """
     if type(value) is not tuple or len(value) < 9:
-        raise WireError("member", "it is an array of 9 elements")
+        raise WireError("member", "it is an array of at least 9 elements")
     try:
-        return checked_member(value[:9])
+        return checked_member(value)
     except ValueError as error:
         raise WireError("member", str(error)) from None

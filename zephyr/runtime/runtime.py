@@ -67,6 +67,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
+from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import checked_member
 from zephyr.protocol.model import (
@@ -162,11 +163,14 @@ class Runtime:
             failed=self._peer_failed,
             dispatch=self.dispatch,
             pauses=self._pauses,
+            cluster=lambda: self.node.swim.identity,
         )
         self.peers = PeerTransport(settings, host, self._rng)
         await self.peers.bind()
         stack.push_async_callback(self.peers.close)
-        self.envelope = Envelope(settings.cluster, settings.id, read_keyring(settings), os.urandom)
+        self.envelope = Envelope(
+            settings.cluster, settings.id, read_keyring(settings), os.urandom, self._packet_identity
+        )
         gossip_host = GossipHost(dispatch=self.dispatch, epoch=lambda: self.node.member.epoch)
         self.gossip = GossipTransport(settings, self.envelope, gossip_host)
         await self.gossip.bind()
@@ -203,6 +207,9 @@ class Runtime:
         )  # fmt: skip
         self.dispatch(Started())
 
+    def _packet_identity(self) -> Identity:
+        return self.node.swim.packet_identity()
+
     def _member(self, announced: dict[str, Address]) -> Member:
         """Return this node's identity, and the addresses at which other nodes reach it. Raises ConfigError."""
         settings = self.settings
@@ -214,7 +221,7 @@ class Runtime:
             epoch=self.started.unix_ms,
             weight=settings.weight,
             zone=settings.zone,
-        )
+        ).extended(release=__version__)
         try:
             return checked_member(astuple(member))
         except ValueError as error:

@@ -239,6 +239,7 @@ def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instan
     phi, rtt_s = gossip.phi.get(member.id), gossip.rtt_s.get(member.id)
     return {
         **msgspec.structs.asdict(member),
+        "extensions": dict(member.extensions),
         "gossip": {
             "state": row.gossip,
             "incarnation": None if row.gossip == "unknown" else [member.epoch, row.incarnation],

@@ -53,6 +53,7 @@ const EVENTS = {
   "member-refuted": ["R", "refuted a suspicion"],
   "member-left": ["L", "left"],
   refuted: ["R", "refuted what was said of it"],
+  "foreign-cluster": ["!", "another cluster was refused"],
   "udp-blocked": ["B", "answers by TCP, not by UDP"],
   "name-conflict": ["N", "two processes have one name"],
   "seed-unresolved": ["?", "a seed's name leads nowhere"],
@@ -87,7 +88,7 @@ const GRAVE = new Set([
   "settings-differ",
   "unusable-key",
 ]);
-const WATCHED = new Set(["member-suspected", "udp-blocked", "etcd-watch-ended"]);
+const WATCHED = new Set(["member-suspected", "udp-blocked", "foreign-cluster", "etcd-watch-ended"]);
 
 /** A kind of event: its letter, what it means, how grave it is. Kinds of a later version have a letter of their own. */
 export function eventWords(kind) {

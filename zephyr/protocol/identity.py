@@ -1,0 +1,75 @@
+"""Which cluster a node belongs to, and which version of the formats it sends.
+
+Membership decides the identity. Gossip packets and peer hellos carry it, and both transports apply `Identity.admits`.
+"""
+
+from __future__ import annotations
+
+from typing import TypeAlias
+
+from msgspec import Struct
+
+from zephyr.errors import WireError
+
+ClusterId: TypeAlias = str
+"""`CLUSTER_ID_BYTES` random bytes as lowercase hexadecimal digits."""
+
+CLUSTER_ID_BYTES = 8
+CLUSTER_IDS_MAX = 4
+"""Limit of ids that one node carries. It has more than one only while clusters merge."""
+
+
+class ForeignClusterError(WireError):
+    """A valid packet or hello came from another cluster with the same name."""
+
+    def __init__(self, sender: str, ids: tuple[ClusterId, ...], own_ids: tuple[ClusterId, ...]) -> None:
+        """A node that is still waiting for its own id has a separate cause, because that is routine at a start."""
+        self.sender = sender
+        self.cluster_id = ids[0] if ids else "none"
+        self.reason = f"cluster id {own_ids[0] if own_ids else 'not known yet'} here, {self.cluster_id} there"
+        super().__init__("foreign-id" if own_ids else "no-id-yet", self.reason)
+
+
+class Identity(Struct, frozen=True):
+    """What a node knows about its cluster. The defaults are those of a node without a ring."""
+
+    version: int = 1
+    """The cluster version. A node sends this version's formats, and reads all that it knows."""
+    ids: tuple[ClusterId, ...] = ()
+    """The id of the cluster, then those of the clusters that it is merging with. Version 1 does not send them."""
+    trusts_strangers: bool = True
+    """Whether this node listens to members of any cluster."""
+    merges_by_join: bool = False
+    """Whether `--join` may connect this cluster with one of another id."""
+    admits_version_1: bool = False
+    """Whether to talk to nodes that know only version 1, although the cluster is newer. They exit when they get its
+    ring record, or replace it with an older cluster's."""
+
+    @property
+    def version_min(self) -> int:
+        """The version that a member must know."""
+        return 1 if self.admits_version_1 else self.version
+
+    @property
+    def sent_ids(self) -> tuple[ClusterId, ...]:
+        """The ids that packets and hellos carry."""
+        return () if self.version == 1 else self.ids
+
+    def admits(self, ids: tuple[ClusterId, ...], *, by_join: bool = False) -> bool:
+        """Return whether to accept a sender with these ids. `by_join`: one side names the other in `--join`."""
+        if not ids or self.trusts_strangers or (by_join and self.merges_by_join):
+            return True
+        return not set(ids).isdisjoint(self.ids)
+
+
+def encode_ids(ids: tuple[ClusterId, ...]) -> bytes:
+    """Return ids in the form that packets and hellos carry."""
+    assert len(ids) <= CLUSTER_IDS_MAX
+    return bytes.fromhex("".join(ids))
+
+
+def decode_ids(data: object) -> tuple[ClusterId, ...]:
+    """Reverse `encode_ids`. Raises ValueError."""
+    if type(data) is not bytes or len(data) % CLUSTER_ID_BYTES or len(data) > CLUSTER_IDS_MAX * CLUSTER_ID_BYTES:
+        raise ValueError("cluster ids")
+    return tuple(data.hex(" ", CLUSTER_ID_BYTES).split())
