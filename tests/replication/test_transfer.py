@@ -9,8 +9,8 @@ from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.transfer import LISTS_MAX, Transfer
 from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import hash_key, just_below
 from zephyr.store.record import record_is_tombstone, record_version
-from zephyr.store.store import _key_hash, just_below
 
 KEYS = [b"{one slot}%d" % number for number in range(50)]
 SLOT = key_slot(KEYS[0])
@@ -94,7 +94,7 @@ def test_an_evicted_value_comes_back_only_to_a_new_owner(is_refetch):
     source, receiver = pair()
     record = source.store.stored(SLOT, KEYS[0])
     receiver.store.drop_slot(SLOT)
-    receiver.store._remember_ghost(SLOT, _key_hash(KEYS[0]), record[:16])
+    receiver.store._ghosts.add(SLOT, hash_key(KEYS[0]), record[:16])
     fetch(receiver, source, SLOT, is_refetch=is_refetch)
     assert (receiver.value(KEYS[0]) is not None) is is_refetch
     assert receiver.value(KEYS[1]) is not None

@@ -27,8 +27,8 @@ from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.replica import Replica
 from zephyr.replication.writes import Write
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
+from zephyr.store.flush_marks import FlushMarks
 from zephyr.store.record import VERSION_ZERO
-from zephyr.store.store import Store
 
 
 def started(scenario: Callable[[Cluster], None]) -> Callable[[], None]:
@@ -279,7 +279,7 @@ MUTANTS = {
         seeded(test_flushes.test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back),
     ),
     "a store accepts records that are older than a flush": Mutant(
-        Store, "_flushed_version", lambda *_: VERSION_ZERO,
+        FlushMarks, "version", lambda *_: VERSION_ZERO,
         started(test_flushes.test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush),
     ),
     "a leaving node is ready": Mutant(

@@ -8,6 +8,7 @@ import pytest
 from zephyr.config import SLOTS
 from zephyr.protocol.model import Applied, FlushMark
 from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.record import (
     VERSION_ZERO,
     HybridLogicalClock,
@@ -18,12 +19,8 @@ from zephyr.store.record import (
     record_version,
     version_unix_ms,
 )
-from zephyr.store.store import (
-    COLD_FILL_MAX,
-    GHOSTS_OF_SLOT_MAX,
-    TOMBSTONE_OVERHEAD_BYTES,
-    Store,
-)
+from zephyr.store.store import COLD_FILL_MAX, Store
+from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
 
 START_MS = 1_700_000_000_000
 GRACE_MS = 60_000
@@ -339,7 +336,7 @@ def test_emptied_entries_do_not_pile_up():
         key = b"key-%d" % number
         put(store, key, writer.value(START_MS + number), START_MS + number)
         put(store, key, writer.tombstone(START_MS + number), START_MS + number)
-    assert store._emptied < 2000
+    assert store._values._emptied < 2000
     store.check_invariants()
 
 

@@ -41,8 +41,9 @@ from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL
 from zephyr.protocol.model import NO_RING, Instant, RingVersion
 from zephyr.protocol.peer import Key, Operation, Status, checked
 from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.record import VERSION_BYTES, HybridLogicalClock, record_is_valid, record_version
-from zephyr.store.store import GHOSTS_OF_SLOT_MAX, Store
+from zephyr.store.store import Store
 
 CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61)
 """The calls of both modules have ids above this number."""

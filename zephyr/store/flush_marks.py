@@ -1,0 +1,56 @@
+"""Flush marks: (prefix, version), meaning that all older entries under the prefix are gone.
+
+A new mark hides its entries at once, and a *sweep* drops them in slices. Until the sweep is complete, the store
+compares each entry with the marks before it uses it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from zephyr.protocol.model import FlushMark, Version
+from zephyr.store.record import VERSION_ZERO
+
+SWEPT_KEYS_MAX = 1000
+"""Limit of keys that one slice of the sweep compares with the flush marks, in about 0.5 ms."""
+
+
+class FlushMarks:
+    """The flush marks of one node, and the progress of the sweep."""
+
+    def __init__(self) -> None:
+        self.marks: tuple[FlushMark, ...] = ()
+        self.is_sweeping = False
+        """Whether the store may still have entries that the marks remove."""
+        self._unswept_slots: list[int] = []
+        self._slot = 0
+        self._unswept_keys: list[bytes] = []
+        """The slot that is being swept, and its remaining keys."""
+
+    def version(self, key: bytes) -> Version:
+        """Return the version below which the entries of a key are flushed; `VERSION_ZERO` without a mark."""
+        return max((mark.version for mark in self.marks if key.startswith(mark.prefix)), default=VERSION_ZERO)
+
+    def replace(self, marks: tuple[FlushMark, ...], occupied_slots: Iterable[int]) -> None:
+        """Use these marks, and start the sweep again if any of them is new."""
+        if not set(marks).issubset(self.marks):
+            self.is_sweeping = True
+            self._unswept_slots, self._unswept_keys = list(dict.fromkeys(occupied_slots)), []
+        self.marks = marks
+
+    def forget_ended(self, now_unix_ms: int) -> None:
+        """Forget the marks whose grace time is over."""
+        self.marks = tuple(mark for mark in self.marks if mark.ends_unix_ms > now_unix_ms)
+
+    def sweep(self, keys_of: Callable[[int], list[bytes]], drop: Callable[[int, bytes], bool], limit: int) -> None:
+        """Pass the next keys to `drop`, until it has returned true for `limit` of them."""
+        looked = dropped = 0
+        while self.is_sweeping and looked < SWEPT_KEYS_MAX and dropped < limit:
+            looked += 1
+            if self._unswept_keys:
+                dropped += drop(self._slot, self._unswept_keys.pop())
+            elif self._unswept_slots:
+                self._slot = self._unswept_slots.pop()
+                self._unswept_keys = keys_of(self._slot)
+            else:
+                self.is_sweeping = False

@@ -1,0 +1,101 @@
+"""Ghosts: the versions of entries that are gone, so that no older version of their keys can return.
+
+A value that expired or was evicted leaves a ghost, and so does a tombstone after its grace time. A ghost is a hash of
+the key and a version. Their number is limited, and the oldest are forgotten first.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import Counter
+
+import mmh3
+
+from zephyr.config import SLOTS
+from zephyr.protocol.model import Version
+from zephyr.store.record import VERSION_BYTES
+
+GHOSTS_OF_SLOT_MAX = 1500
+"""Limit of ghosts in one slot, because they travel in one page (`zephyr.replication.repair.catch_up`). All slots
+together have another limit."""
+_GHOST = struct.Struct(f">Q{VERSION_BYTES}s")
+"""Hash of the key, and version."""
+_HASH_MASK = (1 << 64) - 1
+
+
+class Ghosts:
+    """The ghosts of one node."""
+
+    def __init__(self, count_max: int) -> None:
+        self._count_max = count_max
+        self.slots = [b""] * SLOTS
+        """Ghosts by slot, packed, the oldest first."""
+        self._queue = bytearray()
+        """The slots of all ghosts in two bytes each, the oldest ghost first."""
+
+    def __len__(self) -> int:
+        """Return the number of ghosts."""
+        return len(self._queue) // 2
+
+    def version(self, slot: int, key: bytes) -> Version | None:
+        """Return the version of a key's ghost, if it has one."""
+        ghosts = self.slots[slot]
+        return _find_ghost(ghosts, hash_key(key))[1] if ghosts else None
+
+    def of_slot(self, slot: int) -> dict[int, Version]:
+        """Return the ghosts of a slot: hash of the key -> version."""
+        return dict(_GHOST.iter_unpack(self.slots[slot]))
+
+    def room(self, slot: int) -> int:
+        """Return how many ghosts a slot can gain before any are forgotten."""
+        return min(GHOSTS_OF_SLOT_MAX - len(self.slots[slot]) // _GHOST.size, self._count_max - len(self))
+
+    def add(self, slot: int, key_hash: int, version: Version) -> None:
+        """Remember a version of a key, unless a higher one is known."""
+        ghosts = self.slots[slot]
+        start, earlier = _find_ghost(ghosts, key_hash)
+        if earlier is not None:
+            newest = _GHOST.pack(key_hash, max(version, earlier))
+            self.slots[slot] = ghosts[:start] + ghosts[start + _GHOST.size :] + newest
+            return
+        self.slots[slot] = ghosts + _GHOST.pack(key_hash, version)
+        if len(ghosts) >= GHOSTS_OF_SLOT_MAX * _GHOST.size:
+            self._forget_oldest(slot)  # The new ghost takes over the place of this one in `_queue`.
+            return
+        self._queue += slot.to_bytes(2, "big")
+        if len(self._queue) > 2 * self._count_max:
+            oldest = int.from_bytes(self._queue[:2], "big")
+            del self._queue[:2]
+            self._forget_oldest(oldest)
+
+    def _forget_oldest(self, slot: int) -> None:
+        self.slots[slot] = self.slots[slot][_GHOST.size :]
+
+    def check_invariants(self) -> None:
+        """Assert that the queue lists each ghost, and that the limits hold. For tests."""
+        counts = {slot: len(self.of_slot(slot)) for slot, ghosts in enumerate(self.slots) if ghosts}
+        assert Counter(struct.unpack(f">{len(self)}H", self._queue)) == counts
+        assert len(self) <= self._count_max
+        assert all(count <= GHOSTS_OF_SLOT_MAX for count in counts.values())
+
+
+def just_below(version: Version) -> Version:
+    """Return the version directly before `version`, which is above `VERSION_ZERO`.
+
+    As a mark, it refuses all versions older than `version`, but not `version` itself.
+    """
+    return (int.from_bytes(version, "big") - 1).to_bytes(VERSION_BYTES, "big")
+
+
+def _find_ghost(ghosts: bytes, key_hash: int) -> tuple[int, Version | None]:
+    """Return the position and version of a key's ghost among the ghosts of its slot; (-1, None) when there is none."""
+    wanted = key_hash.to_bytes(8, "big")
+    start = ghosts.find(wanted)
+    while start > 0 and start % _GHOST.size:  # This match lies inside another ghost.
+        start = ghosts.find(wanted, start + 1)
+    return (start, ghosts[start + 8 : start + _GHOST.size]) if start >= 0 else (-1, None)
+
+
+def hash_key(key: bytes) -> int:
+    """Return 64 bits that represent a key within its slot."""
+    return mmh3.mmh3_x64_128_uintdigest(key) & _HASH_MASK

@@ -1,0 +1,152 @@
+"""The values of one node: a dict of packed records for each slot, and the memory that they take.
+
+`Values` keeps the dicts, the eviction policy and the deadlines in step. It compares no versions. An *empty entry* is
+b"" in a dict: the value is gone, but the eviction policy still lists the key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from sys import getsizeof
+
+from zephyr.store.deadlines import Deadlines
+from zephyr.store.eviction import make_eviction
+from zephyr.store.record import DEADLINE_END, FLAG_DEADLINE, FLAGS_AT, HEADER_BYTES, record_expires_unix_ms
+
+SLOT_OVERHEAD_BYTES = 200
+"""Memory of a slot with values, without its dict: its places in the dicts by slot, its due time, and the header of its
+ghosts."""
+TABLE_BYTES_PER_KEY_MAX = 70
+"""Limit for the dict of a slot, in addition to `TABLE_BYTES_MIN`. A dict grows to twice the necessary size where keys
+come and go."""
+TABLE_BYTES_MIN = 160
+TABLE_KEYS_MAX = 4096
+"""A larger dict keeps its size, because copying it takes long."""
+COLLECT_EVERY = 128
+"""The policy removes the empty entries of one segment each time after this many values became empty. It examines four
+keys for each of these values."""
+
+
+class Values:
+    """Records by slot and key."""
+
+    def __init__(self, eviction: str, slot_of: Callable[[bytes], int]) -> None:
+        self.slots: dict[int, dict[bytes, bytes]] = {}
+        self.items = 0
+        self.bytes_used = 0
+        self.policy = make_eviction(eviction)
+        self.deadlines = Deadlines()
+        self._slot_of = slot_of
+        self._emptied = 0
+        self._emptied_since_sweep = 0
+
+    def size(self, key: bytes, record: bytes) -> int:
+        """Return the memory of an entry without its place in the slot's dict.
+
+        Python's `bytes` objects take 33 bytes more than their length, rounded up to 16.
+        """
+        size = (len(key) + 48 & -16) + self.policy.overhead_bytes
+        if not record:
+            return size
+        return size + (len(record) + 48 & -16)
+
+    def _insert(self, slot: int, key: bytes, record: bytes) -> None:
+        """Add a key to its slot's dict, and count the growth of the dict."""
+        entries = self.slots.get(slot)
+        if entries is None:
+            entries = self.slots[slot] = {key: record}
+            self.bytes_used += SLOT_OVERHEAD_BYTES + getsizeof(entries)
+            return
+        table_bytes = getsizeof(entries)
+        entries[key] = record
+        if getsizeof(entries) != table_bytes:
+            self.bytes_used += getsizeof(entries) - table_bytes
+            self._fit(slot, entries)
+
+    def _delete(self, slot: int, key: bytes) -> bytes:
+        """Remove a key from its slot's dict, and return its record."""
+        entries = self.slots[slot]
+        record = entries.pop(key)
+        if entries:
+            self._fit(slot, entries)
+        else:
+            del self.slots[slot]
+            self.bytes_used -= SLOT_OVERHEAD_BYTES + getsizeof(entries)
+        return record
+
+    def _fit(self, slot: int, entries: dict[bytes, bytes]) -> None:
+        """Copy a slot's dict that is far too large for its keys, because a copy has only the necessary size."""
+        table_bytes = getsizeof(entries)
+        if table_bytes > TABLE_BYTES_MIN + TABLE_BYTES_PER_KEY_MAX * len(entries) and len(entries) <= TABLE_KEYS_MAX:
+            entries = self.slots[slot] = dict(entries)
+            self.bytes_used += getsizeof(entries) - table_bytes
+
+    def put(self, slot: int, key: bytes, record: bytes, current: bytes | None, growth: int, *, cold: bool) -> None:
+        """Store a record in place of `current`: the earlier value, an empty entry, or None for a new key.
+
+        `growth`: the memory that the entry takes more, in bytes.
+        """
+        if not current:
+            self.items += 1
+            if current is None:
+                self.policy.admit(key, cold=cold)
+            else:
+                self._emptied -= 1
+        if current is None:
+            self._insert(slot, key, record)
+        else:
+            self.slots[slot][key] = record
+        self.bytes_used += growth
+        if record[FLAGS_AT] & FLAG_DEADLINE:
+            self.deadlines.add(slot, record[HEADER_BYTES:DEADLINE_END])
+
+    def remove(self, slot: int, key: bytes, record: bytes) -> None:
+        """Remove a value. An empty entry stays if the policy still lists the key."""
+        self._unlink(key, record)
+        if self.policy.forget(key):
+            self._delete(slot, key)
+            return
+        self.slots[slot][key] = b""
+        self.bytes_used += self.size(key, b"")
+        self._emptied += 1
+        self._emptied_since_sweep += 1
+        if self._emptied_since_sweep >= COLLECT_EVERY:
+            self._emptied_since_sweep = 0
+            self.policy.collect(self._drop_if_empty)
+
+    def _unlink(self, key: bytes, record: bytes) -> None:
+        """Remove a value from all counts."""
+        self.items -= 1
+        self.bytes_used -= self.size(key, record)
+
+    def _drop_if_empty(self, key: bytes) -> bool:
+        slot = self._slot_of(key)
+        if self.slots[slot][key]:
+            return False
+        self._delete(slot, key)
+        self.bytes_used -= self.size(key, b"")
+        self._emptied -= 1
+        return True
+
+    def evict(self, key: bytes) -> tuple[int, bytes]:
+        """Remove the entry of a key that the policy no longer lists. Return its slot, and its record or b""."""
+        slot = self._slot_of(key)
+        record = self._delete(slot, key)
+        if record:
+            self._unlink(key, record)
+        else:
+            self.bytes_used -= self.size(key, b"")
+            self._emptied -= 1
+        return slot, record
+
+    def check_invariants(self) -> None:
+        """Assert that the counts and bytes are those of the entries. For tests."""
+        values = [(slot, key, record) for slot, entries in self.slots.items() for key, record in entries.items()]
+        live = [(slot, key, record) for slot, key, record in values if record]
+        assert self.items == len(live)
+        assert self._emptied == len(values) - len(live)
+        tables_bytes = sum(SLOT_OVERHEAD_BYTES + getsizeof(entries) for entries in self.slots.values())
+        assert self.bytes_used == tables_bytes + sum(self.size(key, record) for _, key, record in values)
+        assert all(self.slots.values())
+        assert all(self._slot_of(key) == slot for slot, key, _ in values)
+        self.deadlines.check_invariants([item for item in live if record_expires_unix_ms(item[2])])
