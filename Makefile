@@ -39,9 +39,9 @@ help:
 	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
 	@echo "make containers   test a Compose cluster whose containers are killed, stopped and scaled (needs Docker and Compose)"
 	@echo "make images       build the container images of deploy/, or local stand-ins if no registry can be reached"
-	@echo "make bench        measure costs against baselines of the same run (needs wrk): ONLY=http,replica,batch-put for some rows"
+	@echo "make bench        measure the headline rows in five minutes (needs wrk): ONLY=all, or ONLY=http-get,batch for some rows"
 	@echo "                  COMPILED=1 measures the compiled core"
-	@echo "                  ONLY=detection is not part of a full run; it installs kinship in .venv-bench, and needs serf, and root"
+	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
 	@echo "                  for silent failures"
 	@echo "make clean        remove all files that the targets made"
 
@@ -131,7 +131,7 @@ images:
 	deploy/images.sh
 
 bench: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
-	$(if $(COMPILED),cp -R bench $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
+	$(if $(COMPILED),cp -R bench tools $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
 		$(if $(COMPILED),--no-document) $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
 clean:

@@ -1,7 +1,6 @@
 """`python -m bench` measures the rows, prints their table, and writes the results to files.
 
-A full run replaces the table in docs/performance.md, so that all its figures come from one run. A run of some rows
-(`--only`) leaves that table alone.
+Without `--only`, it measures the headline rows. A run updates the rows that it measured in docs/performance.md.
 
 The exit code is 0 even when a goal is missed, because a measurement is not a test. It is 1 when a row could not be
 measured.
@@ -15,26 +14,25 @@ import signal
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import click
 from rich.console import Console
 
-from bench import detection, eviction, http, idle, memory, others, replication, ring, store
-from bench.load import stop_servers
+from bench import detection, eviction, http, idle, memory, others, overload, replication, ring, store
+from bench.compare import Comparison
 from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import NotMeasurableError, Row, selected
+from bench.rows import OPTIONS, RELEASE, NotMeasurableError, Row, selected
+from bench.servers import stop_servers
 
 DOCUMENT = Path("docs/performance.md")
 GROUPS = [
     module.__name__.rpartition(".")[2]
-    for module in (http, replication, others, ring, store, memory, eviction, detection, idle)
+    for module in (http, replication, others, overload, ring, store, memory, eviction, detection, idle)
 ]
 """Groups in the order of the table. The import of their modules registers the rows."""
-ASKED_FOR = ("detection", "idle", "memory-node")
-"""Beginnings of the rows that a full run skips, because they take most of an hour. They must be named."""
-WITHOUT_SERVERS = {"ring", "store", "memory", "eviction"}
-"""Groups that run alone. The servers of earlier rows would take time from them, even when they are idle."""
+QUICK_ROUNDS = 3
 NEEDS_NETWORK = {"detection"}
 """Groups that install the programs of their baselines."""
 CLONE_NEWNET = 0x40000000
@@ -53,30 +51,40 @@ def _leave_network() -> None:
 
 
 def _measure(row: Row, console: Console) -> Finding:
-    if row.group in WITHOUT_SERVERS:
+    if not isinstance(row.measure, Comparison):
         stop_servers()
     began_s = time.monotonic()
     try:
         finding = Finding(row, row.measure())
-    except NotMeasurableError as error:
+    except (NotMeasurableError, OSError) as error:
+        stop_servers()
         finding = Finding(row, None, str(error))
     finding.seconds = time.monotonic() - began_s
-    *_, ours, baseline, value, goal, verdict, _, _ = finding.cells()
-    console.print(f"{row.name}: {ours} against {baseline}: {value} (goal {goal}): {verdict}; {finding.seconds:.0f} s")
+    *_, ours, baseline, value, goal, verdict, cpu, _ = finding.cells()
+    summary = f"{ours} against {baseline}; CPU µs {cpu}: {value} (goal {goal}): {verdict}"
+    console.print(f"{row.name}: {summary}; {finding.seconds:.0f} s", markup=False)
     return finding
 
 
 @click.command()
-@click.option("--only", "names", multiple=True, help=f"Group ({', '.join(GROUPS)}) or row to measure.")
+@click.option("--only", "names", multiple=True, help=f"A row, a group ({', '.join(GROUPS)}), headline or all.")
 @click.option("--json", "json_path", default="bench/results.json", show_default=True, type=click.Path(path_type=Path))
-@click.option("--document/--no-document", default=True, help="Update docs/performance.md after a full run.")
-def main(names: tuple[str, ...], json_path: Path, *, document: bool) -> None:
+@click.option("--document/--no-document", default=True, help="Update the measured rows in docs/performance.md.")
+@click.option("--against", default=RELEASE, show_default=True, help="Baseline commit. Others imply --no-document.")
+@click.option("--quick", is_flag=True, help="Use fewer rounds and processes, for tuning. Implies --no-document.")
+@click.option("--rounds", type=click.IntRange(1), help=f"Rounds of each request row. Default: {OPTIONS.rounds}.")
+def main(
+    names: tuple[str, ...], json_path: Path, against: str, rounds: int | None, *, document: bool, quick: bool
+) -> None:
     """Measure the cost of ZephyrCache against baselines of the same run."""
+    OPTIONS.against, OPTIONS.is_quick = against, quick
+    OPTIONS.rounds = rounds or (QUICK_ROUNDS if quick else OPTIONS.rounds)
     only = [part for name in names for part in name.replace(",", " ").split()]
-    rows = [row for row in selected(only) if only or not row.name.startswith(ASKED_FOR)]
-    rows.sort(key=lambda row: GROUPS.index(row.group))
-    if not rows:
-        raise click.UsageError(f"there is no row or group called {' or '.join(only)}")
+    try:
+        rows = sorted(selected(only or ["headline"]), key=lambda row: GROUPS.index(row.group))
+    except LookupError as error:
+        raise click.UsageError(str(error)) from None
+    rows = [replace(row, baseline=against) if row.baseline == RELEASE else row for row in rows]
     # SIGTERM becomes an exception, so that the servers of the rows are stopped.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(128 + signal.SIGTERM))
     if not any(row.group in NEEDS_NETWORK for row in rows):
@@ -90,7 +98,7 @@ def main(names: tuple[str, ...], json_path: Path, *, document: bool) -> None:
     if only:
         json_path = json_path.with_name("results-part.json") if json_path == Path("bench/results.json") else json_path
     write_json(findings, json_path)
-    if document and not only:
+    if document and not quick and against == RELEASE:
         update_document(findings, DOCUMENT)
     sys.exit(1 if any(finding.measured is None for finding in findings) else 0)
 

@@ -2,7 +2,7 @@
 package main
 
 import (
-	"fmt"
+	"encoding/json"
 	"io"
 	"net/http"
 	"os"
@@ -17,13 +17,18 @@ var (
 )
 
 func handle(writer http.ResponseWriter, request *http.Request) {
+	if request.Method == http.MethodPost {
+		fill(request.Body)
+		return
+	}
 	key := strings.TrimPrefix(request.URL.Path, "/kv/")
 	headers := writer.Header()
 	headers["Etag"] = []string{`"019a00000000000000000123456789ab"`}
 	headers["X-Zephyr-Coordinator"] = []string{"a"}
 	headers["X-Zephyr-Replicas"] = []string{"1/1"}
 	if request.Method == http.MethodPut {
-		value, _ := io.ReadAll(request.Body)
+		value := make([]byte, request.ContentLength)
+		io.ReadFull(request.Body, value)
 		lock.Lock()
 		values[key] = value
 		lock.Unlock()
@@ -41,15 +46,25 @@ func handle(writer http.ResponseWriter, request *http.Request) {
 	headers["Last-Modified"] = []string{"Sun, 23 Nov 2025 05:06:00 GMT"}
 	headers["Cache-Control"] = []string{"no-cache"}
 	headers["X-Content-Type-Options"] = []string{"nosniff"}
+	headers["Content-Length"] = []string{strconv.Itoa(len(value))}
 	writer.Write(value)
 }
 
-// The arguments are the port, and the numbers of keys and of bytes in a value. The keys are those of keys.py.
-func main() {
-	count, _ := strconv.Atoi(os.Args[2])
-	size, _ := strconv.Atoi(os.Args[3])
-	for number := 0; number < count; number++ {
-		values[fmt.Sprintf("key-%016d", number)] = make([]byte, size)
+// fill stores a batch of puts, which is how the benchmark loads its data.
+func fill(body io.Reader) {
+	var rows []struct {
+		Key   string
+		Value []byte
 	}
+	json.NewDecoder(body).Decode(&rows)
+	lock.Lock()
+	defer lock.Unlock()
+	for _, row := range rows {
+		values[row.Key] = row.Value
+	}
+}
+
+// The argument is the port.
+func main() {
 	http.ListenAndServe("127.0.0.1:"+os.Args[1], http.HandlerFunc(handle))
 }

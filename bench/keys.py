@@ -1,9 +1,6 @@
-"""Keys and values for all measurements."""
+"""Keys and values for the measurements without servers."""
 
 from __future__ import annotations
-
-VALUE_BYTES = 128
-"""Size of the values in the HTTP rows. It is small, so that the cost of the request itself is measured."""
 
 
 def key_of(number: int, key_bytes: int = 20) -> bytes:

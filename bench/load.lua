@@ -1,8 +1,7 @@
--- Sends requests with one method for the keys of a file, in its order and again and again. The lines of the file are the
--- bodies if the method is BATCH. Each thread has a server, and begins at another line, so that no two threads write the
--- same key at once. Arguments: method, file, bytes of a value, query, and the port of each thread's server.
-local requests, at, threads = {}, 0, {}
-failed = 0
+-- wrk's side of `Http` in load.py, which passes the arguments. Each thread loads one server.
+local threads, sent = {}, 0
+local head, keys, is_skewed, bytes_min, bytes_max, has_body, depth
+local bodies = {}
 
 function setup(thread)
   thread:set("number", #threads)
@@ -10,33 +9,34 @@ function setup(thread)
 end
 
 function init(args)
-  local method, body, headers = args[1], nil, {["Content-Type"] = "application/json"}
-  if method == "PUT" then body = string.rep("v", tonumber(args[3])) end
-  for line in io.lines(args[2]) do
-    if method == "BATCH" then
-      requests[#requests + 1] = wrk.format("POST", "/batch", headers, line)
-    else
-      requests[#requests + 1] = wrk.format(method, "/kv/" .. line .. args[4], nil, body)
-    end
-  end
-  at = math.floor(#requests * number / (#args - 4))
-  wrk.thread.addr = wrk.lookup("127.0.0.1", args[5 + number])[1]
-  if method == "BATCH" then
-    -- The status of a batch is 200 even if operations failed. A failed one has the field `retryable`.
-    response = function(_, _, text)
-      if text:find('"retryable"', 1, true) then failed = failed + 1 end
-    end
-  end
+  head, keys, is_skewed = args[1], tonumber(args[2]), args[3] == "True"
+  bytes_min, bytes_max, depth = tonumber(args[4]), tonumber(args[5]), tonumber(args[6])
+  has_body = head:find("^PUT")
+  wrk.thread.addr = wrk.lookup("127.0.0.1", args[7 + number])[1]
+  math.randomseed(number + 1)
+  sent = (os.time() % 1e5 * 100 + number) * 1e7 -- No request id is used again in a later round.
+end
+
+-- The formulas for key and size are those of `Data`.
+local function one()
+  local key = math.floor(is_skewed and (keys + 1) ^ math.random() - 1 or keys * math.random())
+  sent = sent + 1
+  local text = string.format(head, key, sent)
+  if not has_body then return text .. "\r\n" end
+  local size = bytes_min + key * 1237 % (bytes_max - bytes_min + 1)
+  bodies[size] = bodies[size] or "Content-Length: " .. size .. "\r\n\r\n" .. string.rep("v", size)
+  return text .. bodies[size]
 end
 
 function request()
-  at = at % #requests + 1
-  return requests[at]
+  local text = one()
+  for _ = 2, depth do text = text .. one() end
+  return text
 end
 
 function done(summary, latency)
   local errors = summary.errors
-  local count = errors.connect + errors.read + errors.write + errors.status + errors.timeout
-  for _, thread in ipairs(threads) do count = count + thread:get("failed") end
-  io.write(string.format("RESULT %d %d %d %d\n", summary.requests, summary.duration, latency:percentile(99), count))
+  local failed = errors.connect + errors.read + errors.write + errors.status + errors.timeout
+  local completed = summary.requests - errors.status
+  io.write(string.format("RESULT %d %d %d %d\n", completed, failed, summary.duration, latency:percentile(99)))
 end

@@ -1,216 +1,237 @@
-"""Server processes, and the load on them. wrk runs on one core, and all servers under test share the other one.
+"""Kinds of traffic, and the programs that send them from a core of their own.
 
-CPU time is that of the server processes, from /proc/<pid>/stat. It therefore hardly depends on other load on the
-machine.
+`Http("GET")` and `Http("PUT")` are the standard traffic: a usual client's headers with a request id that never repeats,
+values of 100 B to 4 KB, and skewed keys.
 """
 
 from __future__ import annotations
 
+import base64
+import contextlib
+import csv
+import http.client
+import itertools
 import json
 import os
 import random
-import shutil
-import signal
 import socket
 import subprocess
-import sys
-import tempfile
 import time
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import NamedTuple
 
-from bench.keys import VALUE_BYTES
 from bench.rows import NotMeasurableError
-from zephyr.local.etcd import free_port
+from bench.servers import RESPONSE_MAX_S, Server, cores, require
 
 CONNECTIONS = 50
-CLIENT_HEADERS = (
-    "User-Agent: python-requests/2.32.3", "Accept-Encoding: gzip, deflate", "Accept: */*", "Connection: keep-alive",
-)  # fmt: skip
-"""Headers that a usual client adds to each request."""
-CLIENT_QUERY = {"GET": "?r=1", "PUT": "?ttl=1h"}
-"""A usual parameter of each method."""
-START_MAX_S = 90.0
-"""Longest wait for a server. On a busy machine, it takes half a minute to fill one with 5M keys."""
-LAG_MAX_S = 5.0
-TICKS_PER_S = os.sysconf("SC_CLK_TCK")
+ROUND_S = 1
+"""Rounds are short, so that all sides of a comparison meet the same disturbances."""
+CLIENT_HEADERS = {
+    "User-Agent": "python-requests/2.32.3", "Accept-Encoding": "gzip, deflate", "Accept": "*/*",
+    "Connection": "keep-alive",
+}  # fmt: skip
+BODY_DELAY_S = 0.003
+"""Time for a node to read the headers on all connections."""
+BATCH_OPERATIONS = 100
 SCRIPT = Path(__file__).with_name("load.lua")
 
 
-@dataclass(frozen=True, slots=True)
-class Load:
-    """Result of one burst of load."""
+class Sent(NamedTuple):
+    """What the clients saw in one round."""
 
-    per_s: float
-    cpu_us: float
-    """CPU time of all loaded servers, user and system, in microseconds per request."""
-    latency_p99_ms: float
-    lags_ms: tuple[float, ...]
-    """Delays of timers in the event loops of the servers."""
+    completed: int
+    failed: int
+    seconds: float
+    p99_ms: float | None = None
 
 
-def cores() -> tuple[int, int]:
-    """Return the core of the servers and the core of the load. They are the same on a machine with one core."""
-    available = sorted(os.sched_getaffinity(0))
-    return available[0], available[-1]
+@contextlib.contextmanager
+def on_load_core() -> Iterator[None]:
+    """Keep this thread, and the programs that it starts, off the servers' core."""
+    before = os.sched_getaffinity(0)
+    os.sched_setaffinity(0, {cores()[1]})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, before)
 
 
-class Process:
-    """A server program of any kind, on one core."""
-
-    def __init__(self, kind: str, command: Sequence[str], *, core: int, port: int) -> None:
-        """Start the process. `command` must make it listen at `port`. `wait` returns when it is ready."""
-        self.kind = kind
-        self.port = port
-        self._directory = tempfile.TemporaryDirectory(prefix="zephyr-bench-")
-        self._state = Path(self._directory.name)
-        pinned = ["taskset", "-c", str(core), *command]
-        with (self._state / "log").open("wb") as log:
-            self._process = subprocess.Popen(pinned, stdout=log, stderr=log)
-        _running.append(self)
-
-    def is_ready(self) -> bool:
-        """Return whether the server accepts connections."""
-        with socket.socket() as probe:
-            return probe.connect_ex(("127.0.0.1", self.port)) == 0
-
-    def wait(self) -> None:
-        """Wait until the server is ready."""
-        deadline_s = time.monotonic() + START_MAX_S
-        while not self.is_ready():
-            if self._process.poll() is not None or time.monotonic() > deadline_s:
-                log = (self._state / "log").read_text(encoding="utf-8", errors="replace")
-                raise NotMeasurableError(f"the {self.kind} server did not start: {log[-500:]}")
-            time.sleep(0.05)
-
-    def cpu_s(self) -> float:
-        """Return the user and system time since the start."""
-        fields = Path(f"/proc/{self._process.pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()
-        return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
-
-    def lags_ms(self) -> tuple[float, ...]:
-        """Return the lags of the event loop since the last call. Empty if the process does not measure them."""
-        return ()
-
-    def stop(self) -> None:
-        """Kill the process."""
-        self._process.kill()
-        self._process.wait()
-        self._directory.cleanup()
-        _running.remove(self)
+def failed_rows(response: bytes) -> int:
+    """Count the failed operations in the response to a batch. Only those have the field `retryable`."""
+    return response.count(b'"retryable"')
 
 
-class Server(Process):
-    """One process of `bench.servers`."""
+@dataclass(frozen=True)
+class Data:
+    """A set of keys. Each key has a value of its own fixed size, so writes do not change what reads measure."""
 
-    def __init__(self, kind: str, *, core: int, port: int, arguments: tuple[str, ...] = ()) -> None:
-        """Start the process. `wait` returns when it is filled and serves."""
-        self._kept = tempfile.TemporaryDirectory(prefix="zephyr-bench-")
-        self._told = Path(self._kept.name)
-        command = [sys.executable, "-m", "bench.servers", kind, "--port", str(port), "--state", str(self._told)]
-        super().__init__(kind, [*command, *arguments], core=core, port=port)
+    name: str = "standard"
+    keys: int = 10_000
+    bytes_min: int = 100
+    bytes_max: int = 4096
+    is_skewed: bool = True
+    """Whether the n-th key gets about 1/n of the first key's requests (Zipf), instead of an equal share."""
 
-    def is_ready(self) -> bool:
-        """Return whether the server is filled and serves."""
-        return (self._told / "ready").exists()
+    def pick(self, rng: random.Random) -> int:
+        """Return the number of a random key."""
+        return int((self.keys + 1) ** rng.random() - 1 if self.is_skewed else self.keys * rng.random())
 
-    def lags_ms(self) -> tuple[float, ...]:
-        """Return the lags since the last call."""
-        path = self._told / "lag.json"
-        path.unlink(missing_ok=True)
-        self._process.send_signal(signal.SIGUSR1)
-        deadline_s = time.monotonic() + LAG_MAX_S
-        while not path.exists():
-            if time.monotonic() > deadline_s:
-                raise NotMeasurableError(f"the {self.kind} server does not report its lag")
-            time.sleep(0.005)
-        return tuple(json.loads(path.read_text(encoding="utf-8")))
+    def key(self, number: int) -> str:
+        """Return a key."""
+        return f"{self.name}:{number:010d}"
 
+    def value(self, number: int) -> bytes:
+        """Return the value of a key."""
+        return b"v" * (self.bytes_min + number * 1237 % (self.bytes_max - self.bytes_min + 1))
 
-_running: list[Process] = []
+    def batch(self, operation: str, numbers: range) -> bytes:
+        """Return the body of a batch that gets or puts these keys."""
+        rows = [{"op": operation, "key": self.key(number)} for number in numbers]
+        if operation == "put":
+            for row, number in zip(rows, numbers, strict=True):
+                row["value"] = base64.b64encode(self.value(number)).decode()
+        return json.dumps(rows).encode()
 
-
-def start(kind: str, *arguments: str, core: int | None = None, port: int = 0) -> Server:
-    """Start a server, by default on the servers' core and a free port."""
-    return Server(kind, core=cores()[0] if core is None else core, port=port or free_port(), arguments=arguments)
-
-
-def stop_servers() -> None:
-    """Stop all servers that `start` started."""
-    while _running:
-        _running[-1].stop()
-
-
-class Lines:
-    """A file of lines for wrk, which are keys or the bodies of batches."""
-
-    def __init__(self, lines: list[bytes]) -> None:
-        self._file = tempfile.NamedTemporaryFile(prefix="zephyr-bench-lines-")  # noqa: SIM115  # deleted with this object
-        self._file.write(b"\n".join(lines) + b"\n")
-        self._file.flush()
-        self.path = self._file.name
+    def fill(self, server: Server) -> None:
+        """Write all keys to all their replicas, once."""
+        if self in server.filled:
+            return
+        step = min(1000, 1_000_000 // self.bytes_max)
+        for first in range(0, self.keys, step):
+            body = self.batch("put", range(first, min(first + step, self.keys)))
+            if failed := failed_rows(server.request("POST", "/batch?w=all&timeout=30s", body)):
+                raise NotMeasurableError(f"{failed} writes failed while the cache was filled")
+        server.filled.add(self)
 
 
-class Keys(Lines):
-    """Keys in random order."""
-
-    def __init__(self, keys: list[bytes]) -> None:
-        random.Random(1).shuffle(keys)
-        super().__init__(keys)
+STANDARD = Data()
+SMALL = Data("small", bytes_min=128, bytes_max=128, is_skewed=False)
 
 
-def send(
-    server: Process, method: str, keys: Lines, *, duration_s: int, query: str = "", headers: Sequence[str] = ()
-) -> Load:
-    """Load a server as fast as it answers. Raises NotMeasurableError when a request fails."""
-    return send_to_each(
-        [server], method, keys, duration_s=duration_s, connections=CONNECTIONS, query=query, headers=headers
-    )
+@dataclass(frozen=True)
+class Http:
+    """Requests for single keys, sent by wrk as fast as they are answered."""
+
+    method: str
+    data: Data = STANDARD
+    query: str = ""
+    is_identical: bool = False
+    """Whether all requests have the same minimal headers."""
+    depth: int = 1
+    """Requests in a pipeline."""
+    connections: int = CONNECTIONS
+
+    def prepare(self, servers: Sequence[Server]) -> None:
+        """Write the keys. Counters create themselves."""
+        if self.method != "POST":
+            self.data.fill(servers[0])
+
+    def head(self, server: Server) -> str:
+        """Return the request line and the headers, as a format for the numbers of the key and the request."""
+        headers = {"Host": "127.0.0.1", **server.headers}
+        if not self.is_identical:
+            headers |= CLIENT_HEADERS | {"X-Request-Id": "%032d"}
+            headers |= {"Content-Type": "application/json"} if self.method == "PUT" else {}
+        if self.method == "POST":
+            headers["Content-Length"] = "0"
+        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        return f"{self.method} /kv/{self.data.name}:%010d{self.query} HTTP/1.1\r\n{lines}"
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round. Each server gets an equal share of the connections."""
+        data, connections = self.data, round(self.connections / len(servers)) * len(servers)
+        command = [
+            require("wrk", "wrk"), "-t", len(servers), "-c", connections, "-d", ROUND_S, "-s", SCRIPT,
+            f"http://127.0.0.1:{servers[0].http_port}", "--", self.head(servers[0]), data.keys, data.is_skewed,
+            data.bytes_min, data.bytes_max, self.depth, *(server.http_port for server in servers),
+        ]  # fmt: skip
+        done = subprocess.run([str(word) for word in command], check=False, capture_output=True, text=True)
+        if done.returncode or "RESULT" not in done.stdout:
+            raise NotMeasurableError(f"wrk: {done.stderr.strip() or done.stdout.strip()}")
+        completed, failed, duration_us, p99_us = map(int, done.stdout.rpartition("RESULT")[2].split())
+        # wrk's percentiles are wrong for pipelines.
+        return Sent(completed, failed, duration_us / 1e6, p99_us / 1000 if self.depth == 1 else None)
 
 
-def send_to_each(
-    servers: Sequence[Process],
-    method: str,
-    lines: Lines,
-    *,
-    duration_s: int,
-    connections: int,
-    query: str = "",
-    headers: Sequence[str] = (),
-    beside: Sequence[Process] = (),
-) -> Load:
-    """Load several servers at once. Each has a thread of wrk with an equal share of the connections.
+class LateBodies(Http):
+    """Writes whose body follows the headers in another packet, as Python's http.client sends them.
 
-    A server may be in the list twice. `method` is GET, PUT or BATCH. For BATCH, `lines` are bodies. `beside` are
-    servers that the loaded ones ask, so their CPU time counts as well. Raises NotMeasurableError when a request fails,
-    or an operation of a batch.
+    wrk cannot do that. This client pauses, so only the CPU time is meaningful.
     """
-    wrk, taskset = shutil.which("wrk"), shutil.which("taskset")
-    if wrk is None or taskset is None:
-        raise NotMeasurableError("wrk or taskset is missing; install them with apt-get install wrk util-linux")
-    assert connections % len(servers) == 0, "wrk gives all threads the same number of connections"
-    command = [taskset, "-c", str(cores()[1]), wrk, "-t", str(len(servers)), "-c", str(connections)]
-    command += ["-d", f"{duration_s}s", "-s", str(SCRIPT)]
-    for header in headers:
-        command += ["--header", header]
-    command += [f"http://127.0.0.1:{servers[0].port}", "--"]
-    command += [method, lines.path, str(VALUE_BYTES), query, *[str(server.port) for server in servers]]
-    loaded = list(dict.fromkeys((*servers, *beside)))
-    for server in loaded:
-        server.lags_ms()
-    before_s = sum(server.cpu_s() for server in loaded)
-    done = subprocess.run(command, check=False, capture_output=True, text=True)
-    cpu_s = sum(server.cpu_s() for server in loaded) - before_s
-    kind = servers[0].kind
-    if done.returncode:
-        raise NotMeasurableError(f"wrk on {kind}: {done.stderr.strip() or done.stdout.strip()}")
-    requests, duration_us, latency_us, errors = done.stdout.rpartition("RESULT")[2].split()
-    if int(errors) or not int(requests):
-        raise NotMeasurableError(f"{kind}: {errors} of {requests} requests failed")
-    return Load(
-        per_s=int(requests) / (int(duration_us) / 1e6),
-        cpu_us=cpu_s / int(requests) * 1e6,
-        latency_p99_ms=int(latency_us) / 1000,
-        lags_ms=tuple(lag_ms for server in loaded for lag_ms in server.lags_ms()),
-    )
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round to the first server."""
+        head, address = self.head(servers[0]), ("127.0.0.1", servers[0].http_port)
+        rng, statuses, began_s = random.Random(1), [], time.monotonic()
+        with contextlib.ExitStack() as stack:
+            clients = [
+                stack.enter_context(socket.create_connection(address, RESPONSE_MAX_S)) for _ in range(self.connections)
+            ]
+            for client in clients:
+                client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            while time.monotonic() - began_s < ROUND_S:
+                numbers = {client: self.data.pick(rng) for client in clients}
+                for client, number in numbers.items():
+                    length = f"Content-Length: {len(self.data.value(number))}\r\n\r\n"
+                    client.sendall((head % (number, time.time_ns()) + length).encode())
+                time.sleep(BODY_DELAY_S)
+                for client, number in numbers.items():
+                    client.sendall(self.data.value(number))
+                statuses += [client.recv(4096).startswith(b"HTTP/1.1 20") for client in clients]
+        return Sent(statuses.count(True), statuses.count(False), time.monotonic() - began_s)
+
+
+class Batches(Http):
+    """Batches over one connection. Each operation counts as a request."""
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round to the first server."""
+        firsts = range(0, self.data.keys, BATCH_OPERATIONS)
+        bodies = [self.data.batch(self.method.lower(), range(first, first + BATCH_OPERATIONS)) for first in firsts]
+        sent, failed, began_s = 0, 0, time.monotonic()
+        connection = http.client.HTTPConnection("127.0.0.1", servers[0].http_port, timeout=RESPONSE_MAX_S)
+        with contextlib.closing(connection):
+            for body in itertools.takewhile(lambda _: time.monotonic() - began_s < ROUND_S, itertools.cycle(bodies)):
+                connection.request("POST", "/batch", body, servers[0].headers)
+                response = connection.getresponse()
+                content = response.read()
+                sent += BATCH_OPERATIONS
+                failed += failed_rows(content) if response.status == 200 else BATCH_OPERATIONS
+        return Sent(sent - failed, failed, time.monotonic() - began_s)
+
+
+@dataclass(frozen=True)
+class Resp:
+    """GET or SET by redis-benchmark. It knows only uniform keys and one value size, so it uses the mean size."""
+
+    command: str
+    data: Data = STANDARD
+    depth: int = 1
+    requests: int = 60_000
+    """Length of a round, since redis-benchmark has no time limit."""
+
+    def prepare(self, servers: Sequence[Server]) -> None:
+        """Write random keys until over 99 % of them exist."""
+        writes = replace(self, command="SET", depth=16, requests=5 * self.data.keys)
+        if writes not in servers[0].filled:
+            writes.send(servers)
+            servers[0].filled.add(writes)
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round. Each server gets an equal share of the connections and the requests."""
+        share, size = self.requests // len(servers), (self.data.bytes_min + self.data.bytes_max) // 2
+        command = [
+            require("redis-benchmark", "redis-tools"), "--csv", "-h", "127.0.0.1", "-t", self.command, "-n", share,
+            "-c", round(CONNECTIONS / len(servers)), "-d", size, "-r", self.data.keys, "-P", self.depth, "-p",
+        ]  # fmt: skip
+        clients = [
+            subprocess.Popen([*map(str, command), str(server.redis_port)], stdout=subprocess.PIPE, text=True)
+            for server in servers
+        ]
+        results = [result for client in clients for result in csv.DictReader(client.communicate()[0].splitlines())]
+        if any(client.returncode for client in clients):
+            raise NotMeasurableError("redis-benchmark got an error")
+        seconds = max(share / float(result["rps"]) for result in results)
+        return Sent(share * len(servers), 0, seconds, max(float(result["p99_latency_ms"]) for result in results))

@@ -23,8 +23,8 @@ from base64 import b64encode
 from pathlib import Path
 
 from bench.keys import key_of, value_of
-from bench.load import START_MAX_S, cores
 from bench.rows import ROUNDS, Measured, NotMeasurableError, median, rounded, row
+from bench.servers import START_MAX_S, cores
 from bench.store import UNIX_MS, make_store
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import platform
+import re
 import time
 from dataclasses import asdict, dataclass
 from pathlib import Path
@@ -11,24 +12,9 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from bench.rows import Measured, Row
+from bench.rows import ROWS, Measured, Row
 
-BEGIN = "<!-- table: begin -->"
-END = "<!-- table: end -->"
 _COLUMNS = ("row", "what", "ours", "baseline", "value", "goal", "verdict", "CPU us", "command")
-DOCUMENTED_ROWS = (
-    "http-get",
-    "http-put",
-    "http-get-remote",
-    "http-growth-put",
-    "batch-put",
-    "batch-get",
-    "redis-get",
-    "redis-put",
-    "memory-long-keys",
-    "eviction-sieve",
-)
-"""Rows that the manual shows. The terminal and the JSON file have all rows, with their goals."""
 
 
 @dataclass(slots=True)
@@ -48,7 +34,7 @@ class Finding:
     def cells(self) -> tuple[str, ...]:
         """Return the cells of the row in the table."""
         row, measured = self.row, self.measured
-        what = f"{row.title}, against {row.baseline}"
+        what = f"{row.title}, against {row.baseline}" if row.baseline else row.title
         if measured is None:
             return (row.name, what, "-", "-", "-", row.goal.text(row.unit), self.problem, "-", row.command)
         cpu = "-" if measured.cpu_us is None else f"{measured.cpu_us[0]:.0f} / {measured.cpu_us[1]:.0f}"
@@ -105,20 +91,16 @@ def write_json(findings: list[Finding], path: Path) -> None:
 
 
 def update_document(findings: list[Finding], path: Path) -> None:
-    """Replace the table between the markers. Raises ValueError when they are missing."""
-    before, begin, rest = path.read_text(encoding="utf-8").partition(BEGIN)
-    _, end, after = rest.partition(END)
-    if not begin or not end:
-        raise ValueError(f"{path} does not have the markers {BEGIN} and {END}")
-    where = machine()
-    lines = [
-        f"Measured on {where['cpu']} with Python {where['python']}, {where['time']}.",
-        "",
-        "| Row | Measurement | ZephyrCache | Baseline | Ratio | CPU µs, ours / baseline |",
-        "|---|---|---|---|---|---|",
-    ]
-    for finding in findings:
-        name, what, ours, baseline, ratio, _goal, _verdict, cpu, _command = finding.cells()
-        if name in DOCUMENTED_ROWS:
-            lines.append(f"| `{name}` | {what} | {ours} | {baseline} | {ratio} | {cpu} |")
-    path.write_text("\n".join([before + begin, *lines, end + after]), encoding="utf-8")
+    """Rewrite the lines of the measured rows that the page has. All other rows keep their figures."""
+    measured = {f"| `{finding.row.name}`": finding for finding in findings if finding.measured is not None}
+    lines = path.read_text(encoding="utf-8").split("\n")
+    for number, line in enumerate(lines):
+        if finding := measured.get(line.partition(" |")[0]):
+            name, what, ours, baseline, value, goal, verdict, cpu, _command = finding.cells()
+            goal = goal.removesuffix(finding.row.unit) + (", missed" if verdict == "missed" else "")
+            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {value} | {goal} |"
+    text = "\n".join(lines)
+    if all(f"| `{row.name}`" in measured for row in ROWS if row.is_headline):
+        where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
+        text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
+    path.write_text(text, encoding="utf-8")

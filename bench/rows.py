@@ -12,8 +12,31 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any
 
+from tools import releases
+
 ROUNDS = 5
 """Interleaved rounds of a ratio. The median of five is right even if two rounds are disturbed."""
+RELEASE = releases.PREVIOUS
+SUCCESSORS = {
+    "http-get-routed": "go-get", "http-put-routed": "go-put", "http-get-client": "http-get",
+    "http-put-client": "http-put", "http-get-remote": "eight-get", "http-lag": "overload-healthz",
+    "store-digest": "store-put",
+}  # fmt: skip
+"""Names of retired rows, and the rows that answer their questions now."""
+SLOW = ("detection", "idle", "memory-node")
+"""Prefixes of the rows that `all` leaves out, because they take most of an hour."""
+
+
+@dataclass(slots=True)
+class Options:
+    """How this run compares servers. The command line sets it."""
+
+    against: str = RELEASE
+    rounds: int = 7
+    is_quick: bool = False
+
+
+OPTIONS = Options()
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,6 +89,7 @@ class Row:
     unit: str
     goal: Goal
     measure: Callable[[], Measured]
+    is_headline: bool = False
 
     @property
     def command(self) -> str:
@@ -94,10 +118,21 @@ def row(
     return register
 
 
+def _named(name: str) -> list[Row]:
+    if name == "headline":
+        return [item for item in ROWS if item.is_headline]
+    if name == "all":
+        return [item for item in ROWS if not item.name.startswith(SLOW)]
+    exact = [item for item in ROWS if SUCCESSORS.get(name, name) in (item.name, item.group)]
+    return exact or [item for item in ROWS if item.name.startswith(name)]
+
+
 def selected(only: Iterable[str]) -> list[Row]:
-    """Return the rows whose group or name is in `only`, or whose name begins with one of them. Empty: all rows."""
-    names = tuple(only)
-    return [item for item in ROWS if not names or item.group in names or item.name.startswith(names)]
+    """Return the rows for `headline`, `all`, groups, names or prefixes of names. Raises LookupError."""
+    found = {name: _named(name) for name in only}
+    if unknown := [name for name, rows in found.items() if not rows]:
+        raise LookupError(f"there is no row or group called {' or '.join(unknown)}")
+    return [item for item in ROWS if any(item in rows for rows in found.values())]
 
 
 def median(values: Iterable[float]) -> float:

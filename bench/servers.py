@@ -1,194 +1,202 @@
-"""Processes that the HTTP rows load: a node of the product, and bare aiohttp handlers that use a dict.
-
-    python -m bench.servers node --port 8080 --gossip 7946 --id a [--join ... --members 3 --replicas 3] --fill 10000 \
-        --state DIRECTORY
-    python -m bench.servers low-level|application --port 8080 --fill 10000 --state DIRECTORY
-
-All of them run on uvloop. When they hold the first `--fill` keys, they write `ready` into their state directory. They
-measure the delay of timers in their event loop. SIGUSR1 makes them write the lags since the last signal to `lag.json`.
-
-The nodes of a cluster fill themselves with identical records and versions, so that no read has to repair anything.
-"""
+"""The systems under test, as real processes that share one core: ZephyrCache, Go's net/http and redis-server."""
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
+import http.client
 import json
 import os
-import signal
+import shutil
+import socket
+import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
-import click
-import uvloop
-from aiohttp import web
+from bench.clusters import process_cpu_s
+from bench.rows import OPTIONS, NotMeasurableError
+from tools import releases
+from zephyr.local.etcd import free_port
+from zephyr.local.process import launch
 
-from bench.keys import VALUE_BYTES, key_of, value_of
-from zephyr.config import Settings
-from zephyr.ring.slots import key_slot
-from zephyr.runtime.runtime import Runtime, now
-from zephyr.runtime.tuning import tune_collector
-from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.telemetry.log import configure_logging
-
-Handler = Callable[[web.BaseRequest], Awaitable[web.Response]]
-
-LAG_PERIOD_S = 0.005
-FILL_SLICE = 2000
-FILL_UNIX_MS = 1_700_000_000_000
-"""Write time of the first records. It is the same on all nodes, and older than any client's write."""
-HEADERS = {
-    "Content-Type": "application/octet-stream",
-    "ETag": '"019a00000000000000000123456789ab"',
-    "Last-Modified": "Sun, 23 Nov 2025 05:06:00 GMT",
-    "Cache-Control": "no-cache",
-    "X-Content-Type-Options": "nosniff",
-    "X-Zephyr-Coordinator": "a",
-    "X-Zephyr-Replicas": "1/1",
-}
-"""Headers of a node's answer with a value, prepared in advance. aiohttp adds Date and Content-Length."""
-PUT_HEADERS = {name: HEADERS[name] for name in HEADERS if name.startswith(("ETag", "X-"))}
+START_MAX_S = 90.0
+POLL_S = 0.2
+RESPONSE_MAX_S = 60.0
 
 
-class Lags:
-    """Delays of timers in this process."""
-
-    def __init__(self, state: Path) -> None:
-        self._state = state
-        self._lags_ms: list[float] = []
-        self._parent = os.getppid()
-
-    def start(self) -> None:
-        """Start to measure."""
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGUSR1, self._write)
-        loop.call_later(LAG_PERIOD_S, self._fired, time.monotonic() + LAG_PERIOD_S)
-
-    def _fired(self, due_s: float) -> None:
-        if os.getppid() != self._parent:
-            os._exit(1)  # The process of the benchmark has ended.
-        now_s = time.monotonic()
-        self._lags_ms.append(max(0.0, now_s - due_s) * 1000)
-        asyncio.get_running_loop().call_later(LAG_PERIOD_S, self._fired, now_s + LAG_PERIOD_S)
-
-    def _write(self) -> None:
-        lags_ms, self._lags_ms = self._lags_ms, []
-        whole = self._state / "lag.new"
-        whole.write_text(json.dumps(lags_ms), encoding="utf-8")
-        whole.rename(self._state / "lag.json")
+def cores() -> tuple[int, int]:
+    """Return the core of the servers and the core of the load. They are the same on a machine with one core."""
+    available = sorted(os.sched_getaffinity(0))
+    return available[0], available[-1]
 
 
-def _is_ready(runtime: Runtime, members: int) -> bool:
-    """Return whether a node serves, and has all members in its ring."""
-    return hasattr(runtime, "node") and len(runtime.node.ring.members) == members and not runtime.node.readiness()
+def require(program: str, package: str) -> str:
+    """Return the path of a program. Raises NotMeasurableError."""
+    path = shutil.which(program)
+    if path is None:
+        raise NotMeasurableError(f"{program} is missing: apt-get install {package}")
+    return path
 
 
-async def _serve_node(settings: Settings, members: int, fill: int, state: Path) -> int:
-    tune_collector()
-    runtime = Runtime(settings)
-    running = asyncio.create_task(runtime.run())
-    Lags(state).start()
-    while not running.done() and not _is_ready(runtime, members):  # noqa: ASYNC110  # no event tells
-        await asyncio.sleep(0.02)
-    if running.done():
-        return await running
-    node = runtime.node
-    clock = HybridLogicalClock("fill")
-    for first in range(0, fill, FILL_SLICE):
-        unix_ms = now().unix_ms
-        for number in range(first, min(first + FILL_SLICE, fill)):
-            key, version = key_of(number), clock.stamp(FILL_UNIX_MS)
-            slot = key_slot(key)
-            if settings.id in node.ring.owners(slot):
-                node.store.apply(slot, key, pack_record(version, value_of(number, VALUE_BYTES)), unix_ms)
-        await asyncio.sleep(0)
-    (state / "ready").touch()
-    return await running
+class Server:
+    """One process. In its command, `{http}` and `{redis}` stand for its ports."""
+
+    def __init__(self, command: Sequence[str], headers: Sequence[tuple[str, str]] = ()) -> None:
+        self.http_port, self.redis_port = free_port(), free_port()
+        self.headers = dict(headers)
+        """Headers that every request needs, such as credentials."""
+        self.filled: set[object] = set()
+        """The data sets that were written through this server."""
+        self._directory = tempfile.TemporaryDirectory(prefix="zephyr-bench-")
+        self._log = Path(self._directory.name, "log")
+        words = [word.format(http=self.http_port, redis=self.redis_port) for word in command]
+        environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+        self.process = launch([require("taskset", "util-linux"), "-c", str(cores()[0]), *words], environment, self._log)
+
+    def request(self, method: str, path: str, body: bytes | None = None, timeout_s: float = RESPONSE_MAX_S) -> bytes:
+        """Send a request on a new connection, and return the body. Raises NotMeasurableError unless it succeeds."""
+        connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=timeout_s)
+        try:
+            connection.request(method, path, body, self.headers)
+            response = connection.getresponse()
+            content = response.read()
+        except (OSError, http.client.HTTPException) as error:
+            raise NotMeasurableError(f"{method} {path}: {error}") from None
+        finally:
+            connection.close()
+        if response.status >= 300:
+            raise NotMeasurableError(f"{method} {path}: {response.status} {content[:200]!r}")
+        return content
+
+    def page(self, path: str) -> Any:
+        """Return the JSON of an admin endpoint."""
+        return json.loads(self.request("GET", path))
+
+    def wait(self, condition: Callable[[], bool]) -> None:
+        """Wait until a condition about this server holds. Raises NotMeasurableError with the end of its log."""
+        deadline_s = time.monotonic() + START_MAX_S
+        while self.process.poll() is None and time.monotonic() < deadline_s:
+            with contextlib.suppress(NotMeasurableError):
+                if condition():
+                    return
+            time.sleep(POLL_S)
+        raise NotMeasurableError(f"a server did not get ready: {self._log.read_text(errors='replace')[-500:]}")
+
+    def stop(self) -> None:
+        """Kill the process."""
+        self.process.kill()
+        self.process.wait()
+        self._directory.cleanup()
 
 
-def bare_handlers(fill: int) -> tuple[Handler, Handler]:
-    """Return the handlers that read and write a dict of `fill` keys with bare aiohttp."""
-    values = {f"/kv/{key_of(number).decode()}": value_of(number, VALUE_BYTES) for number in range(fill)}
-
-    async def get(request: web.BaseRequest) -> web.Response:
-        value = values.get(request.path)
-        if value is None:
-            return web.Response(status=404)
-        return web.Response(body=value, headers=HEADERS)
-
-    async def put(request: web.BaseRequest) -> web.Response:
-        status = 204 if request.path in values else 201
-        values[request.path] = await request.read()
-        return web.Response(status=status, headers=PUT_HEADERS)
-
-    return get, put
+def cpu_s(servers: Sequence[Server]) -> float:
+    """Return the CPU time that these servers have used, in user space and in the kernel."""
+    return sum(process_cpu_s(server.process.pid) for server in servers)
 
 
-def bare_handler(fill: int) -> Handler:
-    """Return one handler for reads and writes, which needs no router."""
-    get, put = bare_handlers(fill)
-
-    async def either(request: web.BaseRequest) -> web.Response:
-        return await (get(request) if request.method == "GET" else put(request))
-
-    return either
+def _listens(port: int) -> bool:
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0
 
 
-async def _serve_dict(kind: str, port: int, fill: int, state: Path) -> None:
-    if kind == "application":
-        get, put = bare_handlers(fill)
-        application = web.Application()
-        application.add_routes([web.get("/kv/{key}", get), web.put("/kv/{key}", put)])
-        runner: web.AppRunner | web.ServerRunner = web.AppRunner(application, access_log=None)
-    else:
-        runner = web.ServerRunner(web.Server(bare_handler(fill), access_log=None))
-    await runner.setup()
-    await web.TCPSite(runner, "127.0.0.1", port).start()
-    Lags(state).start()
-    (state / "ready").touch()
-    await asyncio.Event().wait()
+def _wait_healthy(nodes: Sequence[Server]) -> None:
+    def is_healthy() -> bool:
+        if not all(node.page("/info")["ready"] for node in reversed(nodes)):
+            return False
+        health = nodes[0].page("/cluster/health")
+        return bool(health["healthy"] and health["ring"]["owners"] == len(nodes))
+
+    nodes[0].wait(is_healthy)
 
 
-@click.command()
-@click.argument("kind", type=click.Choice(["node", "low-level", "application"]))
-@click.option("--port", type=int, required=True)
-@click.option("--peer", type=int, default=0)
-@click.option("--gossip", type=int, default=0)
-@click.option("--id", "node_id", default="a")
-@click.option("--join", default="")
-@click.option("--members", type=int, default=1, help="Number of members in the ring before the node fills itself.")
-@click.option("--replicas", type=int, default=1)
-@click.option("--fill", type=int, default=0)
-@click.option("--memory-mib", type=int, default=256)
-@click.option("--state", type=click.Path(path_type=Path), required=True)
-def main(
-    kind: str,
-    port: int,
-    *,
-    peer: int,
-    gossip: int,
-    node_id: str,
-    join: str,
-    members: int,
-    replicas: int,
-    fill: int,
-    memory_mib: int,
-    state: Path,
-) -> None:
-    """Run one server until it is killed."""
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-        if kind != "node":
-            runner.run(_serve_dict(kind, port, fill, state))
-            return
-        settings = Settings(
-            id=node_id, http=f"127.0.0.1:{port}", peer=f"127.0.0.1:{peer}", gossip=f"127.0.0.1:{gossip}",
-            etcd=(), replicas=replicas, join=tuple(join.split(",")) if join else (), memory=memory_mib << 20,
-        )  # fmt: skip
-        configure_logging(settings)
-        sys.exit(runner.run(_serve_node(settings, members, fill, state)))
+@dataclass(frozen=True)
+class Nodes:
+    """A ZephyrCache cluster."""
+
+    count: int = 1
+    replicas: int = 3
+    departed: int = 0
+    """Further nodes that join and leave before the measurement."""
+    is_release: bool = False
+    """Whether it runs the commit of `--against` instead of the working tree."""
+    etcd: str = "none"
+    memory: str = "256MiB"
+    arguments: tuple[str, ...] = ()
+    headers: tuple[tuple[str, str], ...] = ()
+
+    def start(self, servers: list[Server]) -> None:
+        """Add the nodes to `servers`, and wait until the cluster is healthy."""
+        try:
+            program = releases.program(OPTIONS.against) if self.is_release else (sys.executable, "-m", "zephyr")
+        except releases.ReleaseError as error:
+            raise NotMeasurableError(str(error)) from None
+        seeds = [f"127.0.0.1:{free_port()}" for _ in range(self.count + self.departed)]
+        for number, gossip in enumerate(seeds, 1):
+            command = [
+                *program, "node", "--id", f"n{number}", "--cluster", f"bench-{seeds[0].rpartition(':')[2]}",
+                "--http", "127.0.0.1:{http}", "--peer", f"127.0.0.1:{free_port()}", "--gossip", gossip,
+                "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
+                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *self.arguments,
+            ]  # fmt: skip
+            servers.append(Server(command, self.headers))
+        _wait_healthy(servers)
+        for _ in range(self.departed):
+            servers[-1].process.terminate()
+            servers[-1].process.wait(START_MAX_S)
+            servers.pop().stop()
+            _wait_healthy(servers)
 
 
-if __name__ == "__main__":
-    main()
+@dataclass(frozen=True)
+class Go:
+    """A handler of Go's net/http over a map."""
+
+    def start(self, servers: list[Server]) -> None:
+        """Build the program, and add its process to `servers`."""
+        program, source = releases.ROOT / "build" / "bare", Path(__file__).with_name("bare.go")
+        command = [require("go", "golang"), "build", "-o", str(program), str(source)]
+        built = subprocess.run(command, capture_output=True, text=True, check=False)
+        if built.returncode:
+            raise NotMeasurableError(f"go build: {built.stderr[-300:]}")
+        servers.append(server := Server([str(program), "{http}"]))
+        server.wait(lambda: _listens(server.http_port))
+
+
+@dataclass(frozen=True)
+class Redis:
+    """One redis-server without persistence or replicas."""
+
+    def start(self, servers: list[Server]) -> None:
+        """Add its process to `servers`."""
+        program = require("redis-server", "redis-server")
+        servers.append(server := Server([program, "--bind", "127.0.0.1", "--port", "{redis}", "--save", ""]))
+        server.wait(lambda: _listens(server.redis_port))
+
+
+System = Nodes | Go | Redis
+_running: dict[tuple[System, int], list[Server]] = {}
+
+
+def running(system: System, instance: int = 0) -> list[Server]:
+    """Return the servers of a system, which starts unless an earlier row left it running."""
+    if (system, instance) not in _running:
+        servers: list[Server] = []
+        try:
+            system.start(servers)
+        except BaseException:
+            for server in servers:
+                server.stop()
+            raise
+        _running[system, instance] = servers
+    return _running[system, instance]
+
+
+def stop_servers(keep: Collection[System] = ()) -> None:
+    """Stop all other systems. Even an idle one takes time from the shared core."""
+    for key in [key for key in _running if key[0] not in keep]:
+        for server in _running.pop(key):
+            server.stop()

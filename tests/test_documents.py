@@ -8,8 +8,6 @@ from pathlib import Path
 import click
 import pytest
 
-from bench import __main__ as bench
-from bench.report import DOCUMENTED_ROWS, Finding, update_document
 from zephyr.cli import zephyr
 
 ROOT = Path(__file__).parents[1]
@@ -109,16 +107,3 @@ def test_each_page_and_anchor_that_the_repository_names_exists():
             broken.append(f"{file.relative_to(ROOT)}: {target}")
     assert len(found) > 100
     assert not broken, "\n".join(broken)
-
-
-def test_the_benchmarks_write_the_rows_and_columns_that_the_page_shows(tmp_path):
-    def without_figures(text):
-        return re.sub(r"^Measured on .*|^(\| `[\w-]+` \|[^|]+\|).*", r"\1", text, flags=re.MULTILINE)
-
-    committed = (ROOT / bench.DOCUMENT).read_text()
-    page = tmp_path / "page.md"
-    page.write_text(committed)
-    rows = sorted(bench.selected([]), key=lambda row: bench.GROUPS.index(row.group))
-    update_document([Finding(row, None) for row in rows], page)
-    assert without_figures(page.read_text()) == without_figures(committed)
-    assert set(DOCUMENTED_ROWS) <= {row.name for row in rows}

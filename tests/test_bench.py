@@ -1,0 +1,74 @@
+"""The benchmarks select, send and report what docs/performance.md says. No speed is asserted."""
+
+import http.server
+import re
+import shutil
+import threading
+from collections import Counter
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from bench.__main__ import DOCUMENT
+from bench.load import STANDARD, Http
+from bench.report import Finding, update_document
+from bench.rows import SUCCESSORS, Measured, selected
+
+PAGE = (Path(__file__).parent.parent / DOCUMENT).read_text()
+
+
+def names(*only):
+    return [row.name for row in selected(only)]
+
+
+def test_the_page_shows_all_headline_rows_and_only_rows_that_exist():
+    shown = set(re.findall(r"^\| `([\w.-]+)` \|", PAGE, flags=re.MULTILINE))
+    assert set(names("headline")) <= shown <= set(names("all"))
+
+
+def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text(PAGE)
+    get, put = selected(["http-get", "http-put"])
+    update_document([Finding(get, Measured(0.5, "1/s", "2/s", (4, 3))), Finding(put, None, "wrk is missing")], page)
+    changed = [new for old, new in zip(PAGE.split("\n"), page.read_text().split("\n"), strict=True) if old != new]
+    assert changed == [
+        "| `http-get` | GET, one node, against 7668eaa | 1/s | 2/s | 4 / 3 | 0.5x rate | >= 1.8, missed |"
+    ]
+
+
+def test_rows_are_selected_by_name_prefix_or_former_name_and_a_typo_is_an_error():
+    assert names("replica-get") == ["replica-get"]
+    assert names("incr") == ["incr-many", "incr-hot"]
+    for former, successor in SUCCESSORS.items():
+        assert names(former) == [successor]
+    with pytest.raises(LookupError, match="htp-put"):
+        names("http-get", "htp-put")
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(not shutil.which("wrk"), reason="wrk is not installed")
+def test_standard_traffic_has_unique_request_ids_varied_sizes_and_skewed_keys():
+    seen = []
+
+    class Recorder(http.server.BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_PUT(self):
+            body = self.rfile.read(int(self.headers["Content-Length"]))
+            seen.append((int(self.path.rpartition(":")[2]), self.headers["X-Request-Id"], body))
+            self.wfile.write(b"HTTP/1.1 204 No Content\r\n\r\n")
+
+    with http.server.ThreadingHTTPServer(("127.0.0.1", 0), Recorder) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        try:
+            while len(seen) < 500:
+                Http("PUT", connections=2).send([SimpleNamespace(http_port=server.server_port, headers={})] * 2)
+        finally:
+            server.shutdown()
+    keys, ids, bodies = zip(*seen, strict=True)
+    assert len(set(ids)) == len(ids)
+    assert list(bodies) == [STANDARD.value(key) for key in keys]
+    assert 100 <= min(map(len, bodies)) < 3000 < max(map(len, bodies)) <= 4096
+    assert Counter(keys)[0] > 100 * len(keys) / STANDARD.keys
