@@ -25,9 +25,13 @@ from zephyr.config import Settings
 from zephyr.errors import WireError
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
+from zephyr.gossip.local import LocalHealth, LocalMember
+from zephyr.gossip.pings import Pings
+from zephyr.gossip.probes import Relays
 from zephyr.gossip.suspicion import Suspicion
-from zephyr.gossip.swim import Swim
+from zephyr.gossip.swim import LIFEGUARD, Swim, Variant
 from zephyr.gossip.table import Record
+from zephyr.gossip.verdicts import Verdicts
 from zephyr.protocol.events import (
     DatagramReceived,
     Effect,
@@ -101,21 +105,25 @@ class _Link:
     """Number of the current attempt to reconnect. It makes earlier attempts stale."""
 
 
-class PlainSwim(Swim):
-    """SWIM without Lifeguard, for comparison: no local health, nacks or confirmations, and no messages to suspects."""
-
-    def _change_health(self, delta: int) -> None:
+class _PlainHealth(LocalHealth):
+    def change(self, delta: int) -> None:
         """Keep the best health, because plain SWIM always trusts this node."""
 
-    def _ping_messages(self, target: Record, sequence: int) -> list[bytes]:
+
+class _PlainPings(Pings):
+    def messages(self, target: Record, sequence: int) -> list[bytes]:
         return [encode_message(Ping(sequence, target.member.id))]
 
     def _accusations(self, record: Record) -> list[bytes]:
         return [] if record.state == "suspect" else super()._accusations(record)
 
+
+class _PlainRelays(Relays):
     def _relay_late(self, sequence: int, _now: Instant) -> None:
         """Send no nack, because plain SWIM has none."""
 
+
+class _PlainVerdicts(Verdicts):
     def _confirmations_expected(self) -> int:
         return 0
 
@@ -125,8 +133,14 @@ class PlainSwim(Swim):
     def _correct_sender(self, record: Record, packet: Packet | None, source: Address) -> None:
         """Send no correction. Gossip updates members with an old state."""
 
-    def _repeat_refutation(self, message: Suspect | Dead, _packet: Packet | None, _source: Address) -> bool:
+
+class _PlainMember(LocalMember):
+    def repeat_refutation(self, message: Suspect | Dead, _packet: Packet | None, _source: Address) -> bool:
         return message.epoch == self.member.epoch and message.incarnation < self.incarnation
+
+
+PLAIN_SWIM = Variant(_PlainHealth, _PlainMember, _PlainPings, _PlainRelays, _PlainVerdicts)
+"""SWIM without Lifeguard, for comparison: no local health, nacks or confirmations, and no messages to suspects."""
 
 
 class GossipNode(Process):
@@ -137,8 +151,8 @@ class GossipNode(Process):
         self.network = world.network
         self.host = host
         self.id = settings.id
-        machine = Swim if world.lifeguard else PlainSwim
-        self.swim = machine(settings, member, random.Random(f"{world.seed}/swim/{settings.id}/{host.life}"))
+        variant = LIFEGUARD if world.lifeguard else PLAIN_SWIM
+        self.swim = Swim(settings, member, random.Random(f"{world.seed}/swim/{settings.id}/{host.life}"), variant)
         nonce = random.Random(f"{world.seed}/nonce/{settings.id}/{host.life}").randbytes
         self.envelope = Envelope(world.settings.cluster, settings.id, world.keyring, nonce)
         self.links: dict[Address, _Link] = {}

@@ -9,7 +9,8 @@ import pytest
 from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.gossip.certificate import CERTIFICATES_MAX, PROBES_MAX, Certificate, Certificates, FailedProbe, Stub
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.swim import HELPERS, PAUSE_S, Swim
+from zephyr.gossip.pings import HELPERS
+from zephyr.gossip.swim import PAUSE_S, Swim
 from zephyr.protocol.events import DatagramReceived, LoopLagged, PeerDisconnected, PeerRefused, SendDatagram
 from zephyr.protocol.gossip import Alive, Dead, Exit, Nack, Packet, PingRequest, Suspect
 from zephyr.protocol.model import Instant, Member

@@ -148,7 +148,7 @@ def test_evidence_of_an_earlier_life_counts_for_nothing():
 
 def test_a_slow_witness_waits_longer():
     one = One("a")
-    one.swim.health = 3
+    one.swim._health.score = 3
     ended(one)
     one.until(0.15)
     assert one.state("a") == "alive"

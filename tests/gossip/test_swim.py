@@ -8,8 +8,11 @@ from one_member import EPOCH, MIN_S, PACE, One, at, member, notes
 
 from zephyr.gossip import table
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.swim import HELPERS, PAUSE_S, RELAYS_MAX, SHOW_SUSPICION_SHARES
+from zephyr.gossip.pings import HELPERS
+from zephyr.gossip.probes import RELAYS_MAX
+from zephyr.gossip.swim import PAUSE_S
 from zephyr.gossip.table import PHI_PROBE
+from zephyr.gossip.verdicts import SHOW_SUSPICION_SHARES
 from zephyr.protocol.events import LoopLagged, OpenStream, ReplyStream, SendBroadcasts, StreamReceived, StreamReplied
 from zephyr.protocol.gossip import Ack, Alive, Dead, Left, Nack, Packet, Ping, PingRequest, Suspect, Sync, SyncEntry
 
@@ -215,13 +218,13 @@ def test_missed_nacks_worsen_a_nodes_local_health_and_slow_its_probes_down():
 
 def test_each_answered_probe_restores_some_trust_in_itself():
     one = One("a", "b", "c", "d")
-    one.swim.health = 2
+    one.swim._health.score = 2
     for expected in (1, 0, 0):
         one.answer(*one.ping())
         one.until(one.now_s + one.swim.probe_interval_s - 0.001)
         one.ping()
         assert one.swim.health == expected
-        one.swim._probe.answered = True
+        one.swim._prober._probe.answered = True
 
 
 def test_nacks_say_that_ones_own_network_works():

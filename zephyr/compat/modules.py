@@ -67,6 +67,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "events": ("protocol.events",),
     "gossip.dns": ("system.dns",),
     "gossip.messages": ("protocol.gossip",),
+    "gossip.swim": ("gossip.local", "gossip.pings", "gossip.probes", "gossip.verdicts", "gossip.push_pull"),
     "gossip.wire": ("gossip.envelope", "gossip.codec", "gossip.replay", "protocol.keyring", "protocol.gossip"),
     "limits": ("protocol.limits",),
     "log": ("telemetry.log",),

@@ -14,12 +14,9 @@ import random
 from collections.abc import Iterable
 from math import log2
 
-from zephyr.config import GOSSIP_PACES, Settings
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.duplicates import Duplicates, OwnLife
-from zephyr.gossip.outbox import Outbox
-from zephyr.gossip.table import Table
-from zephyr.gossip.timers import Timers
+from zephyr.gossip.duplicates import Duplicates
+from zephyr.gossip.local import Context
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Ping
 from zephyr.protocol.model import Address, Instant, Member
@@ -47,17 +44,14 @@ INTRODUCE_RETRY_S = 2.0
 class Discovery:
     """The attempts to reach other members, and the members that another source named last."""
 
-    def __init__(
-        self, own: OwnLife, settings: Settings, table: Table, timers: Timers, outbox: Outbox, *,
-        duplicates: Duplicates, rng: random.Random,
-    ) -> None:  # fmt: skip
-        self._own = own
+    def __init__(self, context: Context, duplicates: Duplicates, rng: random.Random) -> None:
+        self._own = context.own
         self._duplicates = duplicates
-        self._pace = GOSSIP_PACES[settings.gossip_profile]
-        self._seeds = settings.join
-        self._table = table
-        self._timers = timers
-        self._outbox = outbox
+        self._pace = context.pace
+        self._seeds = context.settings.join
+        self._table = context.table
+        self._timers = context.timers
+        self._outbox = context.outbox
         self._rng = rng
         self._seed_addresses: tuple[Address, ...] = ()
         self._seed_failures = 0

@@ -15,12 +15,10 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from math import inf
-from typing import Protocol
 
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.outbox import Outbox
+from zephyr.gossip.local import Context
 from zephyr.gossip.table import Record
-from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import Stop
 from zephyr.protocol.gossip import Packet, Ping
 from zephyr.protocol.model import Address, Instant, Member
@@ -37,30 +35,18 @@ SILENT_LIVES_MAX = 16
 """Limit of remembered lives of this node's id that did not answer."""
 
 
-class OwnLife(Protocol):
-    """The part of `zephyr.gossip.swim.Swim` that speaks for this node."""
-
-    member: Member
-    alive_message: bytes
-    """The encoded `Alive` of this node."""
-    change_count: int
-    is_leaving: bool
-
-    def outlive(self, epoch: int, now: Instant) -> None:
-        """Continue as a later life than that of `epoch`."""
-
-
 class Duplicates:
     """The questions to other lives of an id, and the lives of this node's id that did not answer."""
 
-    def __init__(self, own: OwnLife, timers: Timers, outbox: Outbox) -> None:
+    def __init__(self, context: Context) -> None:
         self.silent_lives: tuple[int, ...] = ()
         """Boot epochs of other lives of this node's id that did not answer when this node asked them."""
         self.asked: Member | None = None
         """Another life of this node's id that this node is asking for an answer."""
-        self._own = own
-        self._timers = timers
-        self._outbox = outbox
+        self._own = context.own
+        self._table = context.table
+        self._timers = context.timers
+        self._outbox = context.outbox
         self._reported_s = -inf
 
     def accepts(self, member: Member, packet: Packet) -> bool:
@@ -128,7 +114,7 @@ class Duplicates:
             epoch = packet.epoch if packet is not None and packet.sender == mine.id else mine.epoch
             if epoch == mine.epoch:
                 self.asked, self.silent_lives = None, (*self.silent_lives, other.epoch)[-SILENT_LIVES_MAX:]
-                self._own.change_count += 1
+                self._table.change_count += 1
                 if other.epoch > mine.epoch:
                     self._own.outlive(other.epoch, at)
             elif epoch < mine.epoch or epoch == answered_epoch:

@@ -13,16 +13,15 @@ member withdraws the evidence (`Record.clear_exit`).
 
 from __future__ import annotations
 
-from typing import Protocol
-
-from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
-from zephyr.gossip.outbox import GOSSIP_FANOUT, Outbox
-from zephyr.gossip.table import Record, Table
-from zephyr.gossip.timers import Timers
+from zephyr.gossip.local import Context
+from zephyr.gossip.outbox import GOSSIP_FANOUT
+from zephyr.gossip.pings import Pings
+from zephyr.gossip.table import Record
+from zephyr.gossip.verdicts import Verdicts
 from zephyr.protocol.events import PeerDisconnected, PeerRefused, SendBroadcasts
 from zephyr.protocol.gossip import Exit
-from zephyr.protocol.model import Instant, Member, NodeId
+from zephyr.protocol.model import Instant, NodeId
 
 FULL_MESH_MEMBERS_MAX = 64
 """Up to this many members, each member has a connection to each other one (`zephyr.peer.tcp`)."""
@@ -44,35 +43,19 @@ EXIT_PING_REMEMBERED_S = 5.0
 """Time for which a late answer to an exit ping still counts, because it withdraws an accusation."""
 
 
-class FailureDetector(Protocol):
-    """The part of `zephyr.gossip.swim.Swim` that exit evidence uses."""
-
-    member: Member
-    health: int
-    is_leaving: bool
-
-    def ping(self, record: Record) -> int:
-        """Ping a member, and return the sequence of the ping."""
-
-    def accuse(self, record: Record, now: Instant) -> None:
-        """Suspect a member in the name of this node."""
-
-    def suspicion_due(self, record: Record, now: Instant) -> None:
-        """Call a suspect dead, unless it refuted or got more time."""
-
-
 class Exits:
     """The evidence that this node collects, and the testimony of other witnesses. Each `Record` keeps its own."""
 
-    def __init__(
-        self, detector: FailureDetector, settings: Settings, table: Table, timers: Timers, outbox: Outbox
-    ) -> None:
-        self._detector = detector
-        self._settings = settings
-        self._table = table
-        self._timers = timers
-        self._outbox = outbox
-        self._pings: dict[int, NodeId] = {}
+    def __init__(self, context: Context, pings: Pings, verdicts: Verdicts) -> None:
+        self._pings = pings
+        self._verdicts = verdicts
+        self._own = context.own
+        self._health = context.health
+        self._settings = context.settings
+        self._table = context.table
+        self._timers = context.timers
+        self._outbox = context.outbox
+        self._open: dict[int, NodeId] = {}
         """Pings that check for an exit: sequence -> member."""
 
     def on_disconnected(self, event: PeerDisconnected, now: Instant) -> None:
@@ -98,10 +81,10 @@ class Exits:
     def _check(self, record: Record, now: Instant) -> None:
         if record.live_index < 0 or record.exit_sequence or now.monotonic_s < record.refusals_ignored_until_s:
             return
-        record.exit_sequence = sequence = self._detector.ping(record)
-        self._pings[sequence] = record.member.id
+        record.exit_sequence = sequence = self._pings.ping(record)
+        self._open[sequence] = record.member.id
         # A node that reads late waits longer, because it would otherwise take its own delay for silence.
-        wait_s = max(EXIT_UNANSWERED_MIN_S, EXIT_ROUND_TRIPS * record.rtt_s) * (1 + self._detector.health)
+        wait_s = max(EXIT_UNANSWERED_MIN_S, EXIT_ROUND_TRIPS * record.rtt_s) * (1 + self._health.score)
         self._timers.at(now.monotonic_s + wait_s, self._ping_due, (record, sequence))
         self._timers.at(now.monotonic_s + EXIT_PING_REMEMBERED_S, self._ping_over, sequence)
 
@@ -112,13 +95,13 @@ class Exits:
             self._weigh(record, now)
 
     def _ping_over(self, sequence: int, _now: Instant) -> None:
-        self._pings.pop(sequence, None)
+        self._open.pop(sequence, None)
 
     def on_ack(self, sequence: int, sender: NodeId, now: Instant) -> None:
         """Withdraw the evidence against a member that answered a ping of this module."""
-        if self._pings.get(sequence) != sender:
+        if self._open.get(sequence) != sender:
             return
-        del self._pings[sequence]
+        del self._open[sequence]
         record = self._table.members.get(sender)
         if record is not None:
             record.clear_exit()
@@ -130,8 +113,8 @@ class Exits:
         This node then reports the exit and suspects the member. The suspicion ends soon if another member saw the exit
         too, or if no other member could have seen it.
         """
-        me, member = self._detector.member.id, record.member
-        if not record.has_exited_from_here or record.live_index < 0 or self._detector.is_leaving:
+        me, member = self._own.member.id, record.member
+        if not record.has_exited_from_here or record.live_index < 0 or self._own.is_leaving:
             return
         self._drop_old_testimony(record, now)
         if me not in record.exit_observers:
@@ -143,13 +126,13 @@ class Exits:
             for other in self._table.some(GOSSIP_FANOUT, member.id):
                 self._outbox.send(other.member.gossip, [encoded])
             self._pass_on(message, now)
-            self._detector.accuse(record, now)
+            self._verdicts.accuse(record, now)
         suspicion = record.suspicion
         if suspicion is None or suspicion.exit_deadline_s is not None:
             return
         if len(record.exit_observers) > 1 or not self._has_other_witness(record):
-            suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._detector.health)
-            self._timers.at(suspicion.deadline_s, self._detector.suspicion_due, record)
+            suspicion.exit_deadline_s = now.monotonic_s + self._settings.exit_suspicion * (1 + self._health.score)
+            self._timers.at(suspicion.deadline_s, self._verdicts.suspicion_due, record)
 
     def _has_other_witness(self, record: Record) -> bool:
         """Return whether another live member could have seen the exit.
@@ -160,7 +143,7 @@ class Exits:
 
     def _drop_old_testimony(self, record: Record, now: Instant) -> None:
         if now.monotonic_s > record.exit_testimony_s + EXIT_TESTIMONY_S:
-            me = self._detector.member.id
+            me = self._own.member.id
             record.exit_observers = tuple(observer for observer in record.exit_observers if observer == me)
 
     def on_testimony(self, message: Exit, now: Instant) -> None:

@@ -10,6 +10,7 @@ The parts of the machine put their effects here, and the machine returns them to
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from math import inf
 
@@ -20,6 +21,7 @@ from zephyr.gossip.table import Table
 from zephyr.gossip.timers import Timers
 from zephyr.protocol.events import Effect, Note, OpenStream, SendBroadcasts, SendDatagram
 from zephyr.protocol.gossip import Packet
+from zephyr.protocol.identity import Identity
 from zephyr.protocol.model import Address, Instant, NodeId, TimelineEntry
 
 GOSSIP_FANOUT = 3
@@ -43,7 +45,8 @@ class Outbox:
         self.effects: list[Effect] = []
         self.streams: dict[int, Callable[[Packet | None, Instant], None]] = {}
         """Open streams that this node started -> the function that gets the answer, or None."""
-        self.refused_stream_count = 0
+        self.overflows: Counter[str] = Counter()
+        """Items that a limit of gossip turned away, by the name of the limit."""
         self.broadcasts = Broadcasts()
         self.stranger_room_bytes = 0
         """Room left for answers to the packet that is being handled, if its sender is unknown."""
@@ -53,7 +56,8 @@ class Outbox:
         """Whether packets are encrypted. Then every sender is known, and its address is not forged."""
         self._pace = GOSSIP_PACES[settings.gossip_profile]
         self._room_bytes = packet_room_bytes(settings.cluster, me)
-        self.plain_overhead_bytes = plain_overhead_bytes(settings.cluster, me)
+        self._names = settings.cluster, me
+        self.set_identity(Identity())
         self._table = table
         self._timers = timers
         self._sync = sync
@@ -62,6 +66,10 @@ class Outbox:
         self._sequence = 0
         self._gossip_armed = False
         self._crowd_sync_s = -inf
+
+    def set_identity(self, identity: Identity) -> None:
+        """Account for the cluster ids in each packet."""
+        self._plain_overhead_bytes = plain_overhead_bytes(*self._names, identity)
 
     def flush(self) -> list[Effect]:
         """Return the effects since the last call."""
@@ -100,7 +108,7 @@ class Outbox:
         if self.has_keys or (record is not None and record.member.epoch == packet.epoch):
             self.send(source, messages, with_broadcasts=with_broadcasts and source == home)
             return
-        size_bytes = self.plain_overhead_bytes
+        size_bytes = self._plain_overhead_bytes
         fitting = []
         for message in messages:
             if size_bytes + len(message) <= self.stranger_room_bytes:
@@ -149,7 +157,7 @@ class Outbox:
         if timeout_s <= 0:
             return False
         if len(self.streams) >= STREAMS_MAX:
-            self.refused_stream_count += 1
+            self.overflows["streams"] += 1
             return False
         stream_id = self.next_sequence()
         self.streams[stream_id] = done

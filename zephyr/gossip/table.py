@@ -1,7 +1,7 @@
 """The members that this node knows, and the order in which it probes them.
 
 The table holds one record for each other member. It chooses members at random, or round robin with the silent ones
-first. `zephyr.gossip.swim` decides what a record says.
+first. `zephyr.gossip.lives` and `zephyr.gossip.verdicts` decide what a record says.
 
 Invariants:
 
@@ -232,12 +232,25 @@ class Record:
 class Table:
     """Records of the other members, by id."""
 
-    __slots__ = ("_phi_size", "_probe_interval_s", "_rng", "_round", "live", "members")
+    __slots__ = (
+        "_phi_size",
+        "_probe_interval_s",
+        "_rng",
+        "_round",
+        "change_count",
+        "heard_s",
+        "live",
+        "members",
+        "payload_count",
+    )
 
     def __init__(self, rng: random.Random, probe_interval_s: float) -> None:
         self.members: dict[NodeId, Record] = {}
         self.live: list[Record] = []
         """Alive and suspected members, in no order."""
+        self.change_count = self.payload_count = 0
+        self.heard_s = -inf
+        """Monotonic seconds of the last packet from any other member."""
         self._round: list[Record] = []
         """Members still to be probed in this round. The last one is the next."""
         self._rng = rng

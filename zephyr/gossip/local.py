@@ -1,0 +1,143 @@
+"""This node as a member of gossip: what it says about itself, and how far it trusts its own timing."""
+
+from __future__ import annotations
+
+from math import inf
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from zephyr.config import GossipPace, Settings
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.outbox import Outbox
+from zephyr.gossip.table import Table
+from zephyr.gossip.timers import Timers
+from zephyr.protocol.events import (
+    LoopLagged,
+)
+from zephyr.protocol.gossip import (
+    Alive,
+    Dead,
+    Exit,
+    Packet,
+    Ping,
+    Suspect,
+)
+from zephyr.protocol.identity import Identity
+from zephyr.protocol.model import Address, Instant, Member
+
+HEALTH_MAX = 8
+"""Worst local health. It makes intervals and time-outs nine times as long."""
+LAG_UNHEALTHY_S = 0.2
+"""Event-loop lag that makes a node raise its `health` value, because it may be slow. It is a fifth of a probe
+interval."""
+EXIT_REFUTE_REST_S = 0.1
+"""Pause between two refutations of an exit. One refutation answers all members that saw this node exit at the same
+time."""
+
+
+class LocalHealth:
+    """Lifeguard's estimate of how slow this node itself may be, from 0 to `HEALTH_MAX`."""
+
+    def __init__(self, pace: GossipPace) -> None:
+        self.score = 0
+        self.lag_s = 0.0
+        """Last known lag of the event loop."""
+        self.paused_s = 0.0
+        """Total pause of this process. Phi does not count it as silence."""
+        self._lag_counted_s = -inf
+        self._pace = pace
+
+    @property
+    def probe_interval_s(self) -> float:
+        """Probe interval, stretched by the local health."""
+        return self._pace.probe_interval_s * (1 + self.score)
+
+    def change(self, delta: int) -> None:
+        """Add to the score, within its range."""
+        self.score = min(HEALTH_MAX, max(0, self.score + delta))
+
+    def on_lag(self, event: LoopLagged, now: Instant) -> None:
+        """Count a long lag of the event loop, at most once in a probe interval."""
+        self.lag_s = event.lag_s
+        if event.lag_s >= LAG_UNHEALTHY_S and now.monotonic_s >= self._lag_counted_s + self._pace.probe_interval_s:
+            self._lag_counted_s = now.monotonic_s
+            self.change(1)
+
+
+class LocalMember:
+    """This node's announcement, and its refutations of what others say about it."""
+
+    def __init__(self, member: Member, health: LocalHealth, table: Table, outbox: Outbox) -> None:
+        self.member = member
+        self.incarnation = 0
+        self.identity = Identity()
+        self.is_leaving = False
+        self.alive_message = encode_message(Alive(member, 0))
+        self.refutation_count = 0
+        self._exit_refuted_s = -inf
+        self._health = health
+        self._table = table
+        self._outbox = outbox
+
+    def renew(self, member: Member, incarnation: int, now: Instant) -> None:
+        """Announce new data of this node, with an epoch or incarnation that overrides earlier statements."""
+        self.member = member
+        self.incarnation = incarnation
+        self._table.change_count += 1
+        self.alive_message = encode_message(Alive(member, incarnation))
+        if not self.is_leaving:
+            self._outbox.spread(member.id, self.alive_message, now, at_once=True)
+
+    def outlive(self, epoch: int, now: Instant) -> None:
+        """Continue as a later life than that of `epoch`."""
+        self.renew(replace(self.member, epoch=epoch + 1), 0, now)
+
+    def repeat_refutation(self, message: Suspect | Dead, packet: Packet | None, source: Address) -> bool:
+        """Answer an accusation that this node has already refuted, and return whether it was one.
+
+        The sender gets the refutation again, because the first one may have been lost.
+        """
+        if message.epoch != self.member.epoch or message.incarnation >= self.incarnation:
+            return False
+        if packet is not None and source and not self.is_leaving:
+            self._outbox.answer(packet, source, [self.alive_message])
+        return True
+
+    def refute(self, epoch: int, incarnation: int, accusation: str, now: Instant, packet: Packet | None = None) -> None:
+        """Refute an accusation by raising the incarnation.
+
+        An accusation against a later life that arrives with a ping to this socket is about this process. The process
+        restarted with its clock set back. In an encrypted cluster, the members do not even hear such a process until
+        its epoch is above that of the former life.
+        """
+        if self.is_leaving:
+            return
+        if epoch > self.member.epoch and packet is not None:
+            if any(type(message) is Ping and message.target == self.member.id for message in packet.messages):
+                self.outlive(epoch, now)
+            return
+        if epoch != self.member.epoch:
+            return
+        self.refutation_count += 1
+        self._health.change(1)
+        self.renew(self.member, incarnation + 1, now)
+        self._outbox.note(now, "refuted", self.member.id, f"was {accusation}; incarnation {self.incarnation}")
+
+    def refute_exit(self, message: Exit, now: Instant) -> None:
+        """Refute the testimony that this process has exited."""
+        if now.monotonic_s >= self._exit_refuted_s + EXIT_REFUTE_REST_S:
+            self._exit_refuted_s = now.monotonic_s
+            self.refute(message.epoch, self.incarnation, f"seen to exit by {message.observer}", now)
+
+
+class Context(NamedTuple):
+    """What all parts of the gossip machine work on."""
+
+    settings: Settings
+    pace: GossipPace
+    own: LocalMember
+    health: LocalHealth
+    table: Table
+    timers: Timers
+    outbox: Outbox

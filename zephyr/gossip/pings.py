@@ -1,0 +1,136 @@
+"""Pings and acks, and the payloads that acks carry for membership. An unanswered ping means nothing here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from math import inf
+
+from zephyr.gossip.codec import encode_message
+from zephyr.gossip.duplicates import Duplicates
+from zephyr.gossip.local import Context
+from zephyr.gossip.table import Record
+from zephyr.protocol.gossip import (
+    Ack,
+    Packet,
+    Ping,
+)
+from zephyr.protocol.model import Address, Instant, NodeId
+
+HELPERS = 3
+"""Members that a node asks to ping a silent member on its behalf (k in the paper)."""
+PING_ALL_MAX = 200
+"""Limit of members that `ping_all` asks. The largest ring has as many."""
+OPEN_PINGS_MAX = 4 * PING_ALL_MAX
+"""Limit of unanswered pings that are kept from earlier calls of `ping_all`."""
+PING_ALL_STREAMS_MAX = 32
+"""`ping_all` opens no more streams when this many are open, because probes need some."""
+
+
+class Pings:
+    """Sends and answers pings."""
+
+    def __init__(self, context: Context, duplicates: Duplicates) -> None:
+        self.payload = b""
+        self._pinged_all: dict[int, tuple[NodeId, float]] = {}
+        """Open pings of `ping_all`: sequence -> (member, monotonic seconds of the ping)."""
+        self._pace = context.pace
+        self._own = context.own
+        self._health = context.health
+        self._table = context.table
+        self._outbox = context.outbox
+        self._duplicates = duplicates
+
+    def ping(self, target: Record) -> int:
+        """Ping a member, and return the sequence of the ping."""
+        sequence = self._outbox.next_sequence()
+        self._outbox.send(target.member.gossip, self.messages(target, sequence))
+        return sequence
+
+    def messages(self, target: Record, sequence: int) -> list[bytes]:
+        """Return the messages of a ping: the question, and the accusation against the member, if there is one."""
+        return [encode_message(Ping(sequence, target.member.id)), *self._accusations(target)]
+
+    def _accusations(self, record: Record) -> list[bytes]:
+        """Return the accusation that pings and acks to a member carry, so that it can refute (the buddy system)."""
+        return [] if record.state == "alive" else [record.accusation(self._own.member.id)]
+
+    def on_ping(self, message: Ping, packet: Packet, source: Address, now: Instant) -> None:
+        """Answer a ping, and add the accusation against the sender, if there is one."""
+        if message.target != self._own.member.id or not source:
+            return
+        record = self._table.members.get(packet.sender)
+        if record is None or record.member.epoch != packet.epoch:  # An unknown sender: a longer answer might not fit.
+            answer = [encode_message(Ack(message.sequence, b"", 0))]
+            if record is not None and record.member.epoch > packet.epoch:
+                answer.append(record.alive())
+                self._duplicates.report(source, now)
+            self._outbox.answer(packet, source, answer)
+            return
+        answer = [self.ack(message.sequence)]
+        answer += self._accusations(record)
+        self._outbox.send(source, answer, with_broadcasts=source == record.member.gossip)
+
+    def ack(self, sequence: int) -> bytes:
+        """Return this node's answer to a ping."""
+        return encode_message(Ack(sequence, self.payload, int(self._health.lag_s * 1000)))
+
+    def ping_all(self, now: Instant, *, silent: Iterable[NodeId] = ()) -> None:
+        """Ping up to `PING_ALL_MAX` members at once, to learn which of them answer and which ring they have.
+
+        Members with blocked UDP are pinged by TCP too. `silent` names dead members, which get one more ping by UDP and
+        TCP.
+        """
+        for expired in list(self._pinged_all)[:-OPEN_PINGS_MAX]:
+            del self._pinged_all[expired]
+        for node_id in silent:
+            if (dead := self._table.members.get(node_id)) is not None:
+                ping = self.messages(dead, self._outbox.next_sequence())
+                self._outbox.send(dead.member.gossip, ping, with_broadcasts=False)
+                if len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
+                    self._outbox.open_stream(dead.member.gossip, ping, self._pace.probe_interval_s, self.on_heartbeat)
+        for record in self._table.some(PING_ALL_MAX):
+            sequence = self._outbox.next_sequence()
+            ping = self.messages(record, sequence)
+            self._pinged_all[sequence] = (record.member.id, now.monotonic_s)
+            self._outbox.send(record.member.gossip, ping)
+            if record.is_udp_blocked and len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
+                done = partial(self._on_ping_all_stream, sequence)
+                self._outbox.open_stream(record.member.gossip, ping, self._pace.probe_interval_s, done)
+
+    def request_heartbeat(self, now: Instant) -> None:
+        """Ping all members, and a few of them by TCP too, to find out whether any member answers at all.
+
+        `Table.heard_s` shows the result.
+        """
+        for record in self._table.some(HELPERS):
+            ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
+            self._outbox.open_stream(record.member.gossip, [ping], self._pace.probe_interval_s, self.on_heartbeat)
+        self.ping_all(now)
+
+    def _on_ping_all_stream(self, sequence: int, packet: Packet | None, now: Instant) -> None:
+        self.on_heartbeat(packet, now)
+        if packet is not None:
+            for message in packet.messages:
+                if type(message) is Ack and message.sequence == sequence:
+                    self.on_ack(message, packet)
+
+    def on_ack(self, message: Ack, packet: Packet) -> None:
+        """Take an ack, if it answers a ping of `ping_all`."""
+        node_id, sent_s = self._pinged_all.pop(message.sequence, ("", -inf))
+        if node_id == packet.sender and node_id in self._table.members:
+            self.record_payload(self._table.members[node_id], message, packet.epoch, sent_s)
+
+    def on_heartbeat(self, packet: Packet | None, now: Instant) -> None:
+        """Note that the sender of a stream packet was heard."""
+        record = self._table.members.get(packet.sender) if packet is not None else None
+        if packet is not None and record is not None:
+            self._table.heard_s = now.monotonic_s
+            if record.member.epoch == packet.epoch:
+                record.heard_s = now.monotonic_s
+
+    def record_payload(self, record: Record, message: Ack, epoch: int, sent_s: float) -> None:
+        """Record the payload of a member's ack. `epoch` is that of the answering life."""
+        if epoch == record.member.epoch and sent_s > record.payload_s:
+            record.payload, record.payload_s = message.payload, sent_s
+            self._table.payload_count += 1

@@ -1,0 +1,53 @@
+"""Members whose release does not know the cluster's version."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from zephyr.gossip.local import Context
+from zephyr.gossip.table import Record
+from zephyr.protocol.gossip import (
+    Alive,
+    Packet,
+    Sync,
+)
+from zephyr.protocol.identity import Identity
+
+
+class Versions:
+    """Decides whether to ignore such members, or to speak their version."""
+
+    def __init__(self, context: Context) -> None:
+        self._outdated: tuple[int, list[Record]] = (-1, [])
+        """The members that know only version 1, and the table's `change_count` when they were listed."""
+        self._own = context.own
+        self._table = context.table
+
+    def packet_identity(self) -> Identity:
+        """Return the identity for the envelope. Its version is 1 while an admitted member reads nothing newer."""
+        if not self._own.identity.admits_version_1:
+            return self._own.identity
+        if self._outdated[0] != self._table.change_count:
+            records = self._table.members.values()
+            self._outdated = self._table.change_count, [record for record in records if record.member.version_max == 1]
+        for record in self._outdated[1]:
+            # A dead one that was heard last needs an accusation that it can read, so that it can refute.
+            if record.live_index >= 0 or record.since_s < record.heard_s == self._table.heard_s:
+                return replace(self._own.identity, version=1)
+        return self._own.identity
+
+    def is_from_outdated(self, packet: Packet) -> bool:
+        """Return whether the sender cannot read this cluster's packets. It would accuse every member."""
+        if packet.cluster_ids:
+            return False
+        record = self._table.members.get(packet.sender)
+        described = [record.member] if record is not None else []
+        for message in packet.messages:
+            if type(message) is Alive:
+                described.append(message.member)
+            elif type(message) is Sync and message.entries:
+                described.append(message.entries[0].member)
+        life = packet.sender, packet.epoch
+        return any(
+            (item.id, item.epoch) == life and item.version_max < self._own.identity.version_min for item in described
+        )
