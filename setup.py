@@ -29,6 +29,7 @@ INTERPRETED = {
     # It reads annotations at run time.
     "zephyr/gossip/codec.py",
     # These only do I/O.
+    "zephyr/gossip/endpoint.py", "zephyr/gossip/names.py", "zephyr/gossip/streams.py", "zephyr/gossip/transport.py",
     "zephyr/gossip/udp.py",
 }  # fmt: skip
 

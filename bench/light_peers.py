@@ -19,9 +19,10 @@ from typing import Any
 import uvloop
 
 from zephyr.config import Settings
+from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import Swim
-from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.transport import GossipTransport
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import (

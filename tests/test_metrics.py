@@ -16,7 +16,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from zephyr.config import Settings
-from zephyr.gossip.udp import GossipCounters
+from zephyr.gossip.endpoint import GossipCounters
 from zephyr.node import Node
 from zephyr.peer.connection import PeerCounters
 from zephyr.protocol.events import Started, TimerFired

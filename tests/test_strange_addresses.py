@@ -9,8 +9,9 @@ from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
+from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.transport import GossipTransport
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import OpenStream, SendDatagram

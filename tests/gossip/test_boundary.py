@@ -10,9 +10,10 @@ from hypothesis import strategies as st
 
 from zephyr.config import Settings
 from zephyr.gossip.codec import encode_message
+from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import MAGIC, PACKET_BYTES_MAX, SCHEMA_VERSION, Envelope
 from zephyr.gossip.swim import Swim
-from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.transport import GossipTransport
 from zephyr.protocol.gossip import Alive, Dead, Left, Nack, Suspect
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Instant, Member

@@ -68,6 +68,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "gossip.dns": ("system.dns",),
     "gossip.messages": ("protocol.gossip",),
     "gossip.swim": ("gossip.local", "gossip.pings", "gossip.probes", "gossip.verdicts", "gossip.push_pull"),
+    "gossip.udp": ("gossip.transport", "gossip.endpoint", "gossip.names", "gossip.streams"),
     "gossip.wire": ("gossip.envelope", "gossip.codec", "gossip.replay", "protocol.keyring", "protocol.gossip"),
     "limits": ("protocol.limits",),
     "log": ("telemetry.log",),

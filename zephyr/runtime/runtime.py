@@ -31,8 +31,9 @@ from zephyr.config import Settings
 from zephyr.errors import EXIT_CONFIG, ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.etcd.registration import Keyspace
+from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import Envelope
-from zephyr.gossip.udp import GossipHost, GossipTransport
+from zephyr.gossip.transport import GossipTransport
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S
 from zephyr.node import Node
 from zephyr.peer.connection import HELLO_TIMEOUT_S, PeerHost

@@ -1,0 +1,118 @@
+"""What gossip's datagrams and streams share: the envelope, the way to the core, and the counters."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections import Counter
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from typing import Any
+
+from msgspec import Struct, field
+
+from zephyr.errors import WireError
+from zephyr.gossip.codec import MESSAGE_NAMES, message_name
+from zephyr.gossip.envelope import Envelope
+from zephyr.protocol.events import (
+    DatagramReceived,
+    Event,
+    ForeignRefused,
+)
+from zephyr.protocol.gossip import Packet
+from zephyr.protocol.identity import ForeignClusterError
+from zephyr.protocol.model import Address
+from zephyr.system.dns import Resolver
+from zephyr.system.tasks import Tasks, spawn
+
+
+class GossipHost(Struct, frozen=True):
+    """Functions of the surrounding program that the transport calls. Neither may block or raise."""
+
+    dispatch: Callable[[Event], None]
+    epoch: Callable[[], int]
+    """Returns the boot epoch of this node."""
+
+
+class GossipCounters(Struct):
+    """Running totals since the start, for metrics.
+
+    A transport is udp, tcp or peer; a direction is sent or received.
+    """
+
+    packets: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Packets by (transport, direction). Received ones count whether they are valid or not."""
+    bytes: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Bytes of these packets."""
+    messages: Counter[tuple[str, str]] = field(default_factory=Counter)
+    """Messages by (type, direction), of valid packets only."""
+    drops: Counter[str] = field(default_factory=Counter)
+    """Received packets that were refused, by `WireError.cause`."""
+    send_errors: Counter[str] = field(default_factory=Counter)
+    """Packets that could not be sent, by cause: the system's name of the error (EPERM, ENETUNREACH, ...), oversized,
+    no-address or waiting. No-address: the destination is not an address, or its name has none. Waiting: too many
+    packets wait for the name."""
+    streams: Counter[str] = field(default_factory=Counter)
+    """Streams by result: opened and answered (this node's), served (other nodes'), refused (too many of either), late
+    (closed because they took too long)."""
+
+    def metrics(self) -> dict[str, Mapping[Any, int]]:
+        """Return these counts by metric, then by label."""
+        return {
+            "zephyr_gossip_messages": self.messages,
+            "zephyr_gossip_dropped_packets": self.drops,
+            "zephyr_gossip_send_errors": self.send_errors,
+            "zephyr_gossip_streams": self.streams,
+        }
+
+
+class Endpoint:
+    """Opens and counts the packets of one node, and owns the tasks that carry them."""
+
+    loop: asyncio.AbstractEventLoop
+
+    def __init__(self, envelope: Envelope, host: GossipHost, resolver: Resolver) -> None:
+        self.envelope = envelope
+        self.host = host
+        self.resolver = resolver
+        self.counters = GossipCounters()
+        self.families: set[socket.AddressFamily] = set()
+        """Address families that this node can send datagrams to."""
+        self.tasks: Tasks = set()
+        self.stopping = False
+
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a task that is cancelled when the transport closes."""
+        return spawn(self.loop, work, self.tasks)
+
+    def receive(self, packet: bytes, transport: str, source: Address) -> None:
+        """Open a datagram or a broadcast, and dispatch it if it is valid."""
+        try:
+            content = self.opened(packet, transport)
+        except WireError as error:
+            self.drop(error, source)
+        else:
+            self.host.dispatch(DatagramReceived(source, content))
+
+    def opened(self, packet: bytes, transport: str, *, is_stream: bool = False) -> Packet:
+        """Open and count a received packet. Raises WireError."""
+        counters = self.counters
+        counters.packets[transport, "received"] += 1
+        counters.bytes[transport, "received"] += len(packet)
+        content = self.envelope.open_stream(packet) if is_stream else self.envelope.open(packet)
+        for message in content.messages:
+            counters.messages[MESSAGE_NAMES[type(message)], "received"] += 1
+        return content
+
+    def drop(self, error: WireError, source: Address) -> None:
+        """Count a refused packet."""
+        self.counters.drops[error.cause] += 1
+        if isinstance(error, ForeignClusterError) and error.cause == "foreign-id":
+            self.host.dispatch(ForeignRefused(error.sender, source, error.cluster_id))
+
+    def count_sent(self, transport: str, messages: Sequence[bytes], packet: bytes) -> None:
+        """Count a packet that the network has accepted."""
+        counters = self.counters
+        counters.packets[transport, "sent"] += 1
+        counters.bytes[transport, "sent"] += len(packet)
+        for message in messages:
+            counters.messages[message_name(message), "sent"] += 1
