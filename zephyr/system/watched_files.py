@@ -1,0 +1,103 @@
+"""Settings that live in files and may change while the node runs: keys, tokens and certificates.
+
+The files are polled by path and compared by content. That works for editors, renames, Kubernetes' symlink swaps and
+network file systems alike. A change counts once two reads in a row agree, so that a file is not taken half-written.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Generic, TypeVar
+
+import structlog
+
+from zephyr.errors import ConfigError
+from zephyr.system.errors import error_name
+from zephyr.system.tasks import in_thread
+from zephyr.text.readers import FILE_BYTES_MAX
+
+POLL_INTERVAL_S = 1.0
+SETTLE_S = 0.1
+"""Time between the two reads of a change."""
+
+_T = TypeVar("_T")
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+class WatchedFiles(Generic[_T]):
+    """The last valid value of one or more files that belong together."""
+
+    def __init__(self, flag: str, paths: Sequence[str], parse: Callable[..., _T]) -> None:
+        """Read the files. Raises ConfigError.
+
+        `parse` gets the bytes of each file, and runs in a thread for reloads. It raises ConfigError or ValueError with
+        a message that shows no secret.
+        """
+        self.flag = flag
+        self.problem = ""
+        """Why the current files are not in use, in one line. Empty if they are."""
+        self._paths = paths
+        self._parse = parse
+        self._reload_wanted = asyncio.Event()
+        self._contents = self._read()
+        self.value = self._parsed(self._contents)
+        self._is_polled = all(Path(path).is_file() for path in paths)  # A pipe can be read only once.
+
+    def reload(self) -> None:
+        """Read the files now and report the result, even if they are unchanged. This is for SIGHUP."""
+        self._reload_wanted.set()
+
+    async def watch(self, on_change: Callable[[_T], None], event: str = "reload") -> None:
+        """Call `on_change` with each new value, until cancelled. Unusable files are logged once, as `event`."""
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(POLL_INTERVAL_S if self._is_polled else None):
+                    await self._reload_wanted.wait()
+            if not await self._read_change():
+                continue
+            try:
+                self.value = await in_thread(lambda: self._parsed(self._contents))
+            except ConfigError as error:
+                self.problem = str(error)
+                log.error(event, detail=self.problem)  # noqa: TRY400  # the message says it all
+            else:
+                self.problem = ""
+                on_change(self.value)
+
+    async def _read_change(self) -> bool:
+        """Read the files, and return whether there is something to parse."""
+        is_forced = self._reload_wanted.is_set()
+        self._reload_wanted.clear()
+        contents = await in_thread(self._read)
+        if not is_forced:
+            if contents == self._contents:
+                return False
+            await asyncio.sleep(SETTLE_S)
+            if contents != await in_thread(self._read):
+                return False
+        self._contents = contents
+        return True
+
+    def _read(self) -> list[bytes] | str:
+        """Return the contents, or why they cannot be read."""
+        contents = []
+        for path in self._paths:
+            try:
+                with Path(path).open("rb") as file:
+                    contents.append(file.read(FILE_BYTES_MAX + 1))
+            except (OSError, ValueError) as error:
+                return f"cannot read {path}: {error_name(error)}"
+            if len(contents[-1]) > FILE_BYTES_MAX:
+                return f"cannot read {path}: it is longer than {FILE_BYTES_MAX} bytes"
+        return contents
+
+    def _parsed(self, contents: list[bytes] | str) -> _T:
+        if isinstance(contents, str):
+            raise ConfigError(f"{self.flag}: {contents}")
+        try:
+            return self._parse(*contents)
+        except (ConfigError, ValueError) as error:
+            raise ConfigError(f"{self.flag}: {', '.join(self._paths)}: {error}") from None
