@@ -19,7 +19,7 @@ from pathlib import Path
 import click
 
 from zephyr import __version__
-from zephyr.cli import client, faults, health, operators, values
+from zephyr.cli import faults, health, members, operators, ring, values
 from zephyr.cli.chaos import chaos
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
@@ -163,7 +163,7 @@ def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
 
 for command in (
     values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush,
-    values.explain, client.members, client.ring, health.health, operators.views, operators.evict, operators.drain,
+    values.explain, members.members, ring.ring, health.health, operators.views, operators.evict, operators.drain,
     operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip
     zephyr.add_command(command)

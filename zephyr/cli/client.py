@@ -1,4 +1,4 @@
-"""Requests of commands to a running cluster, over its HTTP API, and the commands that show members and owners.
+"""Requests of commands to a running cluster, over its HTTP API.
 
 `ask` tries one node after the other, and turns an answer into an exit code. Functions import slow modules only when
 they need them, because scripts run `zephyr get` in loops.
@@ -15,20 +15,16 @@ from urllib.parse import quote, unquote, urlencode, urlsplit
 
 import click
 
-from zephyr.cli.keys import key_argument, reprinted
 from zephyr.cli.lists import ListOption
-from zephyr.cli.options import WholeNumber, seconds
+from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_ERROR,
     EXIT_NOT_FOUND,
     EXIT_TIME_OUT,
-    EXIT_UNHEALTHY,
     EXIT_UNREACHABLE,
     EXIT_USAGE,
     CommandError,
     output_option,
-    print_json,
-    print_table,
 )
 from zephyr.cli.urls import bad_url, urls_of
 from zephyr.text.redact import redact_url
@@ -39,10 +35,6 @@ EXIT_OF_STATUS = {404: EXIT_NOT_FOUND, 503: EXIT_TIME_OUT, 504: EXIT_TIME_OUT}
 """Exit codes of some HTTP statuses. Other errors have `EXIT_ERROR`."""
 SAFE_METHODS = frozenset({"GET", "HEAD"})
 """Methods that may be sent to another node after a node gave no answer."""
-CATCH_UP_TIMEOUT_S = 1.0
-"""Longest wait for each member that is asked for its missing slots. This machine may not reach all members."""
-CATCH_UP_ASKED_MAX = 64
-"""Limit of members that are asked at the same time."""
 DURATION_MAX_S = 3600.0
 """Longest duration that an option accepts."""
 SILENCE_MAX_S = 45.0
@@ -261,135 +253,6 @@ def quoted(key: bytes) -> str:
 def query_of(pairs: Iterable[tuple[str, str | int | None]]) -> str:
     """Encode the parameters that are not None. A space becomes %20, because older nodes take `+` literally."""
     return urlencode([(name, os.fsencode(str(value))) for name, value in pairs if value is not None], quote_via=quote)
-
-
-@click.command()
-@client_options
-def members(urls: list[str], timeout_s: float, output: str) -> int:
-    """List the members as one node sees them, with the slots that each still has to fetch.
-
-    The exit code is 5 when gossip and etcd disagree.
-    """
-    document = document_of(ask(urls, timeout_s, "GET", "/debug/views"), "members", "disagreements")
-    rows = document["members"]
-    for row, copying in zip(rows, _copying(rows, min(timeout_s, CATCH_UP_TIMEOUT_S)), strict=True):
-        row.update(copying)
-    if output == "json":
-        print_json(document)
-    else:
-        columns = ("id", "state", "in ring", "routable", "http", "verdict", "reason")
-        table = [[row.get(name.replace(" ", "_")) for name in columns] for row in rows]
-        for cells, row in zip(table, rows, strict=True):
-            cells[1] = _state_cell(row)
-            cells.insert(2, _sync_cell(row["slots_pending"], row["copied_in_s"]))
-        print_table((*columns[:2], "in sync", *columns[2:]), table)
-    check_agreement(document)
-    return 0
-
-
-def _copying(rows: Sequence[Mapping[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
-    """Ask each member how many slots it still has to fetch, and how long that will take. None: no answer."""
-    from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415  # slow
-
-    def ask_one(row: Mapping[str, Any]) -> dict[str, Any]:
-        info: dict[str, Any] = {}
-        if row.get("routable") and row.get("http"):
-            with contextlib.suppress(CommandError):
-                info = document_of(_ask_one(row["http"], timeout_s, "GET", "/info", body=None, headers={}))
-        return {name: info.get(name) for name in ("slots_pending", "copied_in_s")}
-
-    with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:
-        return list(pool.map(ask_one, rows))
-
-
-def _state_cell(row: Mapping[str, Any]) -> str | None:
-    """Return the state that a member announced, unless gossip knows that the member is gone."""
-    gossip = row.get("gossip", {}).get("state")
-    return gossip if gossip in ("dead", "left") else row.get("state")
-
-
-def _sync_cell(slots_pending: int | None, copied_in_s: float | None) -> str | None:
-    if slots_pending is None:
-        return None
-    estimate = "" if copied_in_s is None else f", about {copied_in_s:.0f} s"
-    return f"{slots_pending} slots to fetch{estimate}" if slots_pending else "yes"
-
-
-def check_agreement(views: Mapping[str, Any]) -> None:
-    """Raise CommandError with exit code 5 when gossip and etcd disagree."""
-    if views["disagreements"]:
-        raise CommandError(f"gossip and etcd disagree about {views['disagreements']} of the members", EXIT_UNHEALTHY)
-
-
-@click.group(no_args_is_help=False)
-def ring() -> None:
-    """Show which members own which keys."""
-
-
-@ring.command("show")
-@client_options
-def ring_show(urls: list[str], timeout_s: float, output: str) -> None:
-    """List the owners with their shares of primary replicas and of all replicas."""
-    document = document_of(ask(urls, timeout_s, "GET", "/debug/ring"), "owners")
-    if output == "json":
-        print_json(document)
-        return
-    rows = [
-        (row["id"], f"{row['share']:.4f}", f"{row['replica_share']:.4f}", row["tokens"]) for row in document["owners"]
-    ]
-    print_table(("id", "share", "replica share", "tokens"), rows)
-
-
-@ring.command("plan")
-@click.option("--add", "added", type=WholeNumber(min=1), metavar="NUMBER", help="Number of members that join.")
-@click.option(
-    "--remove", "removed", multiple=True, metavar="ID", help="Member that leaves. This option can be repeated."
-)
-@client_options
-def ring_plan(*, added: int | None, removed: tuple[str, ...], urls: list[str], timeout_s: float, output: str) -> None:
-    """Show which slots would move if members joined or left. This is a dry run."""
-    pairs = [("remove", item) for item in removed] + ([("add", str(added))] if added is not None else [])
-    if not pairs:
-        raise CommandError("set the change to plan: --add NUMBER, --remove ID, or both", EXIT_USAGE)
-    answer = ask(urls, timeout_s, "GET", f"/cluster/plan?{query_of(pairs)}")
-    document = document_of(answer, "node", "gained", "bytes_gained", "members")
-    if output == "json":
-        print_json(document)
-        return
-    columns = ("id", "slots now", "slots then", "gained", "lost", "to copy")
-    names = ("id", "slots_before", "slots_after", "gained", "lost")
-    rows = document["members"]
-    print_table(columns, [(*(row[name] for name in names), _size(row["bytes_gained"])) for row in rows])
-    size = _size(document["bytes_gained"]) or "an unknown size"
-    click.echo(
-        f"{document['gained']} copies of slots would be made, about {size} in total; {document['node']} estimates the "
-        "size from its own slots",
-        err=True,
-    )
-
-
-def _size(size_bytes: int | None) -> str | None:
-    """Write an estimated size with one digit after the point."""
-    if size_bytes is None:
-        return None
-    for unit, scale in (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)):
-        if size_bytes >= scale:
-            return f"{size_bytes / scale:.1f} {unit}"
-    return f"{size_bytes} B"
-
-
-@ring.command("owner")
-@key_argument
-@client_options
-def ring_owner(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
-    """List the owners of one key in order of preference."""
-    document = document_of(ask(urls, timeout_s, "GET", f"/debug/ring?key={quoted(key)}"), "key", "slot", "owners")
-    if output == "json":
-        print_json(document)
-    else:
-        print_table(
-            ("key", "slot", "owners"), [(reprinted(document["key"]), document["slot"], ",".join(document["owners"]))]
-        )
 
 
 def document_of(answer: Answer, *names: str) -> dict[str, Any]:

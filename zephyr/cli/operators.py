@@ -13,7 +13,8 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import ask, check_agreement, client_options, document_of, follow
+from zephyr.cli.client import ask, client_options, document_of, follow
+from zephyr.cli.members import check_agreement
 from zephyr.cli.options import seconds
 from zephyr.cli.output import (
     EXIT_NOT_FOUND,

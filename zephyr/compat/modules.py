@@ -59,6 +59,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "chaos.simulator": ("chaos.sim.simulator",),
     "chaos.watch": ("chaos.live.watch",),
     "chaos.zones": ("chaos.checks.atomicity",),
+    "cli.client": ("cli.members", "cli.ring"),
     "clock": ("system.clock",),
     "container": ("system.cgroup",),
     "demo": ("local.demo",),

@@ -1,0 +1,86 @@
+"""`zephyr health`."""
+
+from __future__ import annotations
+
+import pytest
+from stand_in import refused, run
+
+from zephyr.cli import main
+
+
+@pytest.fixture
+def first_process(monkeypatch, tmp_path):
+    """Return a function that sets the command line of the first process of this container."""
+    path = tmp_path / "cmdline"
+    monkeypatch.setattr("zephyr.cli.health.FIRST_PROCESS", path)
+    return lambda *words: path.write_text("".join(f"{word}\0" for word in words))
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "localhost", "0.0.0.0", "[::]"])
+def test_the_health_command_finds_a_node_at_any_address_it_listens_on(host, node, first_process, capfdbinary):
+    node.will_answer(200, b"ok\n")
+    assert run(capfdbinary, "health", "--http", f"{host}:{node.server.server_port}") == (0, b"ok\n", "")
+    assert node.requests[0][:2] == ("GET", "/healthz")
+
+
+@pytest.mark.parametrize("source", ["ZEPHYR_HTTP", "ZEPHYR_CONFIG"])
+def test_a_node_with_settings_from_elsewhere_is_found_by_them(source, node, first_process, monkeypatch, tmp_path):
+    path = tmp_path / "node.toml"
+    path.write_text(f"http = {node.server.server_port}")
+    monkeypatch.setenv(source, {"ZEPHYR_HTTP": node.address, "ZEPHYR_CONFIG": str(path)}[source])
+    node.will_answer(200)
+    assert main(["health"]) == 0
+
+
+def test_the_node_of_a_container_is_found_by_its_own_flags(node, first_process):
+    flags = ("--id", "n1", "--http", node.address)
+    first_process("/sbin/docker-init", "--", "/opt/zephyr/bin/python", "/opt/zephyr/bin/zephyr", "node", *flags)
+    node.will_answer(200)
+    assert main(["health"]) == 0
+
+
+def test_a_node_that_is_not_ready_is_exit_code_1_with_its_reason(node, first_process, capfdbinary):
+    node.will_answer(503, {"detail": "not in the ring yet"})
+    line = refused(run(capfdbinary, "health", "--ready", "--http", str(node.server.server_port)), 1)
+    assert line == "zephyr: not in the ring yet\n"
+    assert node.requests[0][:2] == ("GET", "/readyz")
+
+
+def test_a_node_that_does_not_answer_is_exit_code_1(nobody, first_process, capfdbinary):
+    first_process("/sbin/init")
+    refused(run(capfdbinary, "health", "--http", nobody.removeprefix("http://")), 1)
+
+
+def test_the_health_of_the_cluster_is_exit_code_0_or_1(node, first_process, capfdbinary):
+    well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "digest": "aa11", "owners": 3}}
+    port = str(node.server.server_port)
+    node.will_answer(200, well)
+    node.will_answer(200, {**well, "healthy": False, "problems": ["n3 has still to copy 40 slots"]})
+    result = run(capfdbinary, "health", "--cluster", "--http", port)
+    assert result == (0, b"healthy: ring 7 has 3 owners, and all copies are made\n", "")
+    code, out, err = run(capfdbinary, "health", "--http", port, "--cluster")
+    assert (code, out) == (1, b"n3 has still to copy 40 slots\n")
+    assert err == "zephyr: the cluster is not healthy\n"
+    assert [request[1] for request in node.requests] == ["/cluster/health"] * 2
+
+
+def test_any_node_that_answers_reports_the_health_of_the_cluster(node, nobody, first_process, monkeypatch, capfdbinary):
+    well = {"healthy": True, "problems": [], "ring": {"epoch": "7", "digest": "aa11", "owners": 3}}
+    node.will_answer(200, well)
+    node.will_answer(200, well)
+    assert run(capfdbinary, "health", "--cluster", "--url", f"{nobody},{node.url}")[0] == 0
+    monkeypatch.setenv("ZEPHYR_URL", f"{nobody},{node.url}")
+    assert run(capfdbinary, "health", "--cluster")[0] == 0
+
+
+def test_the_check_of_a_container_asks_its_own_node_whatever_zephyr_url_names(node, nobody, first_process, monkeypatch):
+    monkeypatch.setenv("ZEPHYR_URL", nobody)
+    monkeypatch.setenv("ZEPHYR_HTTP", node.address)
+    node.will_answer(200)
+    assert main(["health"]) == 0
+
+
+def test_a_cluster_with_a_name_is_the_nodes_own_setting(node, first_process, capfdbinary):
+    node.will_answer(200, b"ok\n")
+    assert run(capfdbinary, "health", "--cluster", "prod", "--http", str(node.server.server_port))[0] == 0
+    assert node.requests[0][1] == "/healthz"

@@ -1,0 +1,104 @@
+"""How keys are typed and printed in a shell."""
+
+from __future__ import annotations
+
+import io
+
+import pytest
+from stand_in import refused, run
+
+PLAIN_KEYS = ["user%3A1", "a%2Fb%40c%2B%3D%2C", "%7Bzo%C3%AB%7D"]
+AWKWARD_KEYS = ["a%20b", "a%2520b", "-a", "a%2A%3F%5B", "%27%22%5C", "%0A%1B%FF", "%C2%9B%E2%80%AE", "a%2F..%2Fb"]
+
+
+def scanned(node, capfdbinary, keys, *options):
+    node.will_answer(200, {"keys": keys, "cursor": None})
+    out = run(capfdbinary, "scan", *options)[1]
+    node.requests.clear()
+    return out
+
+
+def deleted(node):
+    return [path.removeprefix("/kv/") for method, path, *_ in node.requests if method == "DELETE"]
+
+
+def test_del_takes_the_keys_that_scan_prints(node, capfdbinary):
+    words = scanned(node, capfdbinary, PLAIN_KEYS).decode().split()
+    assert words == ["user:1", "a/b@c+=,", "{zoë}"]
+    for _ in words:
+        node.will_answer(204)
+    assert run(capfdbinary, "del", *words) == (0, b"", "")
+    assert deleted(node) == PLAIN_KEYS
+
+
+@pytest.mark.parametrize("way", ["--stdin", "--encoded", "--literal"])
+def test_any_key_gets_from_scan_to_del(way, node, capfdbinary, monkeypatch):
+    out = scanned(node, capfdbinary, AWKWARD_KEYS)
+    assert out.decode().split() == [key.replace("-", "%2D") for key in AWKWARD_KEYS]
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(out)))
+    raw = scanned(node, capfdbinary, AWKWARD_KEYS, "-0").decode(errors="surrogateescape").split("\0")[:-1]
+    for _ in AWKWARD_KEYS:
+        node.will_answer(204)
+    words = {"--stdin": [], "--encoded": out.decode().split(), "--literal": ["--", *raw]}[way]
+    assert run(capfdbinary, "del", way, *words) == (0, b"", "")
+    assert deleted(node) == AWKWARD_KEYS
+
+
+def test_del_deletes_nothing_if_an_argument_is_how_scan_prints_another_stored_key(node, capfdbinary):
+    node.will_answer(200)
+    assert "--encoded" in refused(run(capfdbinary, "del", "plain", "a%20b"), 64)
+    assert [request[:2] for request in node.requests] == [("HEAD", "/kv/a%20b")]
+    node.will_answer(404)
+    node.will_answer(204)
+    assert run(capfdbinary, "del", "a%20b")[0] == 0
+    assert deleted(node) == ["a%2520b"]
+
+
+def test_del_says_how_far_it_got(node, capfdbinary):
+    node.will_answer(204)
+    node.will_answer(503, {"detail": "no quorum"})
+    assert "b: no quorum; stopped after 1 of 3 keys" in refused(run(capfdbinary, "del", "a", "b", "c"), 4)
+
+
+def test_scan_does_not_write_a_key_with_a_null_byte_as_two(node, capfdbinary):
+    node.will_answer(200, {"keys": ["a%00b"], "cursor": None})
+    assert "a%00b" in refused(run(capfdbinary, "scan", "-0"), 1)
+
+
+def test_encoded_keys_are_printed_and_taken_on_request(node, capfdbinary):
+    assert scanned(node, capfdbinary, PLAIN_KEYS, "--encoded").decode().split() == PLAIN_KEYS
+    node.will_answer(200)
+    assert run(capfdbinary, "get", "a:%00", "--encoded")[0] == 0
+    assert node.requests[0][1] == "/kv/a%3A%00"
+
+
+@pytest.mark.parametrize("command", ["scan", "flush"])
+@pytest.mark.parametrize(("prefix", "hint"), [("u:*", "not a pattern"), ("u:a%20", "not decoded")])
+def test_a_prefix_that_looks_like_a_pattern_or_encoded_gets_a_hint(command, prefix, hint, node, capfdbinary):
+    node.will_answer(200, {"keys": [], "cursor": None, "prefix": prefix, "flushed": True, "version": "0"})
+    code, _, err = run(capfdbinary, command, "--prefix", prefix)
+    assert code == 0
+    assert hint in err
+
+
+@pytest.mark.parametrize(("text", "key", "hint"), [("a\nb", "a%0Ab", "--stdin"), ("u%3A1", "u%253A1", "--encoded")])
+def test_del_takes_a_doubtful_argument_literally_with_a_hint(text, key, hint, node, capfdbinary):
+    node.will_answer(204)
+    code, _, err = run(capfdbinary, "del", text)
+    assert (code, deleted(node)) == (0, [key])
+    assert hint in err
+
+
+@pytest.mark.parametrize(
+    ("data", "hint"), [(b'{"keys": ["a"]}\n', "JSON"), (b'[\n  "a"\n]\n', "JSON"), (b"a\0b\0", "without -0")]
+)
+def test_del_refuses_other_formats_on_stdin_with_a_hint(data, hint, node, capfdbinary, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(data)))
+    assert hint in refused(run(capfdbinary, "del", "--stdin"), 64)
+    assert not node.requests
+
+
+@pytest.mark.parametrize("command", ["get", "ttl"])
+def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbinary):
+    node.will_answer(404)
+    assert "--encoded" in refused(run(capfdbinary, command, "u:a%20b"), 3)

@@ -1,0 +1,80 @@
+"""`zephyr members`: the members as one node sees them."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+
+from zephyr.cli.client import _ask_one, ask, client_options, document_of
+from zephyr.cli.output import (
+    EXIT_UNHEALTHY,
+    CommandError,
+    print_json,
+    print_table,
+)
+
+CATCH_UP_TIMEOUT_S = 1.0
+"""Longest wait for each member that is asked for its missing slots. This machine may not reach all members."""
+CATCH_UP_ASKED_MAX = 64
+"""Limit of members that are asked at the same time."""
+
+
+@click.command()
+@client_options
+def members(urls: list[str], timeout_s: float, output: str) -> int:
+    """List the members as one node sees them, with the slots that each still has to fetch.
+
+    The exit code is 5 when gossip and etcd disagree.
+    """
+    document = document_of(ask(urls, timeout_s, "GET", "/debug/views"), "members", "disagreements")
+    rows = document["members"]
+    for row, copying in zip(rows, _copying(rows, min(timeout_s, CATCH_UP_TIMEOUT_S)), strict=True):
+        row.update(copying)
+    if output == "json":
+        print_json(document)
+    else:
+        columns = ("id", "state", "in ring", "routable", "http", "verdict", "reason")
+        table = [[row.get(name.replace(" ", "_")) for name in columns] for row in rows]
+        for cells, row in zip(table, rows, strict=True):
+            cells[1] = _state_cell(row)
+            cells.insert(2, _sync_cell(row["slots_pending"], row["copied_in_s"]))
+        print_table((*columns[:2], "in sync", *columns[2:]), table)
+    check_agreement(document)
+    return 0
+
+
+def _copying(rows: Sequence[Mapping[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
+    """Ask each member how many slots it still has to fetch, and how long that will take. None: no answer."""
+    from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415  # slow
+
+    def ask_one(row: Mapping[str, Any]) -> dict[str, Any]:
+        info: dict[str, Any] = {}
+        if row.get("routable") and row.get("http"):
+            with contextlib.suppress(CommandError):
+                info = document_of(_ask_one(row["http"], timeout_s, "GET", "/info", body=None, headers={}))
+        return {name: info.get(name) for name in ("slots_pending", "copied_in_s")}
+
+    with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:
+        return list(pool.map(ask_one, rows))
+
+
+def _state_cell(row: Mapping[str, Any]) -> str | None:
+    """Return the state that a member announced, unless gossip knows that the member is gone."""
+    gossip = row.get("gossip", {}).get("state")
+    return gossip if gossip in ("dead", "left") else row.get("state")
+
+
+def _sync_cell(slots_pending: int | None, copied_in_s: float | None) -> str | None:
+    if slots_pending is None:
+        return None
+    estimate = "" if copied_in_s is None else f", about {copied_in_s:.0f} s"
+    return f"{slots_pending} slots to fetch{estimate}" if slots_pending else "yes"
+
+
+def check_agreement(views: Mapping[str, Any]) -> None:
+    """Raise CommandError with exit code 5 when gossip and etcd disagree."""
+    if views["disagreements"]:
+        raise CommandError(f"gossip and etcd disagree about {views['disagreements']} of the members", EXIT_UNHEALTHY)
