@@ -29,6 +29,13 @@ understand() {  # Parse the arguments. $1: name of the operand in the usage, or 
         case "$1" in
             -h | --help) sed -n '2,/^[^#]/s/^# \{0,1\}//p' "$0"; exit 0 ;;
             --keep) keep=yes ;;
+            --token | --ca)
+                [ -n "${2:-}" ] || fail 64 "$1 needs a value"
+                if [ "$1" = --ca ]; then export ZEPHYR_CA="$2"; else export ZEPHYR_TOKEN="$2"; fi
+                shift
+                ;;
+            --token=*) export ZEPHYR_TOKEN="${1#*=}" ;;
+            --ca=*) export ZEPHYR_CA="${1#*=}" ;;
             --limit)
                 [[ "${2:-}" =~ ^[1-9][0-9]{0,3}$ ]] || fail 64 "--limit takes a number of seconds from 1 to 9999, not '${2:-}'"
                 limit_s="$2"
@@ -42,6 +49,7 @@ understand() {  # Parse the arguments. $1: name of the operand in the usage, or 
                 ;;
         esac
     done
+    [ -z "${ZEPHYR_CA:-}" ] || [ -r "$ZEPHYR_CA" ] || fail 64 "cannot read the CA file $ZEPHYR_CA"
 }
 
 running() {  # The containers of a service, as "number id name", in Compose's order.
@@ -63,6 +71,7 @@ find_cluster() {
     # shellcheck disable=SC2034  # The scripts use it.
     read -r _ etcd_container _ < <(running etcd) || fail 2 "the Compose project $project has no running etcd"
     find_ports
+    check_access "${url[${nodes[0]}]}"
     began_us="${EPOCHREALTIME/[.,]/}"
     until look "${nodes[@]}"; is_whole "${nodes[@]}"; do
         [ "$(passed_us)" -lt "$((limit_s * 1000000))" ] || fail 2 "the views of the project $project do not agree before the fault"
@@ -72,16 +81,28 @@ find_cluster() {
 
 find_ports() {  # Call it again after each start, because the port of a container changes.
     local id
-    for id in "${nodes[@]}"; do url[$id]="http://127.0.0.1:$(docker port "$id" 8080/tcp | sed 's/.*://;q')"; done
+    for id in "${nodes[@]}"; do url[$id]="http${ZEPHYR_CA:+s}://127.0.0.1:$(docker port "$id" 8080/tcp | sed 's/.*://;q')"; done
 }
 
 # --- pages of the nodes --------------------------------------------------------------------------------------
+
+fetch() {  # Run curl. The token goes through stdin, because other users can see arguments.
+    curl --silent --fail --max-time "$look_max_s" ${ZEPHYR_CA:+--cacert "$ZEPHYR_CA"} --header @- "$@" \
+        <<<"${ZEPHYR_TOKEN:+Authorization: Bearer $ZEPHYR_TOKEN}"
+}
+
+check_access() {  # Fail at once if the node at URL $1 refuses the token, or if its certificate is not trusted.
+    case "$(fetch --output /dev/null --write-out '%{http_code}' "$1/debug/views" || echo " $?")" in
+        40[13]*) fail 2 "the nodes refuse access; set --token or ZEPHYR_TOKEN" ;;
+        *" 60" | *" 77") fail 2 "the CA file does not verify the certificate of $1" ;;
+    esac
+}
 
 look() {  # Read the pages of these nodes, all at the same time.
     local id page row
     gossip=() etcd=() routable=() in_ring=() ring=() owners=() authority=() number=()
     for id in "$@"; do
-        curl --silent --fail --max-time "$look_max_s" --output "$pages/$id" "${url[$id]}/debug/views" &
+        fetch --output "$pages/$id" "${url[$id]}/debug/views" &
     done
     wait
     for id in "$@"; do
@@ -125,7 +146,7 @@ is_whole() {  # Whether all nodes are ready and in one ring that both etcd and g
     all authority both "$@" && all etcd 'connected|registered' "$@" && is_one_ring "$@" || return 1
     for id in "$@"; do
         [ "$(wc -w <<<"${owners[$id]}")" = "${#nodes[@]}" ] && [ "${number[$id]}" != "${lost_number:-}" ] || return 1
-        curl --silent --fail --max-time "$look_max_s" --output /dev/null "${url[$id]}/readyz" || return 1
+        fetch --output /dev/null "${url[$id]}/readyz" || return 1
     done
 }
 

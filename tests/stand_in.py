@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import http.server
 import json
+import ssl
 import threading
 from collections import deque
+
+import trustme
 
 from zephyr.cli import main
 
@@ -13,12 +16,20 @@ from zephyr.cli import main
 class StandIn:
     """Gives the answers that a test has set, in order, and remembers the requests."""
 
-    def __init__(self):
+    def __init__(self, tls=None, address=("127.0.0.1", 0), *, keep_alive=False):
         self.answers = deque()
         self.requests = []
+        self.connections = []
         stand_in = self
 
         class Handler(http.server.BaseHTTPRequestHandler):
+            protocol_version = "HTTP/1.1" if keep_alive else "HTTP/1.0"
+            disable_nagle_algorithm = True
+
+            def setup(self):
+                stand_in.connections.append(self.request)
+                super().setup()
+
             def answer(self):
                 body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
                 stand_in.requests.append((self.command, self.path, body, dict(self.headers)))
@@ -38,9 +49,11 @@ class StandIn:
             def log_message(self, *_):
                 pass
 
-        self.server = http.server.ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-        self.address = f"127.0.0.1:{self.server.server_port}"
-        self.url = f"http://{self.address}"
+        self.server = http.server.ThreadingHTTPServer(address, Handler)
+        if tls is not None:
+            self.server.socket = tls.wrap_socket(self.server.socket, server_side=True)
+        self.address = f"{address[0]}:{self.server.server_port}"
+        self.url = f"{'https' if tls else 'http'}://{self.address}"
         self.thread = threading.Thread(target=self.server.serve_forever, kwargs={"poll_interval": 0.01})
         self.thread.start()
 
@@ -54,6 +67,14 @@ class StandIn:
         self.server.shutdown()
         self.thread.join()
         self.server.server_close()
+
+
+def server_tls(directory, name="127.0.0.1"):
+    """Return a server's TLS context, and the path of the CA that issued its certificate."""
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert(name).configure_cert(context)
+    authority.cert_pem.write_to_path(directory / "ca.pem")
+    return context, str(directory / "ca.pem")
 
 
 def run(capfdbinary, *arguments):

@@ -24,7 +24,7 @@ from typing import Any
 import aiohttp
 
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, commands_spared
-from zephyr.chaos.drivers.http import ask, is_ready, page_of
+from zephyr.chaos.drivers.http import OPEN, Access, ask, is_ready, page_of
 from zephyr.protocol.model import NodeId
 
 COMPOSE_FILE = Path(__file__).resolve().parents[2] / "deploy" / "docker-compose.yml"
@@ -164,11 +164,13 @@ class ContainerDriver(Driver):
     name = "docker"
     faults = frozenset({Fault.KILL, Fault.STOP, Fault.DISCONNECT, Fault.KILL_ETCD, Fault.WIPE_ETCD})
 
-    def __init__(self, count: int | None, project: str | None = None, *, is_fresh: bool = False) -> None:
+    def __init__(
+        self, count: int | None, project: str | None = None, *, is_fresh: bool = False, access: Access = OPEN
+    ) -> None:
         """`count` is the number of nodes. None: the number of running nodes, or five for a new cluster.
 
         `project` is Compose's name of a running cluster. Without it, the driver uses the project of deploy/ if it runs.
-        Otherwise, or with `is_fresh`, it starts a new cluster and removes it at the end.
+        Otherwise, or with `is_fresh`, it starts a new cluster and removes it at the end. `access` is for a running one.
         """
         self.node_ids: list[NodeId] = []
         self._count = count
@@ -176,6 +178,7 @@ class ContainerDriver(Driver):
         self._project = ComposeProject(project or PROJECT_DEFAULT)
         self._is_fresh = is_fresh
         self._is_ours = False
+        self._given_access = access
         self._session: aiohttp.ClientSession | None = None
         self._containers: dict[NodeId, Container] = {}
         self._etcd = ""
@@ -328,20 +331,24 @@ class ContainerDriver(Driver):
     async def page(self, node_id: NodeId) -> Any | None:
         """Return the page from the node's published port."""
         url = self._containers[node_id].url
-        return await page_of(self._asking, url) if url else None
+        return await page_of(self._asking, url, self._access) if url else None
 
     async def is_ready(self, node_id: NodeId) -> bool:
         """Return whether the node reports that it is ready."""
         url = self._containers[node_id].url
-        return bool(url) and await is_ready(self._asking, url)
+        return bool(url) and await is_ready(self._asking, url, self._access)
 
     async def write(self, node_id: NodeId, key: str, value: bytes) -> str:
         """Send a PUT."""
-        return await ask(self._asking, self._containers[node_id].url, "PUT", key, value)
+        return await ask(self._asking, self._containers[node_id].url, "PUT", key, value, access=self._access)
 
     async def read(self, node_id: NodeId, key: str) -> str:
         """Send a GET."""
-        return await ask(self._asking, self._containers[node_id].url, "GET", key)
+        return await ask(self._asking, self._containers[node_id].url, "GET", key, access=self._access)
+
+    @property
+    def _access(self) -> Access:
+        return OPEN if self._is_ours else self._given_access
 
     @property
     def _asking(self) -> aiohttp.ClientSession:

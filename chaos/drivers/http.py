@@ -1,51 +1,87 @@
-"""Requests to a real node over HTTP, shared by the drivers of processes and containers.
+"""Requests to one real node, shared by the drivers and the load.
 
-A node that does not answer is normal here, so these functions raise no exception for it.
+A node that does not respond is normal here, so only `Access.client` and a refused token raise exceptions.
 """
 
 from __future__ import annotations
 
-from typing import Any
-from urllib.parse import quote
+import ssl
+from typing import Any, NamedTuple
 
 import aiohttp
-from yarl import URL
 
-from zephyr.chaos.drivers import LOOK_MAX_S
+from zephyr.chaos.drivers import LOOK_MAX_S, REQUEST_MAX_S, ClusterUnavailableError
+from zephyr.client import AccessDeniedError, AsyncClient, ClientError
+from zephyr.client.credentials import bearer, tls_context
+from zephyr.client.operations import key_path
 
 SERVED = frozenset({200, 201, 204, 404})
 """Statuses of a served request. 404 is one, because it answers that the key is absent."""
 DETAIL_CHARS = 200
-_LOOK_TIMEOUT = aiohttp.ClientTimeout(total=LOOK_MAX_S)
 
 
-async def page_of(session: aiohttp.ClientSession, url: str) -> Any | None:
-    """Return a node's page `/debug/views`, or None when it does not answer in time."""
+class Access(NamedTuple):
+    """How to get into a cluster. With `tls`, nodes are contacted by https."""
+
+    token: str = ""
+    tls: ssl.SSLContext | None = None
+
+    @classmethod
+    def of(cls, token: str, ca: str) -> Access:
+        """Check a token, and load a CA file if one is named. Raises ValueError."""
+        bearer(token)
+        return cls(token, tls_context(ca) if ca else None)
+
+    def client(self, session: aiohttp.ClientSession, url: str, timeout_s: float) -> AsyncClient:
+        """Return a client that never retries, so that every failure is seen."""
+        if self.tls is not None:
+            url = f"https://{url.rpartition('://')[2]}"
+        return AsyncClient(
+            url, session=session, token=self.token, ca=self.tls, timeout=timeout_s, retries=0, max_wait=0
+        )
+
+
+OPEN = Access()
+
+
+async def document_of(client: AsyncClient, path: str) -> Any | None:
+    """Return an admin endpoint's JSON, or None. Raises ClusterUnavailableError if the token is refused."""
     try:
-        async with session.get(f"{url}/debug/views", timeout=_LOOK_TIMEOUT) as response:
-            return await response.json() if response.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError):
+        response = await client.request("GET", path)
+        if isinstance(error := response.error(), AccessDeniedError):
+            raise ClusterUnavailableError(f"{response.url}: {error}; set --token or ZEPHYR_TOKEN")
+        return response.json() if response.status == 200 else None
+    except ClientError:
         return None
 
 
-async def is_ready(session: aiohttp.ClientSession, url: str) -> bool:
+async def page_of(session: aiohttp.ClientSession, url: str, access: Access = OPEN) -> Any | None:
+    """Return a node's page `/debug/views`, or None when it does not answer in time."""
+    return await document_of(access.client(session, url, LOOK_MAX_S), "/debug/views")
+
+
+async def is_ready(session: aiohttp.ClientSession, url: str, access: Access = OPEN) -> bool:
     """Return whether a node's `/readyz` reports in time that it is ready."""
     try:
-        async with session.get(f"{url}/readyz", timeout=_LOOK_TIMEOUT) as response:
-            return response.status == 200
-    except (aiohttp.ClientError, TimeoutError):
+        return (await access.client(session, url, LOOK_MAX_S).request("GET", "/readyz")).status == 200
+    except ClientError:
         return False
 
 
-async def ask(session: aiohttp.ClientSession, url: str, method: str, key: str, value: bytes | None = None) -> str:
+async def ask(
+    session: aiohttp.ClientSession,
+    url: str,
+    method: str,
+    key: str,
+    value: bytes | None = None,
+    *,
+    access: Access = OPEN,
+) -> str:
     """Send a request for one key. Return a short reason of a failure, or an empty text."""
-    # The URL is already encoded. A client that normalised the path would change the key.
-    address = URL(f"{url}/kv/{quote(key, safe='')}", encoded=True)
+    if not url:
+        return "the node has no address"
     try:
-        async with session.request(method, address, data=value) as response:
-            body = await response.read()
-    except TimeoutError:
-        return "no answer in time"
-    except aiohttp.ClientError as error:
-        return str(error) or type(error).__name__
-    return "" if response.status in SERVED else f"{response.status} {body[:DETAIL_CHARS].decode(errors='replace')}"
+        response = await access.client(session, url, REQUEST_MAX_S).request(method, key_path(key), value)
+    except ClientError as error:
+        return str(error)
+    return "" if response.status in SERVED else f"{response.status} {str(response.error())[:DETAIL_CHARS]}"

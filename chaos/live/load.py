@@ -19,6 +19,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import contextlib
+import os
 import random
 import sys
 import time
@@ -29,7 +30,6 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import aiohttp
-from yarl import URL
 
 from zephyr.api.http.targets import key_text
 from zephyr.chaos.checks.checkers import check
@@ -49,7 +49,10 @@ from zephyr.chaos.checks.history import (
     Sample,
     write_history,
 )
+from zephyr.chaos.drivers import ClusterUnavailableError
+from zephyr.chaos.drivers.http import OPEN, Access, document_of
 from zephyr.chaos.report import percentile
+from zephyr.client import AsyncClient, ClientError, OutcomeUnknownError, UnreachableError
 from zephyr.protocol.model import Address, NodeId
 
 SAMPLE_S = 0.2
@@ -108,28 +111,17 @@ class Latency(NamedTuple):
     outcome: OutcomeWord
 
 
-class ConnectionEndedError(aiohttp.ClientError):
-    """A connection ended before the answer came. The node may or may not have carried out the request."""
-
-
-async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
-    """Send a request only once.
-
-    When a connection ends, aiohttp repeats a GET, PUT or DELETE, and reports only the second attempt. So a write that a
-    killed node had already sent to its peers could look refused.
-    """
-    try:
-        return await send(request)
-    except aiohttp.ClientConnectorError:
-        raise
-    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
-        raise ConnectionEndedError(str(error)) from error
-
-
 class Load:
     """One run against nodes that already run."""
 
-    def __init__(self, session: aiohttp.ClientSession, nodes: dict[NodeId, Address], plan: LoadPlan, run: Run) -> None:
+    def __init__(
+        self,
+        session: aiohttp.ClientSession,
+        nodes: dict[NodeId, Address],
+        plan: LoadPlan,
+        run: Run,
+        access: Access = OPEN,
+    ) -> None:
         """`nodes` has the HTTP address of each node. They count as ready until the first sample. Second 0 is now."""
         self.nodes = nodes
         self.plan = plan
@@ -140,6 +132,7 @@ class Load:
         self.left_out = 0
         """Requests that were due while `IN_FLIGHT_MAX` others waited."""
         self._session = session
+        self._access = access
         self._begun_s = time.monotonic()
         self._ready = dict.fromkeys(nodes, True)
         self._digests: dict[NodeId, str] = {}
@@ -225,11 +218,11 @@ class Load:
             ring = self._digests.get(node_id, "")
             try:
                 status, tag, body = await self._request(node_id, asked)
-            except aiohttp.ClientConnectorError:
+            except UnreachableError:
                 self._ready[node_id] = False  # No request was sent, so another node may serve it.
                 continue
-            except (aiohttp.ClientError, TimeoutError) as error:
-                outcome, how = "info", type(error).__name__
+            except ClientError as error:
+                outcome, how = "info", type(error.__cause__).__name__
                 break
             outcome, completed_s, how = _outcome_of(status), self.now_s, f"status {status}"
             if outcome == "ok":
@@ -250,12 +243,17 @@ class Load:
     async def _request(self, node_id: NodeId, asked: _Asked) -> tuple[int, str, bytes]:
         """Send one request. Return its status, ETag and body."""
         path = f"/kv/{key_text(asked.key)}" + (f"?ttl={asked.ttl_ms}ms" if asked.ttl_ms else "")
-        url = URL(f"http://{self.nodes[node_id]}{path}", encoded=True)
         body = None if asked.value is None else self._body(asked.value)
-        timeout = aiohttp.ClientTimeout(total=REQUEST_MAX_S)
-        method = _METHODS[asked.kind]
-        async with self._session.request(method, url, data=body, timeout=timeout, middlewares=(_once,)) as response:
-            return response.status, response.headers.get("ETag", ""), await response.read()
+        try:
+            response = await self._client(node_id, REQUEST_MAX_S).request(_METHODS[asked.kind], path, body)
+        except OutcomeUnknownError as error:
+            if error.status is None:
+                raise
+            return error.status, "", b""
+        return response.status, response.headers.get("etag", ""), response.body
+
+    def _client(self, node_id: NodeId, timeout_s: float) -> AsyncClient:
+        return self._access.client(self._session, self.nodes[node_id], timeout_s)
 
     def _body(self, value: str) -> bytes:
         return value.encode().ljust(self.plan.value_bytes, PADDING)
@@ -308,20 +306,13 @@ class Load:
 
     async def _page(self, node_id: NodeId, path: str) -> Any:
         """Return the document of a page, or None when there is none."""
-        timeout = aiohttp.ClientTimeout(total=LOOK_MAX_S)
-        try:
-            async with self._session.get(f"http://{self.nodes[node_id]}{path}", timeout=timeout) as response:
-                return await response.json() if response.status == 200 else None
-        except (aiohttp.ClientError, TimeoutError, ValueError):
-            return None
+        return await document_of(self._client(node_id, LOOK_MAX_S), path)
 
     async def _is_ready(self, node_id: NodeId) -> bool:
         """Ask a node whether it is ready, as a load balancer does."""
-        timeout = aiohttp.ClientTimeout(total=LOOK_MAX_S)
         try:
-            async with self._session.get(f"http://{self.nodes[node_id]}/readyz", timeout=timeout) as response:
-                return response.status == 200
-        except (aiohttp.ClientError, TimeoutError):
+            return (await self._client(node_id, LOOK_MAX_S).request("GET", "/readyz")).status == 200
+        except ClientError:
             return False
 
     async def is_in_sync(self, *node_ids: NodeId) -> bool:
@@ -391,7 +382,7 @@ def _outcome_of(status: int) -> OutcomeWord:
     """Return what a status says about a request (docs/http.md): carried out, refused, or unknown."""
     if status in (200, 201, 204, 404):
         return "ok"
-    return "fail" if status in (409, 412, 413, 429, 503, 507, 508) else "info"
+    return "fail" if status in (401, 403, 409, 412, 413, 429, 503, 507, 508) else "info"
 
 
 def run_of(scenario: str, plan: LoadPlan) -> Run:
@@ -433,9 +424,11 @@ def figures_of(load: Load) -> Figures:
     return Figures(len(load.latencies), share, percentile(took, 0.5), percentile(took, 0.99), late_s)
 
 
-async def _play(nodes: dict[NodeId, Address], plan: LoadPlan, seconds: float) -> Load:
+async def _play(nodes: dict[NodeId, Address], plan: LoadPlan, seconds: float, access: Access) -> Load:
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
-        load, stop = Load(session, nodes, plan, run_of("load", plan)), asyncio.Event()
+        load, stop = Load(session, nodes, plan, run_of("load", plan), access), asyncio.Event()
+        for address in nodes.values():  # A refused token ends the run before it starts.
+            await document_of(access.client(session, address, LOOK_MAX_S), "/info")
         async with asyncio.TaskGroup() as group:
             group.create_task(load.watch(stop))
             group.create_task(load.run(stop))
@@ -456,10 +449,15 @@ def main() -> int:
     parser.add_argument("--keys", type=int, default=LoadPlan().keys)
     parser.add_argument("--seed", type=int, default=LoadPlan().seed)
     parser.add_argument("--history", type=Path, help="write the history to a file")
+    parser.add_argument("--token", default=os.environ.get("ZEPHYR_TOKEN", ""), help="default: ZEPHYR_TOKEN")
+    parser.add_argument("--ca", default=os.environ.get("ZEPHYR_CA", ""), help="PEM file of CAs; enables https")
     arguments = parser.parse_args()
     nodes = dict(text.partition("=")[::2] for text in arguments.node)
     plan = LoadPlan(rate_per_s=arguments.rate, keys=arguments.keys, seed=arguments.seed)
-    load = asyncio.run(_play(nodes, plan, arguments.seconds))
+    try:
+        load = asyncio.run(_play(nodes, plan, arguments.seconds, Access.of(arguments.token, arguments.ca)))
+    except (ValueError, ClusterUnavailableError) as error:
+        parser.error(str(error))
     load.history.sort()
     if arguments.history is not None:
         write_history(arguments.history, load.history)

@@ -11,6 +11,7 @@ from stand_in import refused, run
 from waiting import WAIT_MAX_S
 
 from zephyr import __version__
+from zephyr.client.urls import SCHEME_PORTS
 from zephyr.text.address_settings import DEFAULT_PORTS
 
 
@@ -125,7 +126,7 @@ def test_a_name_and_a_password_in_the_url_are_for_the_proxy(node, capfdbinary, n
     node.will_answer(200, b"value")
     assert run(capfdbinary, "get", "k", "--url", node.url.replace("//", "//me:a%40b@"))[1] == b"value"
     assert node.requests[0][3]["Authorization"] == "Basic bWU6YUBi"
-    assert "secret" not in refused(run(capfdbinary, "get", "k", "--url", f"http://me:secret@{nobody}"), 2)
+    assert "secret" not in refused(run(capfdbinary, "get", "k", "--url", nobody.replace("//", "//me:secret@")), 2)
 
 
 def test_the_end_of_an_event_stream_shows_no_password(node, capfdbinary):
@@ -156,7 +157,7 @@ def test_the_words_of_a_server_show_no_password_and_do_not_control_the_terminal(
 def test_urls_are_read_as_people_type_them(form, node, nobody, capfdbinary, monkeypatch):
     port = node.server.server_port
     monkeypatch.setitem(DEFAULT_PORTS, "http", port)
-    monkeypatch.setattr("http.client.HTTPConnection.default_port", int(nobody.rpartition(":")[2]))
+    monkeypatch.setitem(SCHEME_PORTS, "http", int(nobody.rpartition(":")[2]))
     monkeypatch.setenv("ZEPHYR_URL", form.format(url=node.url, port=port, nobody=nobody))
     node.will_answer(200, b"value")
     assert run(capfdbinary, "get", "k") == (0, b"value", "")
@@ -206,3 +207,11 @@ def test_a_repeated_url_keeps_the_last_with_a_hint(node, capfdbinary):
     code, _, err = run(capfdbinary, "get", "k", "--url", "ftp://ignored", "--url", node.url)
     assert code == 0
     assert "--url A,B" in err
+
+
+def test_a_command_waits_out_a_429_within_its_timeout(node, capfdbinary):
+    node.will_answer(429, Retry_After="0")
+    node.will_answer(200, 1)
+    assert run(capfdbinary, "incr", "k") == (0, b"1\n", "")
+    node.will_answer(429, {"detail": "too many flushes"}, Retry_After="60")
+    assert "too many" in refused(run(capfdbinary, "flush", "--prefix", "a"), 1)

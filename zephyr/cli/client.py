@@ -1,8 +1,4 @@
-"""Requests of commands to a running cluster, over its HTTP API.
-
-`ask` tries one node after the other, and turns an answer into an exit code. Functions import slow modules only when
-they need them, because scripts run `zephyr get` in loops.
-"""
+"""What connects commands to `zephyr.client`: their common options, and the exit codes of its errors."""
 
 from __future__ import annotations
 
@@ -10,11 +6,12 @@ import contextlib
 import json
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, NamedTuple, TypeVar
-from urllib.parse import quote, unquote, urlencode, urlsplit
+from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import quote, urlencode
 
 import click
 
+from zephyr.cli.environment import VariableOption
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import seconds
 from zephyr.cli.output import (
@@ -26,45 +23,27 @@ from zephyr.cli.output import (
     CommandError,
     output_option,
 )
-from zephyr.cli.urls import bad_url, urls_of
-from zephyr.text.redact import redact_url
+from zephyr.cli.urls import urls_of
+from zephyr.client import ClientError, OutcomeUnknownError, Response, UnavailableError, UnreachableError
+from zephyr.client.urls import DEFAULT_URL
 
-NODE_HEADER = "X-Zephyr-Coordinator"
-"""Header of each answer of a node. Answers without it come from another server, such as a proxy."""
+if TYPE_CHECKING:
+    from zephyr.client import Client
+
 EXIT_OF_STATUS = {404: EXIT_NOT_FOUND, 503: EXIT_TIME_OUT, 504: EXIT_TIME_OUT}
 """Exit codes of some HTTP statuses. Other errors have `EXIT_ERROR`."""
-SAFE_METHODS = frozenset({"GET", "HEAD"})
-"""Methods that may be sent to another node after a node gave no answer."""
 DURATION_MAX_S = 3600.0
 """Longest duration that an option accepts."""
 SILENCE_MAX_S = 45.0
 """Silence after which a followed node counts as gone. A node sends a heartbeat every 15 s."""
-LINE_BYTES_MAX = 1 << 20
-"""Longest line of an event stream, far longer than any event."""
+NOT_A_NODE = "the answer does not come from a ZephyrCache node; check --url"
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-class Answer(NamedTuple):
-    """Answer of a node to a request."""
-
-    status: int
-    headers: Mapping[str, str]
-    body: bytes
-
-
-class UnreachableError(CommandError):
-    """A node gave no answer. If `sent` is true, it may have acted on the request."""
-
-    def __init__(self, url: str, error: Exception, *, sent: bool) -> None:
-        """`error` is the failure that the network reported."""
-        cause = "timed out" if isinstance(error, TimeoutError) else str(error) or type(error).__name__
-        super().__init__(f"{redact_url(url)}: {cause}", EXIT_TIME_OUT if sent else EXIT_UNREACHABLE)
-        self.sent = sent
-
-
-def _urls(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
-    return urls_of(text)
+def parse_urls(_context: click.Context, parameter: click.Parameter, text: str) -> list[str]:
+    """Parse an option that lists nodes."""
+    return urls_of(text, parameter.opts[0])
 
 
 def duration_s(_context: click.Context, _parameter: click.Parameter, text: str | None) -> float | None:
@@ -77,10 +56,34 @@ def duration_s(_context: click.Context, _parameter: click.Parameter, text: str |
     return value_s
 
 
+def credential_options(command: Command) -> Command:
+    """Add --token and --ca. `credentials` returns their values."""
+
+    def keep(context: click.Context, parameter: click.Parameter, text: str | None) -> None:
+        context.meta[f"zephyr.{parameter.name}"] = text or ""
+
+    for name, metavar, text in (
+        ("ca", "FILE", "PEM file of the CAs to trust for https. Default: ZEPHYR_CA, or the system's CAs."),
+        ("token", "SECRET", "Access token. Default: ZEPHYR_TOKEN, which other users cannot see."),
+    ):
+        command = click.option(
+            f"--{name}", envvar=f"ZEPHYR_{name.upper()}", cls=VariableOption, callback=keep, expose_value=False,
+            metavar=metavar, help=text,
+        )(command)  # fmt: skip
+    return command
+
+
+def credentials() -> tuple[str, str]:
+    """Return the running command's token and CA file. Either may be empty."""
+    meta = click.get_current_context().meta
+    return meta.get("zephyr.token", ""), meta.get("zephyr.ca", "")
+
+
 def client_options(command: Command) -> Command:
-    """Add the options of every client command: --url, --timeout and --output."""
+    """Add the options of every client command: --url, --timeout, --token, --ca and --output."""
+    command = credential_options(command)
     command = click.option(
-        "--url", "urls", envvar="ZEPHYR_URL", default="http://127.0.0.1:8080", callback=_urls, show_default=True,
+        "--url", "urls", envvar="ZEPHYR_URL", default=DEFAULT_URL, callback=parse_urls, show_default=True,
         cls=ListOption, metavar="URL,...", help="Nodes to contact, in failover order.",
     )(command)  # fmt: skip
     command = click.option(
@@ -88,6 +91,39 @@ def client_options(command: Command) -> Command:
         metavar="DURATION", help="Timeout per node.",
     )(command)  # fmt: skip
     return output_option(command)
+
+
+@contextlib.contextmanager
+def exit_codes() -> Iterator[None]:
+    """Turn the client's errors into CommandError."""
+    try:
+        yield
+    except ValueError as error:
+        raise CommandError(str(error), EXIT_USAGE) from None
+    except UnreachableError as error:
+        hint = "; see --ca" if "CERTIFICATE_VERIFY_FAILED" in str(error) else ""
+        raise CommandError(f"{error}{hint}", EXIT_UNREACHABLE) from None
+    except ClientError as error:
+        if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
+            raise CommandError(str(error), EXIT_TIME_OUT) from None
+        options = [item.opts[0] for item in click.get_current_context().command.params]
+        hint = f"; see {' and '.join(name for name in options if name.endswith('-token'))}"
+        detail = f"{error}{hint if error.status == 401 else ''}"
+        raise CommandError(detail, EXIT_OF_STATUS.get(error.status or 0, EXIT_ERROR)) from None
+
+
+def connect(urls: Sequence[str], timeout_s: float) -> Client:
+    """Return the running command's client for these nodes. It fails over and waits out a 429, but does not retry."""
+    from zephyr.client import Client  # noqa: PLC0415  # slow: it imports ssl and email
+
+    context, name = click.get_current_context(), (timeout_s, *urls)
+    clients: dict[object, Client] = context.meta.setdefault("zephyr.clients", {})
+    if name not in clients:
+        token, ca = credentials()
+        with exit_codes():
+            client = Client(urls, token=token, ca=ca, timeout=timeout_s, retries=0, max_wait=timeout_s, shuffle=False)
+        clients[name] = context.with_resource(client)
+    return clients[name]
 
 
 def ask(
@@ -98,149 +134,49 @@ def ask(
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
-) -> Answer:
-    """Return the first answer of a node that is not an error.
+) -> Response:
+    """Return a node's successful response. Raises CommandError with the matching exit code."""
+    with exit_codes():
+        response = connect(urls, timeout_s).request(method, path, body, headers)
+        if error := response.error():
+            raise error
+        return response
 
-    The next URL is asked only if the request changed nothing: it did not reach the node, or it only reads. Raises
-    CommandError with the matching exit code.
+
+def member_urls(address: str, named_in: Response) -> list[str]:
+    """Return the URLs to try for a member that a response names.
+
+    Members behind a TLS proxy speak plain HTTP, but a token that came by https is never sent that way.
     """
-    if not urls:
-        raise CommandError("--url: set at least one URL", EXIT_USAGE)
-    failures = []
-    for url in urls:
-        try:
-            answer = _ask_one(url, timeout_s, method, path, body=body, headers=headers or {})
-        except UnreachableError as error:
-            failures.append(error)
-            if error.sent and method not in SAFE_METHODS:
-                raise CommandError(
-                    f"{error}: it is unknown whether the request was carried out", EXIT_TIME_OUT
-                ) from None
-            continue
-        if NODE_HEADER not in answer.headers and answer.status < 500:  # A proxy has its own errors if no node answers.
-            raise CommandError(_stranger(url, answer), EXIT_ERROR)
-        if answer.status >= 400:
-            raise CommandError(_problem(answer), EXIT_OF_STATUS.get(answer.status, EXIT_ERROR))
-        return answer
-    exit_code = EXIT_TIME_OUT if any(failure.sent for failure in failures) else EXIT_UNREACHABLE
-    raise CommandError("; ".join(map(str, failures)), exit_code)
-
-
-def _stranger(url: str, answer: Answer) -> str:
-    """Describe the answer of a server that is no node."""
-    place = answer.headers.get("Location")
-    why = f"it redirects to {place}" if place else f"its answer has status {answer.status}"
-    return f"{redact_url(url)} is no ZephyrCache node: {why}; check --url"
-
-
-def _ask_one(
-    url: str, timeout_s: float, method: str, path: str, *, body: bytes | None, headers: Mapping[str, str]
-) -> Answer:
-    import http.client  # noqa: PLC0415  # slow: it imports ssl and email
-
-    connection, prefix, credentials = _connected(url, timeout_s)
-    encoded = {name: os.fsencode(text) for name, text in headers.items()}
-    try:
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError):
-            # The node may refuse a value before it has read all of it. Its answer can still be read.
-            connection.request(method, prefix + path, body, credentials | encoded)
-        response = connection.getresponse()
-        return Answer(response.status, response.headers, response.read())
-    except (OSError, http.client.HTTPException) as error:
-        raise UnreachableError(url, error, sent=True) from None
-    except ValueError:
-        raise CommandError("an ETag or a content type cannot contain a line break", EXIT_USAGE) from None
-    finally:
-        connection.close()
-
-
-def _connected(url: str, timeout_s: float) -> tuple[Any, str, dict[str, Any]]:
-    """Return a connection to a node, the prefix of its paths, and the header with the URL's name and password.
-
-    Raises CommandError.
-    """
-    import http.client  # noqa: PLC0415
-    from base64 import b64encode  # noqa: PLC0415
-
-    try:
-        parts = urlsplit(url if "://" in url else f"http://{url}")
-        kind: Any = {"http": http.client.HTTPConnection, "https": http.client.HTTPSConnection}[parts.scheme]
-        connection = kind(
-            parts.hostname or "", kind.default_port if parts.port is None else parts.port, timeout=timeout_s
-        )
-    except (ValueError, KeyError, http.client.InvalidURL):
-        raise bad_url(url) from None
-    try:
-        connection.connect()
-    except (OSError, UnicodeError) as error:
-        raise UnreachableError(url, error, sent=False) from None
-    credentials = {}
-    if parts.username is not None:  # A proxy may ask for them.
-        pair = f"{unquote(parts.username)}:{unquote(parts.password or '')}"
-        credentials["Authorization"] = b"Basic " + b64encode(pair.encode())
-    return connection, parts.path.rstrip("/"), credentials
+    place = address.rpartition("://")[2]
+    if not (named_in.url.startswith("https:") or address.startswith("https://")):
+        return [f"http://{place}"]
+    token, _ = credentials()
+    return [f"https://{place}"] if token else [f"https://{place}", f"http://{place}"]
 
 
 def follow(urls: Sequence[str], timeout_s: float, path: str, last_id: int) -> Iterator[tuple[str, Any]]:
-    """Yield the events of the first node that answers as (kind, data), starting after `last_id`.
+    """Yield the Server-Sent Events of the first node that responds as (kind, data), starting after `last_id`.
 
     The stream has no end. Raises CommandError with exit code 2 when the node cannot be reached or has gone.
     """
-    if not urls:
-        raise CommandError("--url: set at least one URL", EXIT_USAGE)
-    failures = []
-    for url in urls:
-        try:
-            connection, prefix, credentials = _connected(url, timeout_s)
-        except UnreachableError as error:
-            failures.append(error)
-            continue
-        try:
-            yield from _events(url, connection, prefix + path, credentials, last_id)
-        finally:
-            connection.close()
-    raise CommandError("; ".join(map(str, failures)), EXIT_UNREACHABLE)
-
-
-def _events(
-    url: str, connection: Any, path: str, credentials: dict[str, Any], last_id: int
-) -> Iterator[tuple[str, Any]]:
-    """Read Server-Sent Events. A node writes the data of each event as one line."""
-    import http.client  # noqa: PLC0415
-
-    sock = connection.sock  # The connection drops its reference when the end of the answer closes it.
+    headers, kind = {"Accept": "text/event-stream", "Last-Event-ID": str(last_id)}, ""
     try:
-        headers = {"Accept": "text/event-stream", "Last-Event-ID": str(last_id)}
-        connection.request("GET", path, headers=credentials | headers)
-        response = connection.getresponse()
-        if response.status >= 400:
-            refusal = Answer(response.status, response.headers, response.read())
-            raise CommandError(_problem(refusal), EXIT_OF_STATUS.get(refusal.status, EXIT_ERROR))
-        if response.headers.get_content_type() != "text/event-stream":
-            raise CommandError("the answer does not come from a ZephyrCache node; check --url", EXIT_ERROR)
-        sock.settimeout(SILENCE_MAX_S)
-        kind = ""
-        while (line := response.readline(LINE_BYTES_MAX)).endswith(b"\n"):
+        response = connect(urls, timeout_s).stream(path, headers, SILENCE_MAX_S)
+        if response.lines is None:
+            with exit_codes():
+                raise response.error() or CommandError(NOT_A_NODE, EXIT_ERROR)
+        for line in response.lines:
             name, _, value = line.decode(errors="replace").rstrip("\n").partition(": ")
             if name == "event":
                 kind = value
-            elif name == "data":
+            elif name == "data":  # A node writes the data of an event as one line.
                 yield kind, json.loads(value)
-    except (OSError, http.client.HTTPException) as error:
-        cause = f"has been silent for {SILENCE_MAX_S:g} s" if isinstance(error, TimeoutError) else str(error)
-        raise CommandError(f"{redact_url(url)}: {cause or type(error).__name__}", EXIT_UNREACHABLE) from None
+    except ClientError as error:
+        raise CommandError(str(error), EXIT_UNREACHABLE) from None
     except ValueError:
-        raise CommandError("the answer does not come from a ZephyrCache node; check --url", EXIT_ERROR) from None
-    raise CommandError(f"{redact_url(url)}: the node closed the event stream", EXIT_UNREACHABLE)
-
-
-def _problem(answer: Answer) -> str:
-    """Return the node's description of an error (RFC 9457), or the status when there is none."""
-    try:
-        document = json.loads(answer.body)
-        return str(document.get("detail") or document["title"])
-    except (ValueError, KeyError, AttributeError):
-        return f"the answer has status {answer.status}"
+        raise CommandError(NOT_A_NODE, EXIT_ERROR) from None
+    raise CommandError(f"{response.url}: the node closed the event stream", EXIT_UNREACHABLE)
 
 
 def quoted(key: bytes) -> str:
@@ -255,12 +191,12 @@ def query_of(pairs: Iterable[tuple[str, str | int | None]]) -> str:
     return urlencode([(name, os.fsencode(str(value))) for name, value in pairs if value is not None], quote_via=quote)
 
 
-def document_of(answer: Answer, *names: str) -> dict[str, Any]:
+def document_of(answer: Response, *names: str) -> dict[str, Any]:
     """Parse the JSON object of an answer, which must have these names. Raises CommandError."""
     try:
         document = json.loads(answer.body)
     except ValueError:
         document = None
     if not isinstance(document, dict) or not all(name in document for name in names):
-        raise CommandError("the answer does not come from a ZephyrCache node; check --url", EXIT_ERROR)
+        raise CommandError(NOT_A_NODE, EXIT_ERROR)
     return document

@@ -11,7 +11,7 @@ import click
 from zephyr.config import SPECS, environment_variable
 from zephyr.text.readers import VALUE_CHARACTERS_MAX, unquoted
 
-NAMES = (*SPECS, "config", "url")
+NAMES = (*SPECS, "config", "url", "token", "ca", "from_token")
 """All that the commands read from `ZEPHYR_` variables."""
 _NAMES_ELSEWHERE = {
     "name": "id", "node_name": "id", "port": "http", "listen": "http", "bind": "host", "seeds": "join", "peers": "join",

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Self
 import click
 from click.core import ParameterSource
 
-from zephyr.cli.client import duration_s
+from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
 from zephyr.cli.options import WholeNumber, Word, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -76,6 +76,7 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
     metavar="SEED",
     help="Seed of the random victims and keys. Default: a new one each time.",
 )
+@credential_options
 @output_option
 def run_scenario(
     *,
@@ -161,8 +162,10 @@ def _driver(
     """Return a new driver, which has not started anything yet."""
     if name == "docker":
         from zephyr.chaos.drivers.containers import ContainerDriver  # noqa: PLC0415  # slow, like the other drivers
+        from zephyr.chaos.drivers.http import Access  # noqa: PLC0415
 
-        return ContainerDriver(nodes, project, is_fresh=is_fresh)
+        with exit_codes():
+            return ContainerDriver(nodes, project, is_fresh=is_fresh, access=Access.of(*credentials()))
     if name == "process":
         from zephyr.chaos.drivers.processes import ProcessDriver  # noqa: PLC0415
 

@@ -9,11 +9,12 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import Answer, ask, document_of
+from zephyr.cli.client import ask, credential_options, document_of
 from zephyr.cli.lists import ListOption
 from zephyr.cli.output import EXIT_ERROR, CommandError
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
+from zephyr.client import Response
 from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, parse_address
 from zephyr.text.readers import unquoted
 
@@ -35,6 +36,7 @@ _WHOLE = "*"
     "--url", "url", cls=ListOption, metavar="URL,...",
     help="Nodes to ask instead of the one on this machine. Default with --cluster: ZEPHYR_URL, if it is set.",
 )  # fmt: skip
+@credential_options
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED, metavar="[FLAG OF zephyr node]...")
 def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[str, ...]) -> None:
     """Ask the node on this machine, or the whole cluster, whether it is healthy. The exit code is 0 or 1.
@@ -71,7 +73,7 @@ def url_of(settings: Settings) -> str:
     return format_address(LOOPBACK if is_unspecified(host) else host, port)
 
 
-def ask_nodes(urls: Sequence[str], path: str) -> Answer:
+def ask_nodes(urls: Sequence[str], path: str) -> Response:
     """Return the answer of the first node that can be reached. Raises CommandError with exit code 1."""
     try:
         return ask(urls, TIMEOUT_S, "GET", path)

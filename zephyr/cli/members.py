@@ -8,13 +8,14 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import _ask_one, ask, client_options, document_of
+from zephyr.cli.client import ask, client_options, connect, document_of, member_urls
 from zephyr.cli.output import (
     EXIT_UNHEALTHY,
     CommandError,
     print_json,
     print_table,
 )
+from zephyr.client import ClientError, Response
 
 CATCH_UP_TIMEOUT_S = 1.0
 """Longest wait for each member that is asked for its missing slots. This machine may not reach all members."""
@@ -29,9 +30,10 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
 
     The exit code is 5 when gossip and etcd disagree.
     """
-    document = document_of(ask(urls, timeout_s, "GET", "/debug/views"), "members", "disagreements")
+    response = ask(urls, timeout_s, "GET", "/debug/views")
+    document = document_of(response, "members", "disagreements")
     rows = document["members"]
-    for row, copying in zip(rows, _copying(rows, min(timeout_s, CATCH_UP_TIMEOUT_S)), strict=True):
+    for row, copying in zip(rows, _copying(rows, response, min(timeout_s, CATCH_UP_TIMEOUT_S)), strict=True):
         row.update(copying)
     if output == "json":
         print_json(document)
@@ -46,15 +48,21 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
     return 0
 
 
-def _copying(rows: Sequence[Mapping[str, Any]], timeout_s: float) -> list[dict[str, Any]]:
+def _copying(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s: float) -> list[dict[str, Any]]:
     """Ask each member how many slots it still has to fetch, and how long that will take. None: no answer."""
     from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415  # slow
 
-    def ask_one(row: Mapping[str, Any]) -> dict[str, Any]:
-        info: dict[str, Any] = {}
+    clients = {}
+    for row in rows:
         if row.get("routable") and row.get("http"):
             with contextlib.suppress(CommandError):
-                info = document_of(_ask_one(row["http"], timeout_s, "GET", "/info", body=None, headers={}))
+                clients[row["id"]] = connect(member_urls(row["http"], views), timeout_s)
+
+    def ask_one(row: Mapping[str, Any]) -> dict[str, Any]:
+        info: dict[str, Any] = {}
+        if row["id"] in clients:
+            with contextlib.suppress(ClientError, CommandError):
+                info = document_of(clients[row["id"]].request("GET", "/info"))
         return {name: info.get(name) for name in ("slots_pending", "copied_in_s")}
 
     with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:

@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from zephyr.cli.client import ask, client_options, document_of, follow
+from zephyr.cli.client import ask, client_options, document_of, follow, member_urls
 from zephyr.cli.members import check_agreement
 from zephyr.cli.options import seconds
 from zephyr.cli.output import (
@@ -154,11 +154,12 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
     """
     path = f"/debug/certificate/{_quoted_id(node_id)}"
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")
-    document = document_of(ask(urls, timeout_s, "GET", path), *names)
+    response = ask(urls, timeout_s, "GET", path)
+    document = document_of(response, *names)
     failure: CommandError | None = None
     if "suspicion" not in document and document["accuser_url"]:
         try:
-            document = document_of(ask([document["accuser_url"]], timeout_s, "GET", ""), *names)
+            document = document_of(ask(member_urls(document["accuser_url"], response), timeout_s, "GET", ""), *names)
         except CommandError as error:
             failure = error
     if output == "json":

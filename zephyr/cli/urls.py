@@ -2,52 +2,16 @@
 
 from __future__ import annotations
 
-import re
-from urllib.parse import urlsplit
-
 from zephyr.cli.output import EXIT_USAGE, CommandError
-from zephyr.text.address_settings import DEFAULT_PORTS, LOOPBACK, split_addresses
-from zephyr.text.readers import advice_of, format_address, parse_typed_address, unquoted
-from zephyr.text.redact import redact_url
+from zephyr.client.urls import split_urls
 
 
-def urls_of(text: str) -> list[str]:
-    """Return the URLs to try, in order. Raises CommandError.
-
-    A port alone is on this machine. A host alone means port 80, as in any URL, and after that a node's default port.
-    """
+def urls_of(text: str, option: str = "--url") -> list[str]:
+    """Return the URLs to try, in order. A bare host means port 80, then a node's port. Raises CommandError."""
     try:
-        items = _split_with_credentials(text) if "@" in text else split_addresses(text)
+        urls = split_urls(text, try_port_80=True)
     except ValueError as error:
-        raise bad_url(text, advice_of(error)) from None
-    urls, fallbacks = [], []
-    for item in items:
-        try:
-            scheme, host, port = parse_typed_address(item)
-        except ValueError:  # It has a path or credentials, or it is refused when its turn comes.
-            urls.append(item)
-            continue
-        if not host:
-            urls.append(f"{scheme or 'http'}://{LOOPBACK}:{port}")
-        elif port is None and not scheme:
-            urls.append(f"[{host}]" if ":" in host else host)
-            fallbacks.append(format_address(host, DEFAULT_PORTS["http"]))
-        else:
-            urls.append(item)
-    return urls + fallbacks
-
-
-def _split_with_credentials(text: str) -> list[str]:
-    """Split a list, but no password. Check all URLs now: a piece of a password must not be taken for a host."""
-    items = filter(None, map(unquoted, re.split(r",|[\s;](?=https?://)", unquoted(text))))
-    urls = [item if "://" in item else f"http://{item}" for item in items]
-    for url in urls:
-        _ = urlsplit(url).port
+        raise CommandError(f"{option}: {error}", EXIT_USAGE) from None
+    if not urls:
+        raise CommandError(f"{option}: set at least one URL", EXIT_USAGE)
     return urls
-
-
-def bad_url(text: str, advice: str = "") -> CommandError:
-    """Return the error for a URL that cannot be used."""
-    if "@" in text:
-        advice = "; percent-encode , / ? # [ and ] in a password"
-    return CommandError(f"--url: {redact_url(text)!r} is not like http://HOST:PORT{advice}", EXIT_USAGE)

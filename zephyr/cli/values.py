@@ -13,7 +13,7 @@ from typing import Any, TypeVar
 
 import click
 
-from zephyr.cli.client import Answer, ask, client_options, document_of, query_of, quoted
+from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
 from zephyr.cli.keys import (
     deletion_warnings,
     key_argument,
@@ -37,6 +37,7 @@ from zephyr.cli.output import (
     print_warnings,
     printable,
 )
+from zephyr.client import Response
 from zephyr.text.readers import NO_TTL_WORDS, is_word
 
 PAGE_KEYS_MAX = 1000
@@ -114,16 +115,16 @@ def get(*, key: bytes, r: str | None, urls: list[str], timeout_s: float, output:
         {
             "key": quoted(key),
             "value": base64.b64encode(answer.body).decode(),
-            "etag": answer.headers.get("ETag"),
-            "content_type": answer.headers.get("Content-Type"),
+            "etag": answer.headers.get("etag"),
+            "content_type": answer.headers.get("content-type"),
             "expires_s": _expires_s(answer),
         }
     )
 
 
-def _expires_s(answer: Answer) -> int | None:
+def _expires_s(answer: Response) -> int | None:
     """Return the whole seconds until a value expires, or None for a value without a deadline."""
-    remaining = answer.headers.get("X-Zephyr-Ttl")
+    remaining = answer.headers.get("x-zephyr-ttl")
     return int(remaining) if remaining else None
 
 
@@ -160,8 +161,8 @@ def put(
         _print_change(key, "created" if answer.status == 201 else "replaced", answer)
 
 
-def _print_change(key: bytes, result: str, answer: Answer) -> None:
-    print_json({"key": quoted(key), "result": result, "etag": answer.headers.get("ETag")})
+def _print_change(key: bytes, result: str, answer: Response) -> None:
+    print_json({"key": quoted(key), "result": result, "etag": answer.headers.get("etag")})
 
 
 @click.command("del")
@@ -252,7 +253,7 @@ def increment(
     answer = ask(urls, timeout_s, "POST", _path(key, incr=str(step), ttl=ttl, w=w), headers=headers)
     number = int(answer.body)
     if output == "json":
-        print_json({"key": quoted(key), "value": number, "etag": answer.headers.get("ETag")})
+        print_json({"key": quoted(key), "value": number, "etag": answer.headers.get("etag")})
     else:
         click.echo(number)
 

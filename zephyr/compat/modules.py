@@ -52,7 +52,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "chaos.gossip_scenarios": ("chaos.sim.gossip_scenarios",),
     "chaos.gossip_world": ("chaos.sim.gossip_world",),
     "chaos.history": ("chaos.checks.history",),
-    "chaos.load": ("chaos.live.load",),
+    "chaos.load": ("chaos.live.load", "client.asynchronous"),
     "chaos.network": ("chaos.sim.network",),
     "chaos.recorded": ("chaos.sim.recorded",),
     "chaos.repeat": ("chaos.live.repeat",),

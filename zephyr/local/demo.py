@@ -25,9 +25,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
-import aiohttp
-from yarl import URL
-
+from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
 from zephyr.local.etcd import EmbeddedEtcd, find_etcd
 from zephyr.local.process import NodeProcess
@@ -152,7 +150,7 @@ class Demo:
         self.directory = Path()
         self.nodes: list[NodeProcess] = []
         self.arguments: list[str] = []
-        self.session: aiohttp.ClientSession
+        self.clients: dict[str, AsyncClient] = {}
         self.written: dict[bytes, bytes] = {}
 
     async def run(self) -> Report:
@@ -224,9 +222,9 @@ class Demo:
         self.say(f"Starting {plan.nodes} nodes ...")
         for node in self.nodes:
             node.start(*self.arguments)
-        self.session = await stack.enter_async_context(
-            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=REQUEST_MAX_S))
-        )
+            # Without retries, the tour counts every failure.
+            client = AsyncClient(node.http, token="", timeout=REQUEST_MAX_S, retries=0, max_wait=0)
+            self.clients[node.id] = await stack.enter_async_context(client)
         await self._wait(self._all_serve(self.nodes, self.nodes), START_MAX_S, "not all nodes were ready")
         self.report.nodes = [
             {"id": node.id, "url": f"http://{node.http}", "pid": node.process and node.process.pid}
@@ -455,13 +453,11 @@ class Demo:
 
     async def _send(self, node: NodeProcess, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         """Return status and body. The status is 0 when the node does not answer."""
-        # The URL is already encoded. A client that normalised the path would change the key.
-        url = URL(f"http://{node.http}{path}", encoded=True)
         try:
-            async with self.session.request(method, url, data=body) as response:
-                return response.status, await response.read()
-        except (aiohttp.ClientError, TimeoutError):
-            return 0, b""
+            response = await self.clients[node.id].request(method, path, body)
+        except ClientError as error:
+            return error.status or 0, b""
+        return response.status, response.body
 
     async def _each(self, do: Callable[[Any], Awaitable[bool]], items: Sequence[Any]) -> int:
         """Do something with every item, `IN_FLIGHT_MAX` at a time. Return how many items failed."""

@@ -1,0 +1,234 @@
+"""Failover, retries and connections of both clients, against scripted servers."""
+
+import contextlib
+import socket
+import subprocess
+import sys
+
+import pytest
+from both_clients import CLIENTS
+from stand_in import StandIn, server_tls
+from waiting import WAIT_MAX_S
+
+from zephyr.client import (
+    AccessDeniedError,
+    Client,
+    ClientError,
+    OutcomeUnknownError,
+    RejectedError,
+    Response,
+    UnavailableError,
+    UnreachableError,
+)
+from zephyr.client.failover import JITTER, Failed, Pause
+from zephyr.client.operations import Operations
+
+IDEMPOTENT = {
+    "get": lambda cache: cache.get("k"),
+    "set": lambda cache: cache.set("k", "v"),
+    "delete": lambda cache: cache.delete("k"),
+    "expire": lambda cache: cache.expire("k", 5),
+    "flush": lambda cache: cache.flush("k"),
+}
+AT_MOST_ONCE = {
+    "incr": lambda cache: cache.incr("k"),
+    "add": lambda cache: cache.add("k", "v"),
+    "swap": lambda cache: cache.set("k", "v", if_match='"1"'),
+    "unlock": lambda cache: cache.delete("k", if_match='"1"'),
+    "extend": lambda cache: cache.expire("k", 5, if_match='"1"'),
+}
+INCONCLUSIVE = pytest.mark.parametrize(("status", "is_node"), [(None, True), (504, True), (502, False), (503, False)])
+
+
+@pytest.fixture
+def serve():
+    with contextlib.ExitStack() as stack:
+        yield lambda **options: stack.enter_context(contextlib.closing(StandIn(keep_alive=True, **options)))
+
+
+@pytest.fixture(params=CLIENTS)
+async def connect(request):
+    async with contextlib.AsyncExitStack() as stack:
+
+        def make(*urls, **options):
+            return stack.push_async_exit(request.param(urls, **{"shuffle": False, "timeout": WAIT_MAX_S, **options}))
+
+        yield make
+
+
+@INCONCLUSIVE
+async def test_an_idempotent_request_with_an_unknown_outcome_goes_to_the_next_node(status, is_node, serve, connect):
+    first, second = serve(), serve()
+    for operation in IDEMPOTENT.values():
+        first.will_answer(status, is_node=is_node)
+        second.will_answer(200)
+        await operation(connect(first.url, second.url))
+    assert len(first.requests) == len(second.requests) == len(IDEMPOTENT)
+
+
+@INCONCLUSIVE
+async def test_an_update_with_an_unknown_outcome_is_never_sent_again(status, is_node, serve, connect):
+    first, second = serve(), serve()
+    for operation in AT_MOST_ONCE.values():
+        cache = connect(first.url, second.url)
+        first.will_answer(200)
+        await cache.get("k")  # HTTP libraries like to repeat a request that failed on a reused connection.
+        first.will_answer(status, is_node=is_node)
+        with pytest.raises(OutcomeUnknownError):
+            await operation(cache)
+    assert (len(first.requests), second.requests) == (2 * len(AT_MOST_ONCE), [])
+
+
+@pytest.mark.parametrize("status", [408, 409, 429, 503])
+async def test_an_update_that_was_not_applied_moves_to_the_next_node_and_stays(status, serve, connect):
+    first, second = serve(), serve()
+    first.will_answer(status, {"retryable": True}, Retry_After="0")
+    cache = connect(first.url, second.url)
+    for number in (1, 2):
+        second.will_answer(200, number)
+        assert await cache.incr("k") == number
+    assert len(first.requests) == len(second.connections) == 1
+
+
+async def test_a_later_refusal_does_not_hide_that_a_write_may_be_applied(serve, connect):
+    node = serve()
+    node.will_answer(None)
+    node.will_answer(503)
+    with pytest.raises(OutcomeUnknownError):
+        await connect(node.url, retries=1).set("k", "v")
+    assert not node.answers
+
+
+@pytest.mark.parametrize(
+    ("status", "is_node", "kind"),
+    [(401, True, AccessDeniedError), (409, True, RejectedError), (404, True, RejectedError), (404, False, ClientError),
+     (200, False, ClientError), (302, False, ClientError)],
+)  # fmt: skip
+async def test_a_refusal_or_a_strangers_response_is_neither_retried_nor_a_miss(status, is_node, kind, serve, connect):
+    node = serve()
+    node.will_answer(status, is_node=is_node, Location=node.url)
+    with pytest.raises(kind):
+        await connect(node.url).get("k")
+    assert len(node.requests) == 1
+
+
+def steps_until_unavailable(respond, **options):
+    """Run a read without I/O. Return its pauses and the number of its attempts."""
+    steps, seen, result = Operations("1,2", **options).get("k"), [], None
+    with contextlib.suppress(UnavailableError):
+        while True:
+            seen.append(step := steps.send(result))
+            result = None if isinstance(step, Pause) else respond(step)
+    pauses = [step.seconds for step in seen if isinstance(step, Pause)]
+    return pauses, len(seen) - len(pauses)
+
+
+@pytest.mark.parametrize(
+    ("status", "retry_after", "pause_count", "attempts"), [(429, 2, 2, 3), (429, 60, 0, 1), (503, 1, 1, 4)]
+)
+def test_retry_after_is_honoured_within_the_budgets(status, retry_after, pause_count, attempts):
+    response = Response(status, {"retry-after": str(retry_after), "x-zephyr-coordinator": "n1"}, b"")
+    pauses, sent = steps_until_unavailable(lambda _: response)
+    assert (len(pauses), sent) == (pause_count, attempts)
+    assert all(retry_after <= pause <= retry_after * (1 + JITTER) for pause in pauses)
+
+
+def test_a_cluster_that_is_down_fails_without_a_pause():
+    assert steps_until_unavailable(lambda step: Failed(step.url, ConnectionRefusedError())) == ([], 2)
+
+
+def test_a_short_timeout_gives_the_node_a_shorter_deadline():
+    assert next(Operations("1", timeout=0.5).set("k", "v")).request.target == "/kv/k?timeout=0.2"
+
+
+async def test_a_name_stands_for_all_its_addresses_and_follows_dns(serve, connect, monkeypatch, tmp_path):
+    tls, ca = server_tls(tmp_path, "cache.test")
+    first = serve(tls=tls)
+    port = first.server.server_port
+    second, third = (serve(tls=tls, address=(f"127.0.0.{number}", port)) for number in (2, 3))
+    addresses, real = ["127.0.0.1", "127.0.0.2"], socket.getaddrinfo
+
+    def resolve(host, *arguments, **options):
+        if not (hosts := addresses if host == "cache.test" else [host]):
+            raise socket.gaierror
+        return [found for address in hosts for found in real(address, *arguments, **options)]
+
+    monkeypatch.setattr("socket.getaddrinfo", resolve)
+    cache = connect(f"https://cache.test:{port}", ca=ca)
+    first.will_answer(503)
+    second.will_answer(200, b"2")
+    assert await cache.get("k") == b"2"
+    assert second.requests[0][3]["Host"] == f"cache.test:{port}"
+    for addresses[:], failing in ((["127.0.0.3"], (first, second)), ([], (third,))):
+        for node in failing:
+            node.will_answer(None)
+        third.will_answer(200, b"3")
+        assert await cache.get("k") == b"3"
+
+
+async def test_a_token_is_sent_only_to_a_verified_server(serve, connect, tmp_path, monkeypatch):
+    tls, ca = server_tls(tmp_path, "localhost")
+    node = serve(tls=tls)
+    monkeypatch.setenv("ZEPHYR_TOKEN", "secret\r\n")
+    named = node.url.replace("127.0.0.1", "localhost")
+    for cache in (connect(named), connect(node.url, ca=ca)):
+        with pytest.raises(UnreachableError, match="CERTIFICATE_VERIFY_FAILED"):
+            await cache.incr("k")
+    node.will_answer(200, 1)
+    await connect(named, ca=ca).incr("k")
+    assert [request[3]["Authorization"] for request in node.requests] == ["Bearer secret"]
+
+
+def test_a_connection_that_the_node_has_closed_is_not_reused(serve):
+    node = serve()
+    with Client(node.url, timeout=WAIT_MAX_S) as cache:
+        for number in (1, 2):
+            node.will_answer(200, number)
+            assert cache.incr("k") == number
+            node.connections[-1].shutdown(socket.SHUT_RDWR)
+
+
+def test_a_forked_process_opens_its_own_connection_and_no_server_code_is_imported(serve):
+    node = serve()
+    for _ in range(3):
+        node.will_answer(200)
+    program = f"""
+import os, sys
+from zephyr.client import Client
+cache = Client("{node.url}")
+cache.get("k")
+if not os.fork():
+    cache.get("k")
+    sys.exit()
+os.wait()
+cache.get("k")
+assert "asyncio" not in sys.modules
+from zephyr.client import AsyncClient
+assert not {{"grpc", "uvloop", "click", "zephyr.node"}} & set(sys.modules)
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+    assert (len(node.requests), len(node.connections)) == (3, 2)
+
+
+@pytest.mark.parametrize(
+    ("call", "message"),
+    [
+        (lambda _: Client([]), "at least one URL"),
+        (lambda _: Client("redis://me:fish@h"), "HOST:PORT"),
+        (lambda _: Client("1", token="app read fish"), "without its name"),  # noqa: S106
+        (lambda _: Client("1", timeout=0), "above 0"),
+        (lambda _: Client("https://h", ca=__file__), "no PEM certificate"),
+        (lambda cache: cache.delete(""), "key is empty"),
+        (lambda cache: cache.set("k", 5), "not int"),
+        (lambda cache: cache.set("k", "v", if_match=""), "cannot be empty"),
+        (lambda cache: cache.set("k", "v", content_type="a\r\n b"), "line break"),
+        (lambda cache: cache.flush(None), "not NoneType"),
+        (lambda cache: cache.delete_many("key"), "list of keys"),
+    ],
+)
+def test_an_unusable_argument_is_explained_and_nothing_is_sent(call, message, serve):
+    node = serve()
+    with pytest.raises((ValueError, TypeError), match=message) as caught:
+        call(Client(node.url))
+    assert "fish" not in str(caught.value)
+    assert not node.connections

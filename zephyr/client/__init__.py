@@ -1,0 +1,48 @@
+"""The Python client of ZephyrCache (docs/python.md).
+
+    with Client(["http://cache-1:8080", "http://cache-2:8080"]) as cache:
+        cache.set("greeting", "hello", ttl=600)
+        cache.get("greeting")
+
+Operations and failover are written once, as generators that yield the I/O they need. `Client` performs that I/O with
+http.client and `AsyncClient` with aiohttp. Each is imported on first use, so a script does not pay for the other.
+"""
+
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from zephyr.client.errors import (
+    AccessDeniedError,
+    ClientError,
+    ConditionFailedError,
+    OutcomeUnknownError,
+    RejectedError,
+    UnavailableError,
+    UnreachableError,
+)
+from zephyr.client.messages import Entry, Response
+
+__all__ = [
+    "AccessDeniedError",
+    "AsyncClient",
+    "Client",
+    "ClientError",
+    "ConditionFailedError",
+    "Entry",
+    "OutcomeUnknownError",
+    "RejectedError",
+    "Response",
+    "UnavailableError",
+    "UnreachableError",
+]
+
+if TYPE_CHECKING:
+    from zephyr.client.asynchronous import AsyncClient
+    from zephyr.client.blocking import Client
+else:
+
+    def __getattr__(name: str) -> type:
+        modules = {"Client": "blocking", "AsyncClient": "asynchronous"}
+        if name not in modules:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return getattr(import_module(f"{__name__}.{modules[name]}"), name)

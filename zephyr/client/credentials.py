@@ -1,0 +1,40 @@
+"""The token that a client presents, and the certificate authorities that it trusts."""
+
+from __future__ import annotations
+
+import os
+import re
+import ssl
+from pathlib import Path
+from typing import TypeAlias
+
+from zephyr.text.readers import FILE_BYTES_MAX, decode_text, unquoted
+
+Authorities: TypeAlias = str | os.PathLike[str] | ssl.SSLContext
+
+
+def bearer(token: str | None) -> str:
+    """Return the `Authorization` header, or an empty string. None stands for `ZEPHYR_TOKEN`. Raises ValueError."""
+    token = unquoted(os.environ.get("ZEPHYR_TOKEN", "") if token is None else token).removeprefix("Bearer ")
+    if not re.fullmatch(r"[!-~]*", token):
+        raise ValueError("a token is one word of ASCII characters: give the secret without its name and role")
+    return token and f"Bearer {token}"
+
+
+def tls_context(ca: Authorities | None) -> ssl.SSLContext:
+    """Trust a PEM file, or else the system's authorities. None stands for `ZEPHYR_CA`. Raises ValueError."""
+    if isinstance(ca, ssl.SSLContext):
+        return ca
+    path = unquoted(os.environ.get("ZEPHYR_CA", "") if ca is None else os.fspath(ca))
+    if not path:
+        return ssl.create_default_context()
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        with Path(path).expanduser().open("rb") as file:
+            text = decode_text(file.read(FILE_BYTES_MAX + 1), errors="replace")
+        context.load_verify_locations(cadata=text.encode("ascii", "ignore").decode())  # Comments need not be ASCII.
+    except (ssl.SSLError, ValueError):
+        raise ValueError(f"the CA file {path} holds no PEM certificate") from None
+    except (OSError, RuntimeError) as error:
+        raise ValueError(f"cannot read the CA file {path}: {getattr(error, 'strerror', error)}") from None
+    return context

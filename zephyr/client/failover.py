@@ -1,0 +1,200 @@
+"""Which node gets a request, and when the request is sent again.
+
+A client stays with one node until that node fails. What happens then depends on what the failure proves:
+
+    failure                         applied?    next attempt
+    no connection                   no          the next node
+    429 with Retry-After            no          after that time, within `max_wait`
+    408, 503, a lost race (409)     no          the next node, within `retries`
+    no response                     unknown     the next node, if the request is idempotent
+    504, a proxy's 5xx              unknown     the same, within `retries`
+
+After the last node, the client pauses and starts over, within `retries` and `max_wait`.
+"""
+
+from __future__ import annotations
+
+import random
+import time
+from collections.abc import Generator, Sequence
+from typing import Any, NamedTuple, TypeAlias, TypeVar
+
+from zephyr.client.errors import ClientError, OutcomeUnknownError, UnavailableError, UnreachableError
+from zephyr.client.messages import Request, Response
+from zephyr.client.urls import Url
+
+REFRESH_S = 30.0
+"""How often names are resolved and a node is picked anew, so that new and restarted nodes get their share."""
+ADDRESSES_TRIED_MAX = 8
+"""Addresses of one name that a request tries before it starts over."""
+PAUSE_S = 0.05
+"""The shortest pause before starting over."""
+JITTER = 0.25
+"""Pauses are up to this share longer, so that refused clients do not return together."""
+CONNECT_SHARE = 0.4
+"""Share of the timeout for connecting. A connection that times out proves that nothing was sent."""
+_RANDOM = random.SystemRandom()
+"""It has no state, so forked workers pick different nodes."""
+
+Result = TypeVar("Result")
+
+
+class Resolve(NamedTuple):
+    """Look up a URL's host. The result is a list of IP addresses."""
+
+    url: Url
+
+
+class Send(NamedTuple):
+    """Send a request exactly once. The result is a `Response`."""
+
+    url: Url
+    address: str
+    request: Request
+
+    @property
+    def headers(self) -> dict[str, str]:
+        """All headers. Credentials in the URL take precedence over the token."""
+        own = {"Authorization": self.url.authorization} if self.url.authorization else {}
+        return {"Host": self.url.authority, "Accept-Encoding": "identity", **self.request.headers, **own}
+
+
+class Pause(NamedTuple):
+    """Sleep."""
+
+    seconds: float
+
+
+class Failed(NamedTuple):
+    """The result of a `Resolve` or `Send` that failed."""
+
+    url: Url
+    cause: Exception
+    was_sent: bool = False
+
+    def __str__(self) -> str:
+        """Name the node and the cause."""
+        why = "timed out" if isinstance(self.cause, TimeoutError) else str(self.cause) or type(self.cause).__name__
+        return f"{self.url}: {why}"
+
+
+Step: TypeAlias = Resolve | Send | Pause
+Steps: TypeAlias = Generator[Step, Any, Result]
+
+
+class Attempts:
+    """The failures of one request so far, and what is left of its budgets."""
+
+    def __init__(self, request: Request, retries: int, wait_max_s: float) -> None:
+        self.request = request
+        self._retries = retries
+        self._wait_left_s = wait_max_s
+        self._failures: list[Failed] = []
+        self._refusal: Response | None = None
+        self._is_in_doubt = False
+        self._was_reached = False
+
+    def fail_over(self, result: Failed | Response) -> bool:
+        """Record a failure. Return whether the next node may be tried at once."""
+        if isinstance(result, Failed):
+            self._failures.append(result)
+            self._is_in_doubt |= result.was_sent
+            self._was_reached |= result.was_sent
+            return self._is_safe
+        self._refusal, self._was_reached = result, True
+        self._is_in_doubt |= result.is_inconclusive
+        if result.status == 429 and result.retry_after is not None:
+            return False  # Trying every node would multiply the load on an overloaded cluster.
+        self._retries -= 1
+        return self._is_safe and self._retries >= 0
+
+    def start_over(self) -> Pause | None:
+        """Return the pause before the next round, or None to give up. A cluster that is down fails at once."""
+        if self._refusal is None:
+            self._retries -= 1
+        pause_s = max(PAUSE_S, (self._refusal and self._refusal.retry_after) or 0)
+        if not self._is_safe or not self._was_reached or self._retries < 0 or pause_s > self._wait_left_s:
+            return None
+        pause_s = min(pause_s * _RANDOM.uniform(1, 1 + JITTER), self._wait_left_s)
+        self._wait_left_s -= pause_s
+        self._failures, self._refusal = [], None
+        return Pause(pause_s)
+
+    def conclude(self, response: Response | None = None) -> Response:
+        """Return the final response. Raises ClientError without one, or if it hides that a write may be applied."""
+        if response is not None and response.status < 400:
+            return response
+        response = response or self._refusal
+        details = [*self._failures, *([response.error()] if response else [])]
+        detail = "; ".join(map(str, details))
+        error: ClientError
+        if self._is_in_doubt and self.request.is_write and not (response and response.status == 404):
+            status = response.status if response else None
+            error = OutcomeUnknownError(f"{detail}: it is unknown whether the request was carried out", status)
+        elif response is not None:
+            return response
+        else:
+            error = (UnavailableError if self._was_reached else UnreachableError)(detail)
+        raise error from (self._failures[-1].cause if self._failures else None)
+
+    @property
+    def _is_safe(self) -> bool:
+        return self.request.is_idempotent or not self._is_in_doubt
+
+
+class Nodes:
+    """URLs and their addresses, in the order in which to try them.
+
+    Threads and tasks share it without a lock: lists are replaced, never changed, and any order is a valid one.
+    """
+
+    def __init__(self, urls: Sequence[Url], *, is_shuffled: bool) -> None:
+        self._urls = list(urls)
+        self._is_shuffled = is_shuffled
+        self._addresses: dict[Url, list[str]] = {}
+        self._resolved: set[Url] = set()
+        self._refresh_at_s = 0.0
+
+    def exchange(self, attempts: Attempts) -> Steps[Response]:
+        """Get a response from some node. Raises ClientError."""
+        if (now_s := time.monotonic()) >= self._refresh_at_s:
+            self._refresh_at_s = now_s + REFRESH_S
+            self._urls, self._resolved = self._ordered(self._urls), set()
+        while (response := (yield from self._round(attempts))) is None and (pause := attempts.start_over()):
+            yield pause
+        return attempts.conclude(response)
+
+    def _round(self, attempts: Attempts) -> Steps[Response | None]:
+        for url in self._urls:
+            for address in (yield from self._resolve(url, attempts))[:ADDRESSES_TRIED_MAX]:
+                result = yield Send(url, address, attempts.request)
+                if isinstance(result, Response) and not result.is_transient:
+                    self._resolved.add(url)
+                    return result
+                self._demote(url, address)
+                if not attempts.fail_over(result):
+                    return None
+            self._resolved.discard(url)  # The name may have moved.
+        return None
+
+    def _resolve(self, url: Url, attempts: Attempts) -> Steps[list[str]]:
+        """Return a URL's addresses. While DNS fails, the last known ones stay in use."""
+        if ":" in url.host or url.host.replace(".", "").isdigit():
+            return [url.host]
+        if url not in self._resolved:
+            result = yield Resolve(url)
+            if isinstance(result, Failed):
+                self._demote(url)
+                attempts.fail_over(result)
+            else:
+                self._addresses[url] = self._ordered(list(dict.fromkeys(result)))
+                self._resolved.add(url)
+        return self._addresses.get(url, [])
+
+    def _demote(self, url: Url, address: str = "") -> None:
+        self._urls = sorted(self._urls, key=lambda other: other == url)
+        if url in self._addresses:
+            self._addresses[url] = sorted(self._addresses[url], key=lambda other: other == address)
+
+    def _ordered(self, items: list[Result]) -> list[Result]:
+        return _RANDOM.sample(items, len(items)) if self._is_shuffled else items

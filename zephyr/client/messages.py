@@ -1,0 +1,104 @@
+"""Requests and responses, independent of the library that carries them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
+
+from zephyr.client.errors import (
+    AccessDeniedError,
+    ClientError,
+    ConditionFailedError,
+    RejectedError,
+    UnavailableError,
+)
+
+NODE_HEADER = "x-zephyr-coordinator"
+_REJECTIONS = {401: AccessDeniedError, 403: AccessDeniedError, 412: ConditionFailedError}
+
+
+class Entry(NamedTuple):
+    """A value with its metadata."""
+
+    value: bytes
+    etag: str
+    content_type: str
+    ttl: int | None
+    """Seconds until expiry, rounded down. None if the value does not expire."""
+
+
+class Request(NamedTuple):
+    """A request for any node."""
+
+    method: str
+    target: str
+    """Path and query, percent-encoded. It is sent as it is, because normalising it would change keys."""
+    body: bytes | None
+    headers: Mapping[str, str]
+    timeout_s: float
+    is_write: bool = False
+    is_idempotent: bool = True
+    silence_max_s: float | None = None
+    """If set, an event stream is returned as `Response.lines`, and may be silent for this long."""
+
+
+class Response(NamedTuple):
+    """A response, with header names in lower case."""
+
+    status: int
+    headers: Mapping[str, str]
+    body: bytes
+    url: str = ""
+    """The configured URL that responded, without its credentials."""
+    lines: Iterable[bytes] | None = None
+
+    def json(self) -> Any:
+        """Parse the body. Raises ClientError."""
+        try:
+            return json.loads(self.body)
+        except (ValueError, RecursionError):
+            raise ClientError(f"{self.url}: the response is not JSON", self.status) from None
+
+    @property
+    def is_from_node(self) -> bool:
+        """Whether a node made this response, as opposed to a proxy or an unrelated server."""
+        return NODE_HEADER in self.headers or str(self._problem().get("type")).startswith("urn:zephyr:")
+
+    @property
+    def is_inconclusive(self) -> bool:
+        """Whether the request may have been applied despite this error. A proxy's 503 promises nothing."""
+        return self.status >= 500 and not (self.is_from_node and self.status in (501, 503, 507))
+
+    @property
+    def is_transient(self) -> bool:
+        """Whether this is an error that another attempt may not meet."""
+        if self.status == 409:
+            return self._problem().get("retryable") is True
+        return self.status in (408, 429, 503) or self.is_inconclusive
+
+    @property
+    def retry_after(self) -> float | None:
+        """The seconds of `Retry-After`, if the server sent any."""
+        text = self.headers.get("retry-after", "").strip()
+        return float(text) if text.isdecimal() else None
+
+    def error(self) -> ClientError | None:
+        """Return the exception that describes this response, or None for a node's success."""
+        if self.is_from_node and self.status < 400:
+            return None
+        kind = UnavailableError if self.is_transient else _REJECTIONS.get(self.status, RejectedError)
+        problem = self._problem()
+        detail = problem.get("detail") or problem.get("title") or f"the answer has status {self.status}"
+        if kind is RejectedError and not self.is_from_node:
+            place = self.headers.get("location")
+            why = f"it redirects to {place}" if place else f"its answer has status {self.status}"
+            return ClientError(f"{self.url} is no ZephyrCache node: {why}; check the URL")
+        return kind(str(detail), self.status, self.retry_after)
+
+    def _problem(self) -> dict[str, Any]:
+        try:
+            document = self.json()
+        except ClientError:
+            return {}
+        return document if isinstance(document, dict) else {}

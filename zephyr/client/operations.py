@@ -1,0 +1,302 @@
+"""The operations of both clients: from arguments to requests, and from responses to results."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from base64 import b64decode, b64encode
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import timedelta
+from typing import Any, TypeAlias, TypedDict, TypeVar
+from urllib.parse import quote, unquote_to_bytes, urlencode
+
+from zephyr.client.credentials import Authorities, bearer, tls_context
+from zephyr.client.errors import ConditionFailedError
+from zephyr.client.failover import Attempts, Nodes, Steps
+from zephyr.client.messages import Entry, Request, Response
+from zephyr.client.urls import DEFAULT_URL, parse_url, split_urls
+from zephyr.text.readers import unquoted
+
+TIMEOUT_S = 5.0
+DEADLINE_SHARE = 0.4
+"""A client with a shorter timeout gives the node this share as its deadline. A paused node then rejects a write that
+the client has given up on, instead of applying it over later ones."""
+FLUSH_DEADLINE_S = 10.0
+PAGE_KEYS_MAX = 1000
+BATCH_OPERATIONS_MAX = 500
+BATCH_BYTES_MAX = 2 << 20
+
+Key: TypeAlias = str | bytes
+Value: TypeAlias = str | bytes | bytearray | memoryview
+Ttl: TypeAlias = float | timedelta | str | None
+"""Seconds, a timedelta or a duration such as "10m". None means no expiry."""
+Quorum: TypeAlias = int | str | None
+AnyKey = TypeVar("AnyKey", bound=Key)
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of both clients. docs/python.md describes them."""
+
+    token: str | None
+    ca: Authorities | None
+    timeout: float
+    retries: int
+    max_wait: float
+    shuffle: bool
+
+
+class Operations:
+    """A client without I/O."""
+
+    def __init__(
+        self,
+        urls: str | Iterable[str] | None,
+        *,
+        token: str | None = None,
+        ca: Authorities | None = None,
+        timeout: float = TIMEOUT_S,
+        retries: int = 3,
+        max_wait: float = 5.0,
+        shuffle: bool = True,
+    ) -> None:
+        """Raises ValueError for an unusable argument."""
+        if urls is None:
+            urls = unquoted(os.environ.get("ZEPHYR_URL", "")) or DEFAULT_URL
+        parsed = [parse_url(url) for text in ([urls] if isinstance(urls, str) else urls) for url in split_urls(text)]
+        if not parsed:
+            raise ValueError("set at least one URL")
+        if not (timeout > 0 and retries >= 0 and max_wait >= 0):
+            raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
+        self.tls = tls_context(ca) if any(url.scheme == "https" for url in parsed) else None
+        self._nodes = Nodes(parsed, is_shuffled=shuffle)
+        self._authorization = bearer(token)
+        self._timeout_s, self._retries, self._wait_max_s = timeout, retries, max_wait
+
+    # --- one key ------------------------------------------------------------------------------------
+
+    def get(self, key: Key, *, r: Quorum = None) -> Steps[bytes | None]:
+        """Return a value, or None if the key is missing."""
+        entry = yield from self.get_entry(key, r=r)
+        return None if entry is None else entry.value
+
+    def get_entry(self, key: Key, *, r: Quorum = None) -> Steps[Entry | None]:
+        """Return a value with its ETag, content type and TTL, or None if the key is missing."""
+        response = yield from self.request("GET", self._target(key_path(key), r=r))
+        if is_miss(response):
+            return None
+        headers = checked(response).headers
+        ttl = int(headers["x-zephyr-ttl"]) if "x-zephyr-ttl" in headers else None
+        return Entry(response.body, headers.get("etag", ""), headers.get("content-type", ""), ttl)
+
+    def set(
+        self,
+        key: Key,
+        value: Value,
+        *,
+        ttl: Ttl = None,
+        content_type: str | None = None,
+        if_match: str | None = None,
+        if_none_match: str | None = None,
+        w: Quorum = None,
+        sloppy: bool = False,
+    ) -> Steps[str]:
+        """Store a value and return its ETag. Raises ConditionFailedError if a condition is not met."""
+        conditions = _conditions(if_match, if_none_match)
+        headers = {"Content-Type": content_type or _content_type(value), **conditions}
+        target = self._target(key_path(key), ttl=_duration(ttl), w=w, sloppy="true" if sloppy else None)
+        response = yield from self.request("PUT", target, _bytes(value), headers, idempotent=not conditions)
+        return checked(response).headers.get("etag", "")
+
+    def add(
+        self, key: Key, value: Value, *, ttl: Ttl = None, content_type: str | None = None, w: Quorum = None
+    ) -> Steps[str | None]:
+        """Store a value unless the key exists. Return its ETag, or None if the key exists."""
+        try:
+            return (yield from self.set(key, value, ttl=ttl, content_type=content_type, if_none_match="*", w=w))
+        except ConditionFailedError:
+            return None
+
+    def delete(self, key: Key, *, if_match: str | None = None, w: Quorum = None, sloppy: bool = False) -> Steps[None]:
+        """Delete a key, whether or not it exists. Raises ConditionFailedError if `if_match` is not met."""
+        target = self._target(key_path(key), w=w, sloppy="true" if sloppy else None)
+        checked((yield from self.request("DELETE", target, None, _conditions(if_match), idempotent=if_match is None)))
+
+    def incr(self, key: Key, step: int = 1, *, ttl: Ttl = None, w: Quorum = None) -> Steps[int]:
+        """Add to a counter and return the sum. A missing counter starts at 0, and only then gets `ttl`."""
+        response = yield from self.request("POST", self._target(key_path(key), incr=str(step), ttl=_duration(ttl), w=w))
+        return int(checked(response).body)
+
+    def expire(self, key: Key, ttl: Ttl, *, if_match: str | None = None, w: Quorum = None) -> Steps[bool]:
+        """Give a value a new TTL, or none. Return whether the key exists."""
+        target = self._target(key_path(key), ttl="none" if ttl is None else _duration(ttl), w=w)
+        response = yield from self.request("PATCH", target, None, _conditions(if_match), idempotent=if_match is None)
+        if is_miss(response):
+            return False
+        checked(response)
+        return True
+
+    # --- many keys: an operation that fails in its batch is repeated alone, with the usual retries and errors ---
+
+    def get_many(self, keys: Iterable[AnyKey], *, r: Quorum = None) -> Steps[dict[AnyKey, bytes]]:
+        """Return the values of those keys that exist."""
+        values = {}
+        for batch in _batches((key, {"op": "get"}) for key in _several(keys)):
+            for key, row in (yield from self._batch(batch, is_write=False, r=r)):
+                if row["status"] == 200:
+                    values[key] = b64decode(row["value"])
+                elif row["status"] != 404 and (value := (yield from self.get(key, r=r))) is not None:
+                    values[key] = value
+        return values
+
+    def set_many(
+        self, values: Mapping[AnyKey, Value], *, ttl: Ttl = None, content_type: str | None = None, w: Quorum = None
+    ) -> Steps[None]:
+        """Store several values. This is not atomic: after any error, some of them may be stored."""
+
+        def put(value: Value) -> dict[str, str]:
+            fields = {"value": b64encode(_bytes(value)).decode(), "content_type": content_type or _content_type(value)}
+            return {"op": "put", **fields, **_present({"ttl": _duration(ttl)})}
+
+        for batch in _batches((key, put(value)) for key, value in values.items()):
+            for key, row in (yield from self._batch(batch, is_write=True, w=w)):
+                if row["status"] >= 400:
+                    yield from self.set(key, values[key], ttl=ttl, content_type=content_type, w=w)
+
+    def delete_many(self, keys: Iterable[Key], *, w: Quorum = None) -> Steps[None]:
+        """Delete several keys. This is not atomic: after any error, some of them may be deleted."""
+        for batch in _batches((key, {"op": "delete"}) for key in _several(keys)):
+            for key, row in (yield from self._batch(batch, is_write=True, w=w)):
+                if row["status"] >= 400:
+                    yield from self.delete(key, w=w)
+
+    def _batch(
+        self, batch: Mapping[AnyKey, str], *, is_write: bool, **quorums: Quorum
+    ) -> Steps[Iterable[tuple[AnyKey, Any]]]:
+        body = f"[{','.join(batch.values())}]".encode()
+        if len(body) > 2 * BATCH_BYTES_MAX:  # One huge value.
+            return [(key, {"status": 413}) for key in batch]
+        target, headers = self._target("/batch", **quorums), {"Content-Type": "application/json"}
+        response = yield from self._send(Request("POST", target, body, headers, self._timeout_s, is_write))
+        return zip(batch, checked(response).json(), strict=True)
+
+    def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
+        """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""
+        target = self._target("/scan", prefix=_bytes(prefix) or None, limit=PAGE_KEYS_MAX, cursor=cursor or None)
+        page = checked((yield from self.request("GET", target))).json()
+        return [unquote_to_bytes(key) for key in page["keys"]], page["cursor"]
+
+    def flush(self, prefix: Key) -> Steps[None]:
+        """Remove all keys with a prefix. The empty prefix removes every key."""
+        target = self._target("/kv/", prefix=_bytes(prefix), timeout=FLUSH_DEADLINE_S)
+        request = Request("DELETE", target, None, {}, FLUSH_DEADLINE_S + self._timeout_s, is_write=True)
+        checked((yield from self._send(request)))
+
+    # --- any endpoint -------------------------------------------------------------------------------
+
+    def request(
+        self,
+        method: str,
+        target: str,
+        body: bytes | None = None,
+        headers: Mapping[str, str] | None = None,
+        *,
+        idempotent: bool = False,
+    ) -> Steps[Response]:
+        """Send a request to a percent-encoded target. A refusal is returned, not raised.
+
+        After an unknown outcome, only GET, HEAD and `idempotent` requests are sent again.
+        """
+        is_read = method in ("GET", "HEAD")
+        request = Request(method, target, body, headers or {}, self._timeout_s, not is_read, idempotent or is_read)
+        return self._send(request)
+
+    def stream(self, target: str, headers: Mapping[str, str], silence_max_s: float) -> Steps[Response]:
+        """Open an event stream, which arrives in `Response.lines`."""
+        return self._send(Request("GET", target, None, headers, self._timeout_s, silence_max_s=silence_max_s))
+
+    def _send(self, request: Request) -> Steps[Response]:
+        if not re.fullmatch(r"(/[!-~]*)?", request.target):
+            raise ValueError("a target starts with / and is percent-encoded")
+        for name, text in request.headers.items():
+            if re.search(r"[\r\n\0]", text):
+                raise ValueError(f"{name} cannot contain a line break or NUL")
+        if self._authorization:
+            request = request._replace(headers={"Authorization": self._authorization, **request.headers})
+        return self._nodes.exchange(Attempts(request, self._retries, self._wait_max_s))
+
+    def _target(self, path: str, **parameters: object) -> str:
+        if self._timeout_s < TIMEOUT_S:
+            parameters.setdefault("timeout", _duration(self._timeout_s * DEADLINE_SHARE))
+        query = urlencode(_present(parameters), quote_via=quote)  # Older nodes take a `+` literally.
+        return f"{path}?{query}" if query else path
+
+
+def checked(response: Response) -> Response:
+    """Return a node's successful response. Raises ClientError for any other."""
+    if error := response.error():
+        raise error
+    return response
+
+
+def is_miss(response: Response) -> bool:
+    """Tell a missing key from the 404 of a wrong URL."""
+    return response.status == 404 and b'"urn:zephyr:problem:not-found"' in response.body
+
+
+def key_path(key: Key) -> str:
+    """Return the path of a key. Raises ValueError for an empty one."""
+    return f"/kv/{_quoted(key)}"
+
+
+def _quoted(key: Key) -> str:
+    if not (encoded := _bytes(key)):
+        raise ValueError("the key is empty; it needs at least one byte")
+    return quote(encoded, safe="")
+
+
+def _bytes(value: Value) -> bytes:
+    if not isinstance(value, Value):
+        raise TypeError(f"keys and values are str or bytes, not {type(value).__name__}")
+    return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
+
+
+def _content_type(value: Value) -> str:
+    return "text/plain; charset=utf-8" if isinstance(value, str) else "application/octet-stream"
+
+
+def _duration(ttl: Ttl) -> str | None:
+    if ttl is None or isinstance(ttl, str):
+        return ttl
+    return f"{ttl.total_seconds() if isinstance(ttl, timedelta) else ttl:f}".rstrip("0").rstrip(".")
+
+
+def _conditions(if_match: str | None, if_none_match: str | None = None) -> dict[str, str]:
+    if "" in (if_match, if_none_match):
+        raise ValueError("a condition is an ETag or *, and cannot be empty")
+    return _present({"If-Match": if_match, "If-None-Match": if_none_match})
+
+
+def _present(fields: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in fields.items() if value is not None}
+
+
+def _several(keys: Iterable[AnyKey]) -> Iterable[AnyKey]:
+    if isinstance(keys, Key):  # Each of its characters would count as a key.
+        raise TypeError("give a list of keys, not one key")
+    return keys
+
+
+def _batches(operations: Iterable[tuple[AnyKey, dict[str, str]]]) -> Iterator[dict[AnyKey, str]]:
+    """Encode operations, and group them into batches that a node accepts."""
+    batch: dict[AnyKey, str] = {}
+    size_bytes = 0
+    for key, fields in operations:
+        text = json.dumps({"key": _quoted(key), **fields})
+        if batch and (len(batch) == BATCH_OPERATIONS_MAX or size_bytes + len(text) > BATCH_BYTES_MAX):
+            yield batch
+            batch, size_bytes = {}, 0
+        batch[key] = text
+        size_bytes += len(text)
+    if batch:
+        yield batch
