@@ -21,6 +21,7 @@ import click
 from zephyr import __version__
 from zephyr.cli import faults, health, members, operators, ring, values
 from zephyr.cli.chaos import chaos
+from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
@@ -162,7 +163,7 @@ def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
 
 
 for command in (
-    values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush,
+    values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush, copy,
     values.explain, members.members, ring.ring, health.health, operators.views, operators.evict, operators.drain,
     operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip

@@ -1,0 +1,83 @@
+"""`zephyr copy` between real clusters, of today and of the first release."""
+
+import contextlib
+import json
+
+import pytest
+from stand_in import StandIn, refused, run
+from waiting import WAIT_MAX_S
+
+from tools import releases
+from zephyr.client import Client
+from zephyr.client.operations import key_path
+from zephyr.local.process import launch
+
+
+@pytest.fixture
+def target(lone_node):
+    with Client(lone_node.http, timeout=WAIT_MAX_S) as client:
+        yield client
+
+
+@pytest.fixture
+def copy(lone_node, capfdbinary):
+    return lambda source, *flags: run(capfdbinary, "copy", "--from", source, "--to", lone_node.http, *flags)
+
+
+async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused_ones(start_cluster, target, copy):
+    [node] = (await start_cluster(1, "--value-max", "2MiB", etcd=False)).nodes
+    headers = {"content-type": "text/x; a=é\udcff", "content-encoding": "br", "cache-control": "private, max-age=60"}
+    with Client(node.http, timeout=WAIT_MAX_S) as source:
+        source.request("PUT", "/kv/a:page", b"page", headers)
+        source.set_many({"a:both": "old", "a:ttl": "", "other": "x", "large": bytes(2 << 20)}, ttl=1000)
+    target.set("a:both", "new")
+    summary = b"2 copied (4 bytes), 1 already there, 0 expired or deleted, 0 failed\n"
+    assert copy(node.http, "--prefix", "a:") == (0, summary, "")
+    page = target.request("GET", "/kv/a:page").headers
+    assert headers.items() <= page.items()
+    assert "x-zephyr-ttl" not in page, "max-age is not a TTL"
+    assert 1000 - WAIT_MAX_S < target.get_entry("a:ttl").ttl <= 1000
+    assert target.get_many(["a:both", "other"]) == {"a:both": b"new"}
+    result = copy(node.http, "--overwrite", "-o", "json")
+    assert "refused large" in refused(result, 1)
+    assert json.loads(result[1]) == {"copied": 4, "kept": 0, "gone": 0, "failed": 1, "bytes": 8}
+    assert target.get("a:both") == b"old"
+
+
+def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, target):
+    with contextlib.closing(StandIn()) as source:
+        source.will_answer(200, {})
+        source.will_answer(503)
+        source.will_answer(200, {"keys": ["deleted", "expiring"], "cursor": "AQ"})
+        source.will_answer(404, {"type": "urn:zephyr:problem:not-found"})
+        source.will_answer(200, b"v", X_Zephyr_Ttl="0")
+        source.will_answer(401)
+        code, out, err = copy(source.url)
+    assert (code, out, target.get_many(["deleted", "expiring"])) == (1, b"", {})
+    assert "2 expired or deleted" in err
+    assert "--from-token" in err
+
+
+@pytest.mark.thorough
+async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, target, copy):
+    old = await start_cluster(0, wait=False)
+    old.nodes += map(new_node, range(3))
+    for node in old.nodes:
+        flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip, *old.arguments]
+        node.process = launch([*releases.program(releases.FIRST), "node", *flags], {}, node.log)
+    await old.wait_ready()
+    values = {b"old +%d/../%c" % (number, number % 256): b"%d" % number for number in range(2100)}
+    with Client(old.nodes[0].http, timeout=WAIT_MAX_S) as source:
+        source.set_many(values | {"old +deleted": "x", "old other": "x"}, w="all")
+        source.delete("old +deleted")
+        source.set("old +json", "{}", ttl=1000, content_type="application/json")
+        source.incr("old +counter", 41)
+    values |= {b"old +json": b"{}", b"old +counter": b"41"}
+    code, out, err = copy(old.nodes[1].http, "--prefix", "old +", "-o", "json")
+    assert (code, err) == (0, "")
+    assert json.loads(out)["copied"] == len(values)
+    assert target.get_many(target.scan("old")) == values
+    headers = target.request("GET", key_path("old +json")).headers
+    assert (headers["content-type"], headers["cache-control"]) == ("application/json", "no-cache")
+    assert 500 < int(headers["x-zephyr-ttl"]) <= 1000
+    assert (target.incr("old +counter"), target.get_entry("old +counter").ttl) == (42, None)
