@@ -140,6 +140,7 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             wait: bool = True,
             endpoints: str = "",
             network: Network | None = None,
+            program: tuple[str, ...] = (),
         ) -> Cluster:
             session = await stack.enter_async_context(aiohttp.ClientSession())
             embedded = etcd if isinstance(etcd, EmbeddedEtcd) else None
@@ -160,6 +161,7 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             cluster = Cluster(session, nodes, embedded, [*where, *arguments])
             clusters.append(cluster)
             for node in nodes:
+                node.program = program or node.program
                 cluster.start(node)
             if wait:
                 await cluster.wait_ready()
