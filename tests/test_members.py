@@ -20,7 +20,7 @@ MEMBER = Member("n2", "h:1", "h:2", "h:3", 7)
 
 
 def through_etcd(member: Member) -> Member:
-    return decode_registration(member.id, encode_registration(member, SHAPE))[0]
+    return decode_registration(member.id, encode_registration(member, SHAPE)).member
 
 
 def through_a_peer(member: Member) -> Member:
@@ -81,5 +81,5 @@ def test_etcd_gossip_and_peers_judge_a_member_alike(change, is_accepted):
 
 def test_fields_that_a_newer_program_added_are_skipped():
     fields = {**json.loads(encode_registration(MEMBER, SHAPE)), "rack": "r1"}
-    assert decode_registration("n2", json.dumps(fields).encode()) == (MEMBER, SHAPE)
+    assert decode_registration("n2", json.dumps(fields).encode()).member == MEMBER
     assert decode_member((*astuple(MEMBER), "r1")) == MEMBER

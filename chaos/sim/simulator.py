@@ -54,10 +54,14 @@ from zephyr.protocol.events import (
     StreamReplied,
     TimerFired,
     TransactKey,
+    UpgradeRequested,
     WatchKeys,
 )
 from zephyr.protocol.identity import ForeignClusterError
 from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
+    PROTOCOL_MAX,
+    PROTOCOL_MIN,
     Explanation,
     FlushRequest,
     Instant,
@@ -127,6 +131,8 @@ class Simulation:
         self.nodes: dict[str, SimulatedNode] = {}
         """Running nodes by host."""
         self.etcd = EtcdModel()
+        self.version_max = CLUSTER_VERSION_MAX
+        """Highest cluster version of the nodes that start from now on."""
         self.etcd_up = True
         self.cut_from_etcd: dict[NodeId, bool] = {}
         self.cuts: dict[tuple[NodeId, NodeId], bool] = {}
@@ -182,7 +188,8 @@ class Simulation:
         host = host or node_id
         address = f"{host}:{number}"
         now = self.instant(host)
-        member = Member(node_id, f"{host}:80", f"{host}:79", address, now.unix_ms + number)
+        protocol = PROTOCOL_MIN, PROTOCOL_MAX - CLUSTER_VERSION_MAX + self.version_max
+        member = Member(node_id, f"{host}:80", f"{host}:79", address, now.unix_ms + number, protocol=protocol)
         settings = self.settings_of(node_id)
         rng = random.Random(f"{self.seed}/{node_id}/{number}")
         node = Node(settings, member, rng, now)
@@ -249,6 +256,10 @@ class Simulation:
     def leave(self, node_id: NodeId) -> None:
         """Ask a node to leave gracefully."""
         self._handle(self.nodes[node_id], LeaveRequested(self.settings.shutdown_delay))
+
+    def finish_upgrade(self, host: str) -> None:
+        """Ask a node to raise the cluster version, as `zephyr upgrade finish` does."""
+        self._handle(self.nodes[host], UpgradeRequested())
 
     def submit(self, node_id: NodeId, request: Request | ScanRequest | FlushRequest) -> Outcome | tuple[str, int]:
         """Give a client's request to a node. Return its outcome, or the key under which `outcomes` will have it.

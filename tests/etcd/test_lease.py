@@ -32,7 +32,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
-from zephyr.protocol.model import Instant, Member
+from zephyr.protocol.model import Instant, Member, Registration
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
 SETTINGS = Settings(id="n1")
@@ -145,7 +145,7 @@ def test_a_lost_lease_leads_to_a_new_lease_and_the_same_life_registers_again():
     effects = calls(machine.on_snapshot(EtcdSnapshotRead(12, (ring_pair(),)), at(3.8)))
     assert effects == [WatchKeys(2, 13), GrantLease(10)]
     [put] = calls(machine.on_granted(LeaseGranted(78, 10, 3.8), at(3.9)))
-    assert decode_registration("n1", put.value) == (MEMBER, SHAPE)
+    assert decode_registration("n1", put.value) == Registration(MEMBER, 0, 0, SHAPE)
 
 
 def test_a_registration_deleted_by_hand_is_put_again():
@@ -153,7 +153,7 @@ def test_a_registration_deleted_by_hand_is_put_again():
     effects = machine.on_watched(EtcdWatched(1, 12, (KeyChange(KEYS.member("n1"), None, 12, 0),)), at(1))
     [put] = calls(effects)
     assert isinstance(put, TransactKey)
-    assert decode_registration("n1", put.value) == (MEMBER, SHAPE)
+    assert decode_registration("n1", put.value) == Registration(MEMBER, 0, 0, SHAPE)
 
 
 def test_two_registrations_within_a_moment_are_spaced():
@@ -250,7 +250,7 @@ def test_a_registration_of_an_earlier_life_at_the_same_address_is_replaced_at_on
     machine.on_snapshot(EtcdSnapshotRead(10, (ring_pair(), registration("n1", epoch=900, revision=8))), at(0.1))
     [put] = calls(machine.on_granted(LeaseGranted(77, 10, 0.1), at(0.2)))
     assert put.expected_mod_revision == 8
-    assert decode_registration("n1", put.value)[0].epoch == MEMBER.epoch
+    assert decode_registration("n1", put.value).member.epoch == MEMBER.epoch
 
 
 @pytest.mark.parametrize("epoch", [MEMBER.epoch - 1, MEMBER.epoch + 1])
@@ -291,7 +291,7 @@ def test_a_node_that_changes_overwrites_its_own_registration():
     leaving = changed(MEMBER, state="leaving", weight=2.0)
     [put] = calls(machine.announce(leaving, at(1)))
     assert (put.tag, put.expected_mod_revision, put.lease_id) == ("register", 11, 77)
-    assert decode_registration("n1", put.value) == (leaving, SHAPE)
+    assert decode_registration("n1", put.value) == Registration(leaving, 0, 0, SHAPE)
     machine.on_transacted(EtcdTransactionDone("register", True, 12), at(1.1))
     assert machine.registrations["n1"].member == leaving
 
@@ -436,7 +436,7 @@ def test_keys_of_other_clusters_within_the_range_are_not_ours():
 )
 def test_a_registration_survives_its_encoding(node_id, epoch, weight, state):
     member = Member(node_id, "h:1", "h:2", "[::1]:3", epoch, weight, "z", state)
-    assert decode_registration(node_id, encode_registration(member, (2, 64))) == (member, (2, 64))
+    assert decode_registration(node_id, encode_registration(member, (2, 64))) == Registration(member, 0, 0, (2, 64))
 
 
 @given(st.binary(max_size=200))

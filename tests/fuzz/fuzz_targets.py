@@ -218,10 +218,14 @@ def ring_seeds() -> list[bytes]:
 
 def registration(data: bytes) -> bool:
     try:
-        member, shape = decode_registration("n1", data)
+        found = decode_registration("n1", data)
     except ValueError:
         return False
-    assert decode_registration("n1", encode_registration(member, shape)) == (member, shape)
+    member = found.member
+    assert (
+        decode_registration("n1", encode_registration(member, found.shape, found.cluster_id, found.cluster_version))
+        == found
+    )
     encode_message(messages.Alive(member, 0))
     return True
 

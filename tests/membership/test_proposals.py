@@ -1,5 +1,6 @@
 """When a member proposes a change of the ring, and which."""
 
+import random
 from dataclasses import replace
 
 import pytest
@@ -34,7 +35,7 @@ class Side:
         self.etcd = Etcd(self.record, *ids)
         self.present = {item: member(item) for item in ids}
         self.connected = dict.fromkeys(self.present, True)
-        self.proposer = Proposer(replace(SETTINGS, id=own), self.etcd, self.gossip)
+        self.proposer = Proposer(replace(SETTINGS, id=own), self.etcd, self.gossip, random.Random(1))
 
     def poll(self, second: float, *, is_asking: bool = False, **proposals: str) -> RingRecord | None:
         record, _ = self.proposer.poll(

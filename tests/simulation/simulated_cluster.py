@@ -39,6 +39,12 @@ class Cluster:
     def wait(self, duration_s: float) -> None:
         self.simulation.run_until(self.simulation.now_s + duration_s)
 
+    def restart(self, *node_ids: str) -> None:
+        for node_id in node_ids:
+            self.simulation.crash(node_id)
+        for node_id in node_ids:
+            self.simulation.start(node_id)
+
     def node(self, node_id: str):
         return self.simulation.nodes[node_id].node
 

@@ -28,9 +28,24 @@ def test_nodes_beyond_the_member_limit_wait_for_a_free_place(monkeypatch, settin
     assert cluster.ring_of_all() == ["n1", "n3", "n4"]
 
 
-@pytest.mark.parametrize(("settings", "advice"), [({}, "every member"), ({"etcd": ()}, "stop all nodes")])
+@pytest.mark.thorough
+def test_a_rolling_restart_without_etcd_changes_the_replication_factor():
+    cluster = Cluster(etcd=()).started()
+    cluster.write_all(b"value")
+    cluster.simulation.settings = replace(cluster.simulation.settings, replicas=4)
+    for node_id in IDS:
+        assert {cluster.node(item).ring.replicas for item in IDS} == {3}
+        cluster.restart(node_id)
+        cluster.wait(4)
+    assert {cluster.node(item).ring.replicas for item in IDS} == {4}
+    assert sum(cluster.node(item).store.items for item in IDS) == 4 * len(cluster.keys)
+
+
+@pytest.mark.parametrize(("settings", "advice"), [({}, "every member"), ({"etcd": ()}, "zephyr upgrade finish")])
 def test_a_node_says_once_that_the_ring_has_another_replication_factor(settings, advice):
-    cluster = Cluster(**settings).started()
+    cluster = Cluster(**settings)
+    cluster.simulation.version_max = 1
+    cluster.started()
     cluster.simulation.settings = replace(cluster.simulation.settings, replicas=2)
     cluster.simulation.start("n6")
     cluster.wait(8)

@@ -44,6 +44,7 @@ METHOD_NOT_ALLOWED = Problem("method-not-allowed", 405, "The method is not allow
 TOO_SLOW = Problem("too-slow", 408, "The request arrived too slowly", retryable=True)
 CANNOT_EVICT = Problem("cannot-evict", 409, "This node cannot propose the eviction")
 CANNOT_DRAIN = Problem("cannot-drain", 409, "That member cannot be drained now")
+CANNOT_UPGRADE = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
 PRECONDITION_FAILED = Problem("precondition-failed", 412, "The current value does not meet the condition")
 VALUE_TOO_LARGE = Problem("value-too-large", 413, "The value is too large")
 KEY_TOO_LONG = Problem("key-too-long", 414, "The key is too long")

@@ -40,6 +40,7 @@ from zephyr.cli.output import (
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.top import top
+from zephyr.cli.upgrade import upgrade
 from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
 
@@ -168,6 +169,7 @@ for command in (
     operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip
     zephyr.add_command(command)
+zephyr.add_command(upgrade)
 zephyr.add_command(chaos)
 for command in (faults.run_scenario, faults.list_scenarios):
     chaos.add_command(command)

@@ -11,7 +11,7 @@ import click
 
 from zephyr.cli.client import ask, credential_options, document_of
 from zephyr.cli.lists import ListOption
-from zephyr.cli.output import EXIT_ERROR, CommandError
+from zephyr.cli.output import EXIT_ERROR, CommandError, printable
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.client import Response
@@ -60,6 +60,8 @@ def _tell_cluster(document: dict[str, Any]) -> None:
     """Print each problem, or a summary when there is none. Raises CommandError when the cluster is not healthy."""
     for problem in document["problems"]:
         click.echo(problem)
+    for notice in document.get("notices", ()):
+        click.echo(f"note: {printable(notice)}")
     if not document["healthy"]:
         raise CommandError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]

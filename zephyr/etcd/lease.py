@@ -19,7 +19,7 @@ from math import inf
 from zephyr.config import Settings
 from zephyr.etcd.duty import Duty, note
 from zephyr.etcd.mirror import Mirror
-from zephyr.etcd.registration import Keyspace
+from zephyr.etcd.registration import Keyspace, is_of_prototype
 from zephyr.etcd.session import Session
 from zephyr.protocol.events import (
     CheckKeys,
@@ -37,6 +37,7 @@ from zephyr.protocol.events import (
     LeaseKeptAlive,
     ReadSnapshot,
     RevokeLease,
+    Stop,
     TransactKey,
     WatchKeys,
 )
@@ -137,11 +138,16 @@ class EtcdMembership:
         """Version of the ring's record in etcd; `NO_RING` without a readable one."""
         return version_of(self.record)
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether this process has neither read etcd nor failed to."""
+        return not self.listed and self._reason == REASON_AT_START
+
     def status(self) -> EtcdStatus:
         """Return the state of this node's contact with etcd, for views and pages."""
         if not self.reachable:
             return EtcdStatus("unreachable", self._reason)
-        reason = f"etcd refuses to write: {self.refusal}" if self.refusal else ""
+        reason = f"etcd refuses to write: {self.refusal}" if self.refusal else str(self.mirror.newer or "")
         return EtcdStatus("connected", reason)
 
     def deadline(self) -> float:
@@ -180,13 +186,18 @@ class EtcdMembership:
         self.change_count += 1
         return self._plan(now)
 
+    def announce_cluster(self, record: RingRecord, now: Instant) -> list[Effect]:
+        """Register this node with the cluster id and version of the record that it uses."""
+        self.session.cluster = record.cluster_id, record.cluster_version
+        return self._plan(now)
+
     def propose(self, record: RingRecord, now: Instant) -> list[Effect]:
         """Write the ring's next record, unless another record has been written since the last one known here.
 
         The watch reports the result. While an earlier proposal is under way, this one waits for the reply, because the
         watch may report the earlier record first.
         """
-        if not self.mirror.is_synced:
+        if not self.mirror.is_synced or self.mirror.newer is not None:
             return []
         self._proposed = record, self.mirror.ring_revision
         self._propose.want(now.monotonic_s)
@@ -212,6 +223,8 @@ class EtcdMembership:
 
     def on_snapshot(self, event: EtcdSnapshotRead, now: Instant) -> list[Effect]:
         """Replace the copy with a full listing, and watch the keys from that revision on."""
+        if not self.listed and (reason := self._objection_to_start(event)):
+            return [Stop(1, reason)]
         effects = self.mirror.on_snapshot(event, now)
         self.listed = True
         self.change_count += 1
@@ -219,6 +232,18 @@ class EtcdMembership:
             self.session.renew(now)
             effects.append(note(now, "etcd-wiped", "", f"revision went back to {event.revision}"))
         return [*self._reached(now), *effects, *self._plan(now)]
+
+    def _objection_to_start(self, event: EtcdSnapshotRead) -> str:
+        """Refuse to start beside nodes of the prototype: this node would found an empty cluster next to them."""
+        for pair in event.pairs:
+            kind, name = self.mirror.keyspace.kind(pair.key)
+            if kind == "members" and pair.lease_id and is_of_prototype(pair.value):
+                return (
+                    f"node {name[:64]!a} of cluster {self.settings.cluster} runs a release that cannot be upgraded in "
+                    "place: start the new nodes with another --cluster name, then move the keys with "
+                    "zephyr copy --from URL --to URL"
+                )
+        return ""
 
     def on_watched(self, event: EtcdWatched, now: Instant) -> list[Effect]:
         """Apply the changes of one revision."""

@@ -35,7 +35,7 @@ from zephyr.protocol.events import (
     WatchKeys,
 )
 from zephyr.protocol.model import Instant, Member, NodeId, Registration
-from zephyr.ring.record import RingRecord, decode_record, version_of
+from zephyr.ring.record import NewerRecordError, RingRecord, decode_record, version_of
 
 CHECK_PAUSE_S = 0.2
 """Shortest time between two requested checks. Each request that a peer refuses because of its ring asks for a check."""
@@ -50,6 +50,8 @@ class Mirror:
         """Registrations by node id, as etcd last reported them. They stay while etcd is silent."""
         self.record: RingRecord | None = None
         """The ring's record in etcd. None: etcd has none, or an unreadable one."""
+        self.newer: NewerRecordError | None = None
+        """Set while etcd holds a record of a newer release."""
         self.revision = 0
         self.wiped_s = -inf
         """Monotonic second at which this node saw that etcd had lost data. Members need time to register again."""
@@ -98,7 +100,7 @@ class Mirror:
         self.is_synced = True
         notes: list[Effect] = []
         previous, version = self.registrations, version_of(self.record)
-        self.registrations, self._keys, self.record = {}, {}, None
+        self.registrations, self._keys, self.record, self.newer = {}, {}, None, None
         for pair in event.pairs:
             notes += self._take(pair, now, previous)
         for node_id in previous:
@@ -156,7 +158,11 @@ class Mirror:
             if kind == "members":
                 return self._take_member(name, pair, previous.get(name, self.registrations.get(name)), now)
             if kind == "ring":
+                self.newer = None
                 self.record = decode_record(pair.value)
+        except NewerRecordError as error:
+            self.record, self.newer = None, error
+            return [note(now, "unusable-key", "", str(error))]
         except (ValueError, RecursionError) as error:
             lost: Registration | RingRecord | None
             if kind == "members":
@@ -169,8 +175,8 @@ class Mirror:
         return []
 
     def _take_member(self, name: str, pair: KeyValue, before: Registration | None, now: Instant) -> list[Effect]:
-        member, shape = decode_registration(name, pair.value)
-        self.registrations[name] = Registration(member, pair.mod_revision, pair.lease_id, shape)
+        self.registrations[name] = decode_registration(name, pair.value, pair.mod_revision, pair.lease_id)
+        member = self.registrations[name].member
         if before is None or before.member != member:
             return [note(now, "registration", name, f"{member.state}, epoch {member.epoch}")]
         return []
@@ -180,7 +186,7 @@ class Mirror:
         self._keys.pop(key, None)
         kind, name = self.keyspace.kind(key)
         if kind == "ring":
-            self.record = None
+            self.record = self.newer = None
         elif kind == "members" and name in self.registrations:
             return [self._gone(self.registrations.pop(name).member, now)]
         return []

@@ -7,11 +7,13 @@ etcd.
 from __future__ import annotations
 
 import msgspec
+from msgspec import Struct
 from msgspec.structs import asdict
 
 from zephyr.config import CLUSTER_DEFAULT
 from zephyr.protocol.member import Count, MemberFields
-from zephyr.protocol.model import Member, NodeId
+from zephyr.protocol.model import Member, NodeId, Registration
+from zephyr.ring.record import ClusterId, VirtualNodes
 
 VALUE_BYTES_MAX = 4096
 """Limit of a registration's length. A longer value is invalid."""
@@ -51,22 +53,39 @@ class _Registration(MemberFields, frozen=True, kw_only=True):
     """The JSON value of a registration. Fields of newer programs are skipped."""
 
     replicas: Count
-    virtual_nodes: Count
+    virtual_nodes: VirtualNodes
+    cluster_id: ClusterId = ""
+    cluster_version: Count = 1
+
+
+class _PrototypeRegistration(Struct, forbid_unknown_fields=True):
+    """A registration of the prototype (commit b9bd823), which has no ring record and another wire format."""
+
+    id: str
+    http: str
+    gossip: str
+    peer: str
+    epoch: int
+    weight: float
+    zone: str
+    state: str
+    protocol: tuple[int, int]
 
 
 _read = msgspec.json.Decoder(_Registration).decode
 
 
-def encode_registration(member: Member, shape: tuple[int, int]) -> bytes:
+def encode_registration(member: Member, shape: tuple[int, int], cluster_id: str = "", cluster_version: int = 1) -> bytes:
     """Encode a member as the JSON value of its registration.
 
-    `shape` contains its settings for replicas and virtual nodes.
+    `shape` contains its settings for replicas and virtual nodes. `cluster_id` is empty until it knows a ring.
     """
-    return msgspec.json.encode({**asdict(member), "replicas": shape[0], "virtual_nodes": shape[1]})
+    fields = {**asdict(member), "replicas": shape[0], "virtual_nodes": shape[1]}
+    return msgspec.json.encode({**fields, "cluster_id": cluster_id, "cluster_version": cluster_version})
 
 
-def decode_registration(node_id: str, value: bytes) -> tuple[Member, tuple[int, int]]:
-    """Decode a registration as (member, its settings for replicas and virtual nodes).
+def decode_registration(node_id: str, value: bytes, mod_revision: int = 0, lease_id: int = 0) -> Registration:
+    """Decode a registration.
 
     Raises ValueError, with the reason, unless the value is a valid registration of this id.
     """
@@ -78,4 +97,14 @@ def decode_registration(node_id: str, value: bytes) -> tuple[Member, tuple[int, 
         raise ValueError("JSON of too many levels") from None
     if found.id != node_id:
         raise ValueError(f"its id is {found.id!r}, its key says {node_id!r}")
-    return found.member(), (found.replicas, found.virtual_nodes)
+    shape = found.replicas, found.virtual_nodes
+    return Registration(found.member(), mod_revision, lease_id, shape, found.cluster_id, found.cluster_version)
+
+
+def is_of_prototype(value: bytes) -> bool:
+    """Return whether a node of the prototype wrote this registration."""
+    try:
+        msgspec.json.decode(value, type=_PrototypeRegistration)
+    except ValueError:
+        return False
+    return True

@@ -26,7 +26,7 @@ from zephyr.protocol.events import (
     RevokeLease,
     TransactKey,
 )
-from zephyr.protocol.model import Instant, Member
+from zephyr.protocol.model import Instant, Member, Registration
 
 REGISTER_PAUSE_S = 0.2
 """Shortest time between two registrations of this node, so that two processes with one id do not write without
@@ -41,6 +41,8 @@ class Session:
         """This node as it should be registered."""
         self.silent_lives: tuple[int, ...] = ()
         """Epochs of other processes with this node's id that did not answer when gossip asked them."""
+        self.cluster = "", 1
+        """Id and version of this node's cluster."""
         self.lease_id = 0
         self.lease_deadline_s: float | None = None
         self.grant, self.keep_alive, self.register, self.revoke = Duty(), Duty(), Duty(), Duty()
@@ -64,10 +66,13 @@ class Session:
         if not self.lease_id:
             self.register.cancel()
             self.grant.want(at_s)
-        elif self._is_taken() or (self.registered and own is not None and own.member == self.member):
+        elif self._is_taken() or (self.registered and own is not None and self._is_current(own)):
             self.register.cancel()
         else:
             self.register.want(max(at_s, self._register_pause_until_s))
+
+    def _is_current(self, own: Registration) -> bool:
+        return own.member == self.member and (own.cluster_id, own.cluster_version) == self.cluster
 
     def _is_taken(self) -> bool:
         """Return whether another process is registered under this node's id, and gossip has not found it silent.
@@ -92,7 +97,8 @@ class Session:
             calls.append(GrantLease(self._settings.lease_ttl_s))
         if self.register.start_if_due(now):
             own = self._mirror.registrations.get(self.member.id)
-            self._written = encode_registration(self.member, (self._settings.replicas, self._settings.virtual_nodes))
+            shape = self._settings.replicas, self._settings.virtual_nodes
+            self._written = encode_registration(self.member, shape, *self.cluster)
             calls.append(
                 TransactKey("register", self._key, self._written, self.lease_id, own.mod_revision if own else 0)
             )

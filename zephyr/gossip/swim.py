@@ -408,9 +408,8 @@ class Swim:
         for message in packet.messages:
             if type(message) is Sync:
                 self._push_pull.merge(packet, now)
-                self._outbox.effects.append(
-                    ReplyStream(event.stream_id, (self._push_pull.encoded(by_join=message.by_join),))
-                )
+                by_join = message.by_join or not packet.cluster_ids  # A newcomer sends version 1, which lacks the flag.
+                self._outbox.effects.append(ReplyStream(event.stream_id, (self._push_pull.encoded(by_join=by_join),)))
                 return
             if type(message) is Ping and message.target == self._own.member.id:
                 for told in packet.messages:
@@ -430,6 +429,10 @@ class Swim:
 
     def _on_packet_from(self, packet: Packet, now: Instant) -> None:
         """Count a packet as a heartbeat of its sender, whatever the packet says."""
+        ids, own_ids = packet.cluster_ids, self._own.identity.ids
+        if len(ids) > 1 and ids[0] not in own_ids and not set(ids).isdisjoint(own_ids):
+            self._neighbors.on_joined(ids[0], now)  # The sender has joined this cluster with another.
+            self.table.change_count += 1
         record = self.table.members.get(packet.sender)
         if record is not None and record.member.epoch == packet.epoch:
             record.heard_s = self.table.heard_s = now.monotonic_s

@@ -17,6 +17,8 @@ Invariants, checked by the simulator after each step:
 
 from __future__ import annotations
 
+import random
+from collections.abc import Sequence
 from math import inf
 
 from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
@@ -24,9 +26,12 @@ from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
 from zephyr.membership.proposals import ANSWER_S, Proposer
+from zephyr.membership.shape import difference
+from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.protocol.model import (
+    NO_RING,
     Authority,
     ClusterView,
     EtcdStatus,
@@ -40,7 +45,7 @@ from zephyr.protocol.model import (
     Outcome,
     TimelineEntry,
 )
-from zephyr.ring.record import RingRecord, version_of
+from zephyr.ring.record import NewerRecordError, RingRecord, cluster_version_of, version_of
 
 ISOLATED_MIN = 3
 """Members of the smallest ring in which a node can find out that it is isolated."""
@@ -56,7 +61,7 @@ ISOLATED_ASK_AGAIN_S = 0.5
 class Cluster:
     """Combines the two witnesses with the ring's record."""
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim) -> None:
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
         """Combine these sources. `etcd` is None for a cluster that uses gossip alone."""
         self.settings = settings
         self.etcd = etcd
@@ -65,7 +70,8 @@ class Cluster:
         """The newest record that this node knows."""
         self.is_isolated = False
         """Whether this node reaches etcd but no other member."""
-        self.proposer = Proposer(settings, etcd, swim)
+        self.proposer = Proposer(settings, etcd, swim, rng)
+        self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
         self._unknown_s: dict[NodeId, float] = {}
@@ -83,34 +89,27 @@ class Cluster:
 
     def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a record if it is newer than the known one."""
-        if record is None or record.version <= version_of(self.record):
+        known = self.record
+        if record is None or record.version == version_of(known):
             return []
-        is_new_shape = self.record is None or self.record.shape != record.shape
-        self.record, self._due_s = record, -inf
+        if known is not None:
+            winner, loser = (record, known) if record.version > known.version else (known, record)
+            self.upgrade.on_conflict(winner, loser, now)
+            if winner is known:
+                return []
+        if record.cluster_version > self.swim.member.version_max:
+            return [Stop(1, str(NewerRecordError(record.created_unix_ms, f"cluster version {record.cluster_version}")))]
         if record.shape.hash_version != HASH_VERSION:
             reason = (
                 f"cluster {self.settings.cluster} places keys by version {record.shape.hash_version}, this program by "
                 f"{HASH_VERSION}: run the same release on all nodes"
             )
             return [_note(now, "settings-differ", self.settings.id, "ring", reason), Stop(1, reason)]
-        notes = self._compare_settings(record, now) if is_new_shape else []
-        return [_note(now, "ring-record", "", "ring", str(record)), *notes]
-
-    def _compare_settings(self, record: RingRecord, now: Instant) -> list[Effect]:
-        """Report that the ring overrides this node's settings. Members learn each other's only through etcd."""
-        own, ring = self.settings, record.shape
-        if not record.places or (own.replicas, own.virtual_nodes) == (ring.replicas, ring.virtual_nodes):
-            return []
-        advice = (
-            "it changes when every member has the new values"
-            if self.etcd is not None
-            else "with --etcd none it never changes: stop all nodes, which empties the cache, and start them again"
-        )
-        detail = (
-            f"--replicas {own.replicas} and --virtual-nodes {own.virtual_nodes} are not in effect, because the ring "
-            f"has {ring.replicas} and {ring.virtual_nodes}; {advice}"
-        )
-        return [_note(now, "settings-differ", own.id, "ring", detail)]
+        self.record, self._due_s = record, -inf
+        notes: list[Effect] = [_note(now, "ring-record", "", "ring", str(record))]
+        if (known is None or known.shape != record.shape) and (detail := difference(record, self.settings)):
+            notes.append(_note(now, "settings-differ", self.settings.id, "ring", detail))
+        return notes
 
     def reconcile(
         self, connected: dict[NodeId, bool], now: Instant, *, is_asking: bool
@@ -126,11 +125,13 @@ class Cluster:
         self._drained = self._drained_of(listed)
         rules = {node_id: self._rule(node_id, member, now) for node_id, member in listed.items()}
         proposed, effects = None, self._check_isolation(now)
-        if self._can_propose():
+        rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
+        if not self._objection():
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
             proposed, questions = self.proposer.poll(
-                self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking
-            )
+                self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking,
+                upgraded=self._upgraded(rows, now),
+            )  # fmt: skip
             effects += questions
         else:
             self.proposer.rest()
@@ -138,7 +139,7 @@ class Cluster:
         if authority != self._authority:
             effects.append(_note(now, "authority", "", "authority", f"{self._authority} -> {authority}"))
             self._authority, self._authority_since_s = authority, now.monotonic_s
-        return self._view(listed, rules, connected, now), proposed, effects
+        return self._view(rows), proposed, effects
 
     def _before(self, at_s: float, now: Instant) -> bool:
         """Return whether a time lies ahead. If so, `deadline` considers it."""
@@ -177,6 +178,7 @@ class Cluster:
             if self._gossip_state(node_id, member) == "alive"
             and member.state != "leaving"
             and node_id not in self._drained
+            and (self.record is None or member.version_max >= self.record.cluster_version)
             and connected.get(node_id, True)
             and (self.etcd is None or node_id in self.etcd.registrations)
         }
@@ -205,8 +207,40 @@ class Cluster:
             return "waiting a moment for other nodes that start now"
         return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
 
-    def _can_propose(self) -> bool:
-        return self.etcd is None or (self.etcd.reachable and self.etcd.listed)
+    def _objection(self) -> str:
+        """Return why this node cannot change the record; empty if it can."""
+        if self.etcd is None:
+            return ""
+        if not self.etcd.reachable or not self.etcd.listed:
+            return "etcd cannot be reached from here"
+        return str(self.etcd.mirror.newer or "")
+
+    # --- upgrades ---------------------------------------------------------------------------------------
+
+    def upgrade_status(self, rows: Sequence[MemberView]) -> UpgradeStatus:
+        """Return how far the members of a view are with an upgrade."""
+        record, etcd = self.record, self.etcd
+        registrations = {} if etcd is None else etcd.registrations
+        if record is None:
+            return upgrade_status(None, rows, registrations, objection=self.no_ring_detail())
+        objection = self._objection()
+        if etcd is not None and not objection and etcd.ring_version != record.version:
+            objection = "etcd does not have the current ring record yet"
+        lagging = [
+            node_id
+            for node_id, status in self.swim.statuses().items()
+            if status.is_live
+            and status.ring_version > NO_RING
+            and cluster_version_of(status.ring_version) < record.cluster_version
+        ]
+        return upgrade_status(record, rows, registrations, objection=objection, lagging=lagging)
+
+    def _upgraded(self, rows: Sequence[MemberView], now: Instant) -> RingRecord | None:
+        if self.record is None:
+            return None
+        if self.upgrade.is_ordered(now) and (status := self.upgrade_status(rows)).state == "ready":
+            return self.record.upgrade(self.settings.id, status.target_version)
+        return self.upgrade.above_rival(self.record) if self.etcd is None else None
 
     # --- words for the policy ---------------------------------------------------------------------------
 
@@ -335,8 +369,8 @@ class Cluster:
             return f"{node_id} is not in the ring"
         if len(self.record.places) == 1:
             return f"{node_id} is the only member of the ring"
-        if not self._can_propose():
-            return "etcd cannot be reached from here"
+        if objection := self._objection():
+            return objection
         is_member = self.record.place(self.settings.id) is not None
         return "" if is_member else "this node is not in the ring: ask a member of the ring"
 
@@ -349,14 +383,14 @@ class Cluster:
             return f"{node_id} is the only member that owns data: add another node first"
         if is_drained and len(drained) >= DRAINED_MAX:
             return f"{DRAINED_MAX} members are drained, which is the limit: end the drain of members that are gone"
-        return "" if self._can_propose() else "etcd cannot be reached from here"
+        return self._objection()
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the reason why a flush cannot start at this node; None if it can."""
         if self.record is None or not self.record.places:
             return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
-        if not self._can_propose():
-            return Outcome(Failure.UNAVAILABLE, "etcd cannot be reached from here")
+        if objection := self._objection():
+            return Outcome(Failure.UNAVAILABLE, objection)
         if not self.proposer.orders.has_room_for(prefix, self.record.orders, now):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.orders.flushes), default=now.unix_ms)
             detail = (
@@ -368,10 +402,7 @@ class Cluster:
 
     # --- the view -------------------------------------------------------------------------------------------
 
-    def _view(
-        self, listed: dict[NodeId, Member], rules: dict[NodeId, Rule], connected: dict[NodeId, bool], now: Instant
-    ) -> ClusterView:
-        rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
+    def _view(self, rows: tuple[MemberView, ...]) -> ClusterView:
         self._witness = {row.member.id: (row.etcd, row.etcd_since_s) for row in rows}
         return ClusterView(
             authority=self._authority,

@@ -7,7 +7,7 @@ answers to gossip, or when it refuses a request because of its ring.
     RING request   (record,) or (): the caller's own record, if the caller has just made it
     reply          (record,) or (): the callee's record, if it is newer than the version in the request's header
 
-A record is valid whichever peer sends it: either etcd has accepted it, or the cluster has no etcd.
+`zephyr.membership.trust` decides whether a record belongs to this cluster.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from zephyr.protocol.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.peer import Operation, Status
-from zephyr.ring.record import RingRecord, decode_record, version_of
+from zephyr.ring.record import NewerRecordError, RingRecord, decode_record, version_of
 
 CALL_TIMEOUT_S = 2.0
 CALLS_MAX = 16
@@ -29,6 +29,8 @@ class Exchange:
     """The peers that this node has to ask for their record, and the calls under way."""
 
     def __init__(self) -> None:
+        self.newer: NewerRecordError | None = None
+        """Set once a peer has sent a record of a newer release."""
         self._wanted: dict[NodeId, None] = {}
         """Peers to ask, in this order."""
         self._calls: dict[int, tuple[NodeId, float]] = {}
@@ -70,7 +72,7 @@ class Exchange:
     def on_answered(self, event: PeerAnswered) -> RingRecord | None:
         """Return the record that a peer sent, or None. A failed call counts as none, like an answer of another form."""
         known = self._calls.pop(event.call_id, None) is not None
-        return _decoded(event.payload) if known and event.status == Status.OK else None
+        return self._decoded(event.payload) if known and event.status == Status.OK else None
 
     def serve(
         self, arguments: tuple[Any, ...], version: RingVersion, record: RingRecord | None
@@ -79,19 +81,21 @@ class Exchange:
 
         `version` is that of the peer's ring. `record` is this node's record.
         """
-        told = _decoded(arguments)
+        told = self._decoded(arguments)
         if arguments and told is None:
             return (Status.BAD_REQUEST, ("a ring's record",)), None
         is_newer = record is not None and record.version > max(version, version_of(told))
         return (Status.OK, (record.text,) if is_newer and record is not None else ()), told
 
-
-def _decoded(payload: tuple[Any, ...]) -> RingRecord | None:
-    match payload:
-        case (bytes(text),):
-            try:
-                return decode_record(text)
-            except ValueError:
+    def _decoded(self, payload: tuple[Any, ...]) -> RingRecord | None:
+        match payload:
+            case (bytes(text),):
+                try:
+                    return decode_record(text)
+                except NewerRecordError as error:
+                    self.newer = error
+                    return None
+                except ValueError:
+                    return None
+            case _:
                 return None
-        case _:
-            return None

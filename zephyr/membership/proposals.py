@@ -28,6 +28,7 @@ new owner that dies during a change is removed before the change goes on.
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterable, Mapping
 from math import inf
 
@@ -38,7 +39,9 @@ from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.orders import PendingOrders
 from zephyr.membership.policy import Proposal
+from zephyr.membership.shape import agreed_shape
 from zephyr.protocol.events import Effect
+from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.model import Instant, Member, NodeId
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
@@ -78,7 +81,8 @@ class Proposer:
     The caller passes in the changes that the policy wants, and publishes the record that `poll` returns.
     """
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim) -> None:
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
+        self._rng = rng
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
@@ -143,6 +147,7 @@ class Proposer:
         now: Instant,
         *,
         is_asking: bool,
+        upgraded: RingRecord | None = None,
     ) -> tuple[RingRecord | None, list[Effect]]:
         """Return the next record to propose, or None, and the messages to send.
 
@@ -151,6 +156,7 @@ class Proposer:
         - `present` has the members that may be in a ring, this one included. They are registered and heard.
         - `connected` has the members to which this node has tried to connect.
         - `is_asking` is true while a peer has not yet answered which record it knows.
+        - `upgraded` is the next record if this node finishes an upgrade.
         """
         self._due_s = inf
         if record is None or not record.places:
@@ -161,8 +167,8 @@ class Proposer:
             self._step_asked_s, self._step_since_s = -inf, now.monotonic_s
             self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
             self._former = self._former.union(record.ids).intersection(self._swim.table.members)
-        amended = self.orders.next_record(record, now)
-        if amended is not None and self._is_my_turn(record.ids, now):
+        amended = upgraded or self.orders.next_record(record, now)
+        if amended is not None and self._is_my_turn((), now):  # No other member has this order.
             return amended, []
         if record.place(self._settings.id) is None:
             return self._take_over(record, present, now), []
@@ -182,7 +188,7 @@ class Proposer:
         changed = self._changed(record, present) if is_open else []
         joined, questions = self._joined(record, proposals, present, connected, now) if is_open else ([], [])
         effects += questions
-        shape = self._shape(record) if is_open else record.shape
+        shape = agreed_shape(record, self._etcd, present) if is_open else record.shape
         is_lost = hears_half and self._etcd is not None and self._etcd.ring_version < record.version
         if not (removed or lost or joined or changed or shape != record.shape or is_lost):
             if not self._asked_about and not self._newcomers_s and not is_over:
@@ -219,7 +225,12 @@ class Proposer:
                 own, "every member had left; the present nodes make a new ring", put=places, shape=self._own_shape
             )
         why = "no node knew a ring; the present nodes make the first one"
-        return first_record(now.unix_ms, places, self._own_shape, own, why)
+        registered = [] if self._etcd is None else [item.member for item in self._etcd.registrations.values()]
+        return first_record(
+            now.unix_ms, places, self._own_shape, own, why,
+            cluster_version=min(member.version_max for member in (*present.values(), *registered)),
+            cluster_id=self._rng.randbytes(CLUSTER_ID_BYTES).hex(),
+        )  # fmt: skip
 
     def _take_over(self, record: RingRecord, present: Mapping[NodeId, Member], now: Instant) -> RingRecord | None:
         """Replace a ring that has no members left. This node is not in that ring."""
@@ -337,18 +348,6 @@ class Proposer:
     @property
     def _own_shape(self) -> ClusterShape:
         return ClusterShape(self._settings.replicas, self._settings.virtual_nodes)
-
-    def _shape(self, record: RingRecord) -> ClusterShape:
-        """Return the replicas and virtual nodes of the next ring.
-
-        They change when all members of the ring want the same new values.
-        """
-        if self._etcd is None:
-            return record.shape
-        registrations = self._etcd.registrations
-        wanted = {registrations[item].shape if item in registrations else None for item in record.ids}
-        shape = wanted.pop()
-        return record.shape if wanted or shape is None else ClusterShape(*shape)
 
     # --- heard members, and their turns -----------------------------------------------------------------
 

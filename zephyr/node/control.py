@@ -13,6 +13,8 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
+from zephyr.membership.shape import with_shape
+from zephyr.membership.trust import Trust
 from zephyr.node.links import Links
 from zephyr.protocol.events import (
     DatagramReceived,
@@ -36,10 +38,12 @@ from zephyr.protocol.events import (
     PeerRefused,
     SeedsResolved,
     Started,
+    Stop,
     StreamFailed,
     StreamReceived,
     StreamReplied,
     TimerFired,
+    UpgradeRequested,
 )
 from zephyr.protocol.model import (
     ClusterView,
@@ -68,8 +72,10 @@ class ControlPlane:
     ) -> None:
         """`on_record` is called with each new record, before its ring is built."""
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
-        self.swim = Swim(settings, member, rng)
-        self.cluster = Cluster(settings, self.etcd, self.swim)
+        self.swim = Swim(settings, with_shape(member, settings), rng)
+        self.cluster = Cluster(settings, self.etcd, self.swim, rng)
+        self.trust = Trust(settings, self.etcd, self.swim, now)
+        self.swim.set_identity(self.trust.identity(None, now), now)
         self.exchange = Exchange()
         self.ownership = Ownership(settings, self.etcd, self.swim, now)
         self.links = Links(settings.id)
@@ -88,6 +94,7 @@ class ControlPlane:
             TimerFired: lambda _event, now: self.swim.poll(now),
             EvictionRequested: self._on_eviction_requested,
             DrainRequested: self._on_drain_requested,
+            UpgradeRequested: self._on_upgrade_requested,
             PeerDisconnected: self._on_peer_disconnected,
         }
         handlers |= dict.fromkeys(
@@ -127,6 +134,7 @@ class ControlPlane:
             self.cluster.deadline(),
             self.cluster.proposer.orders.deadline(),
             self.ownership.deadline(),
+            self.trust.deadline(),
         )
 
     def notice_pause(self, now: Instant) -> None:
@@ -151,6 +159,11 @@ class ControlPlane:
             self.cluster.proposer.hurry()
         return []
 
+    def _on_upgrade_requested(self, _event: UpgradeRequested, now: Instant) -> list[Effect]:
+        self.cluster.upgrade.order(now)
+        self.cluster.proposer.hurry()
+        return []
+
     def on_peer_connected(self, event: PeerConnected, now: Instant) -> list[Effect]:
         """Tell gossip of a new connection, and ask the peer for its record."""
         effects = self.swim.handle(event, now)
@@ -162,7 +175,7 @@ class ControlPlane:
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
         """Handle a peer's response in an exchange of records."""
-        return self._learn(self.exchange.on_answered(event), now)
+        return self._learn_from_peer(self.exchange.on_answered(event), now)
 
     def serve_ring(
         self, arguments: tuple[Any, ...], version: RingVersion, _now: Instant
@@ -182,9 +195,11 @@ class ControlPlane:
 
     def poll(self, now: Instant) -> list[Effect]:
         """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
+        if (stop := self._reason_to_exit()) is not None:
+            return [stop]
         effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
         for told in self._received_records:
-            effects += self._learn(told, now)
+            effects += self._learn_from_peer(told, now)
         self._received_records.clear()
         if self._ring_reports_seen != self.swim.ring_report_count:
             self._ring_reports_seen = self.swim.ring_report_count
@@ -202,9 +217,11 @@ class ControlPlane:
         """Compute a new view after a witness reported a change, or when a deadline of a member has passed."""
         etcd_changes = self.etcd.change_count if self.etcd is not None else 0
         changes = (self.swim.change_count, etcd_changes, self.links.change_count)
-        if changes == self._changes_seen and now.monotonic_s < self.cluster.deadline():
+        if changes == self._changes_seen and now.monotonic_s < min(self.cluster.deadline(), self.trust.deadline()):
             return None, []
-        effects: list[Effect] = []
+        if self._reason_to_exit() is not None:
+            return None, []
+        effects = self.swim.set_identity(self.trust.identity(self.cluster.record, now), now)
         if self.etcd is not None and etcd_changes != self._changes_seen[1]:
             effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
         self._changes_seen = changes
@@ -215,14 +232,40 @@ class ControlPlane:
             return None, effects  # Without etcd, this node's own proposal is valid at once, and the next call uses it.
         return view, effects + self.links.follow(view)
 
+    def _reason_to_exit(self) -> Stop | None:
+        """Return the exit of a node that cannot be a member of its cluster.
+
+        An unreadable record in etcd stops no node that has a ring, because one bad write must not empty the cache. It
+        freezes the ring instead, until a peer turns out to use it.
+        """
+        record, newer = self.cluster.record, self.exchange.newer
+        if record is None and self.etcd is not None:
+            newer = newer or self.etcd.mirror.newer
+        if newer is not None and (record is None or newer.created_unix_ms <= record.created_unix_ms):
+            return Stop(1, str(newer))
+        return self.trust.contradiction(record)
+
+    def _learn_from_peer(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        if record is None:
+            return []
+        if not self.trust.admits(record):
+            return self.trust.refuse(record, now)
+        self.cluster.proposer.hurry()  # Even a record that loses may call for a proposal.
+        return self._learn(record, now)
+
     def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a newer record, and find out soon whether etcd has it."""
+        previous = self.cluster.record
         effects = self.cluster.learn(record, now)
-        if record is None or not effects:
-            return []
+        if record is None or self.cluster.record is previous:
+            return effects
+        self.trust.adopted(record, previous, now)
+        effects += self.swim.set_identity(self.trust.identity(record, now), now)
         self._on_record(record, now)
-        if self.etcd is not None and self.etcd.record is not record:
-            self.etcd.request_check(now)
+        if self.etcd is not None:
+            if self.etcd.record is not record:
+                self.etcd.request_check(now)
+            effects += self.etcd.announce_cluster(record, now)
         return effects
 
     def _propose(self, record: RingRecord | None, now: Instant) -> list[Effect]:

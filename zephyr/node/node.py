@@ -171,6 +171,8 @@ class Node:
             view=self.view,
             ring=self.ring,
             ring_change_count=self._rings.change_count,
+            upgrade=self.cluster.upgrade_status(self.view.members),
+            foreign_records=self._control.trust.refused_count,
             store=of_store(self.store),
             requests=of_requests(self.coordinator),
             repair=of_repair(self._repair, self.hints, now),

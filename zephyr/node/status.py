@@ -9,6 +9,7 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
+from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import Repair
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.model import ClusterView, EtcdStatus, Instant, Member, NodeId
@@ -172,6 +173,8 @@ class NodeStatus(NamedTuple):
     view: ClusterView
     ring: Ring
     ring_change_count: int
+    upgrade: UpgradeStatus
+    foreign_records: int
     store: StoreStatus
     requests: RequestsStatus
     repair: RepairStatus

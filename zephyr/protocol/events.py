@@ -67,6 +67,10 @@ class DrainRequested(Struct, frozen=True):
     is_drained: bool
 
 
+class UpgradeRequested(Struct, frozen=True):
+    """An operator wants to raise the cluster version."""
+
+
 # --- events: etcd -----------------------------------------------------------------------------------
 
 
@@ -260,7 +264,7 @@ EtcdEvent: TypeAlias = (
 )
 PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
-OperatorEvent: TypeAlias = EvictionRequested | DrainRequested
+OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested
 Event: TypeAlias = Started | TimerFired | LeaveRequested | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
 
 # --- effects: etcd ----------------------------------------------------------------------------------

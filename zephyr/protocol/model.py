@@ -93,6 +93,9 @@ class Registration(Struct, frozen=True):
     lease_id: int
     shape: tuple[int, int]
     """The replicas and virtual nodes in the member's settings. The ring has other values while its members differ."""
+    cluster_id: str = ""
+    """Empty until the member knows a ring, and in release 0.1."""
+    cluster_version: int = 1
 
 
 class MemberView(Struct, frozen=True):

@@ -8,6 +8,13 @@ The ring record holds the cluster's version. Each member announces the highest v
 up to that one, and sends those of the cluster's version (`zephyr.protocol.identity`).
 """
 
+from zephyr.protocol.model import Member
+
+
+def release_of(member: Member) -> str:
+    """Return the release that a member runs; empty if it is not known yet. Release 0.1.0 announces none."""
+    return member.extension("release") or ("0.1.0" if member.version_max == 1 else "")
+
 
 def needs_version(version: int, feature: str) -> str:
     """Return the error for a feature that the cluster's version lacks."""

@@ -12,6 +12,9 @@ Records are ordered by their *version*, 16 bytes that compare as the records do:
     4 bytes   the number of the record
     6 bytes   a digest of its text: tells apart two records of one number, which only clusters without etcd can have
 
+From cluster version 2 on, one byte with that version comes before the number, and the digest is one byte shorter. Such
+a record outranks all records of its cluster with a lower cluster version, so a restored backup cannot undo an upgrade.
+
 **A change has three steps.** No member drops a slot before the new owners have copied it:
 
     step      writes go to                     reads come from       it ends when
@@ -26,17 +29,19 @@ end.
 **Orders** of operators are in the record, too. All nodes therefore agree on them, and they survive every restart. An
 order changes the number of the record, but not the ring or its step.
 
-The text is JSON, so that people can read it with `etcdctl`. A node skips fields that a newer program added, but the
-version covers them. Nodes of different releases therefore agree whether two records are the same.
+The text is JSON, so that people can read it with `etcdctl`. A node keeps the fields that a newer release added
+when it writes the next record. Release 0.1 erases them and knows no cluster version, but exits if `hash_version` is not
+1. From cluster version 2 on, the text therefore shows a hash version that is one higher than the real one.
 """
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
-from typing import Annotated, Any, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, get_args
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
@@ -44,13 +49,31 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict, replace
 
 from zephyr.config import HASH_VERSION, KEY_BYTES_MAX, MEMBERS_MAX
+from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX, RING_RECORD_BYTES_MAX, RING_WHY_CHARACTERS_MAX
 from zephyr.protocol.member import Count, Id, Weight, Zone
-from zephyr.protocol.model import NO_RING, FlushMark, NodeId, RingVersion
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
+from zephyr.ring.ring import VIRTUAL_NODES_MAX
+from zephyr.ring.unknown_fields import Layout, keep_unknown
 
 _CREATED_MAX = (1 << 48) - 1
 _NUMBER_MAX = (1 << 32) - 1
 _DIGEST_BYTES = 6
+_CLUSTER_VERSION_BASE = 0xC0
+"""Added to the cluster version in a record's version. No real record number has a first byte this high."""
+
+ClusterId = Annotated[str, Meta(pattern=r"\A([0-9a-f]{16})?\Z")]
+VirtualNodes = Annotated[int, Meta(ge=1, le=VIRTUAL_NODES_MAX)]
+
+
+class NewerRecordError(ValueError):
+    """A newer release wrote the record. Unlike a damaged one, it must not be replaced."""
+
+    ADVICE = "upgrade this node"
+
+    def __init__(self, created_unix_ms: int, feature: str) -> None:
+        super().__init__(f"the ring record has {feature}, which this release does not know: {self.ADVICE}")
+        self.created_unix_ms = created_unix_ms
 
 
 class Place(Struct, frozen=True):
@@ -69,7 +92,7 @@ class ClusterShape(Struct, frozen=True):
     """The settings that all nodes of a cluster must share. Otherwise, equal members would not have equal slots."""
 
     replicas: Count
-    virtual_nodes: Count
+    virtual_nodes: VirtualNodes
     hash_version: Count = HASH_VERSION
 
 
@@ -131,14 +154,19 @@ class RingRecord:
     text: bytes
     """The JSON in etcd."""
     orders: Orders = NO_ORDERS
+    cluster_version: int = 1
+    cluster_id: str = ""
+    """At cluster version 1, the id that the cluster will have once it is upgraded."""
 
     @cached_property
     def version(self) -> RingVersion:
         """The version, which identifies and orders records."""
+        rank = b"" if self.cluster_version == 1 else bytes([_CLUSTER_VERSION_BASE + self.cluster_version])
         return (
             (_CREATED_MAX - self.created_unix_ms).to_bytes(6, "big")
+            + rank
             + self.number.to_bytes(4, "big")
-            + blake2b(self.text, digest_size=_DIGEST_BYTES).digest()
+            + blake2b(self.text, digest_size=_DIGEST_BYTES - len(rank)).digest()
         )
 
     @cached_property
@@ -210,66 +238,64 @@ class RingRecord:
             places[place.id] = replace(place, since=place.since or number)
         before = self.former or PreviousRing(self.places, self.shape, ())
         before = before._replace(lost=tuple(sorted({*before.lost, *lost})))
+        following = dataclasses.replace(self, number=number, places=tuple(places.values()), shape=shape, by=by, why=why)
         is_same = _owners(places.values(), shape) == _owners(self.places, self.shape)
         if is_same and (self.former is None or before == self.former):
-            return _made(
-                self.created_unix_ms, number, places.values(), shape, step=self.step, former=self.former, by=by,
-                why=why, orders=self.orders,
-            )  # fmt: skip
+            return _written(following)
         # No data must be copied if no member is left to copy from or to, or if the new ring equals the previous one.
         is_deserted = not places or all(place.id in before.lost for place in before.places)
         is_left = not any(place.id in places for place in self.places)
         assert self.step != "switch" or is_deserted or is_left
         is_done = is_deserted or _owners(places.values(), shape) == _owners(before.places, before.shape)
         step: Step = "settled" if is_done else "copy"
-        return _made(
-            self.created_unix_ms,
-            number,
-            places.values(),
-            shape,
-            step=step,
-            former=None if is_done else before,
-            by=by,
-            why=why,
-            orders=self.orders,
-        )
+        return _written(dataclasses.replace(following, step=step, former=None if is_done else before))
 
     def advance(self, by: NodeId) -> RingRecord:
         """Return the record for the next step of this change."""
         assert self.step != "settled"
         step: Step = "switch" if self.step == "copy" else "settled"
         former = self.former if step == "switch" else None
-        following = self.number + 1
-        return _made(
-            self.created_unix_ms, following, self.places, self.shape, step=step, former=former, by=by, why=self.why,
-            orders=self.orders,
-        )  # fmt: skip
+        return _written(dataclasses.replace(self, number=self.number + 1, step=step, former=former, by=by))
 
     def amend(self, by: NodeId, why: str, orders: Orders) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
-        return _made(
-            self.created_unix_ms, self.number + 1, self.places, self.shape, step=self.step, former=self.former, by=by,
-            why=why, orders=orders,
-        )  # fmt: skip
+        return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
+
+    def upgrade(self, by: NodeId, cluster_version: int, *, above: int = 0) -> RingRecord:
+        """Return the record of the same ring and step at this cluster version. Its number exceeds `above`."""
+        assert cluster_version >= self.cluster_version
+        number, why = max(self.number, above) + 1, f"upgraded to cluster version {cluster_version}"
+        return _written(dataclasses.replace(self, number=number, by=by, why=why, cluster_version=cluster_version))
 
 
 def first_record(
-    created_unix_ms: int, places: Iterable[Place], shape: ClusterShape, by: NodeId, why: str
-) -> RingRecord:
-    """Return the first record of a cluster."""
+    created_unix_ms: int, places: Iterable[Place], shape: ClusterShape, by: NodeId, why: str, *,
+    cluster_version: int = 1, cluster_id: str = "",
+) -> RingRecord:  # fmt: skip
+    """Return the first record of a cluster. Cluster version 1 cannot store `cluster_id`."""
     number = 1
-    new = [replace(place, since=number) for place in places]
-    return _made(created_unix_ms, number, new, shape, step="settled", former=None, by=by, why=why)
+    new = tuple(replace(place, since=number) for place in places)
+    if cluster_version == 1 or not cluster_id:
+        cluster_id = _derived_id(created_unix_ms)
+    return _written(
+        RingRecord(
+            created_unix_ms, number, new, shape, "settled", None, by, why, b"", NO_ORDERS, cluster_version, cluster_id
+        )
+    )
 
 
 def decode_record(text: bytes) -> RingRecord:
-    """Decode a record. Raises ValueError, with the reason, if it is invalid."""
-    if len(text) > RING_RECORD_BYTES_MAX:
-        raise ValueError("longer than a ring's record may be")
+    """Decode a record. Raises `NewerRecordError`, or ValueError with the reason if it is invalid."""
     try:
+        _read_header(text).check()
+        if len(text) > RING_RECORD_BYTES_MAX:
+            raise ValueError("longer than a ring's record may be")
+        text.decode()  # The decoder does not check the fields that it skips.
         found = _read(text)
     except RecursionError:
         raise ValueError("JSON of too many levels") from None
+    if (found.cluster_version > 1) != bool(found.cluster_id) or found.hash_version <= _fence(found.cluster_version):
+        raise ValueError(f"cluster_id or hash_version does not fit cluster version {found.cluster_version}")
     if (found.step == "settled") != (found.before is None):
         raise ValueError(f"step {found.step!r} does not fit the ring before")
     if list(found.drained) != sorted(set(found.drained)):
@@ -277,9 +303,11 @@ def decode_record(text: bytes) -> RingRecord:
     before = found.before
     former = None if before is None else PreviousRing(before.members, before.shape(), before.lost)
     orders = Orders(found.drained, tuple([mark.read() for mark in found.flushes]))
+    shape = replace(found.shape(), hash_version=found.hash_version - _fence(found.cluster_version))
     return RingRecord(
-        found.created, found.number, found.members, found.shape(), found.step, former, found.by, found.why, text, orders
-    )
+        found.created, found.number, found.members, shape, found.step, former, found.by, found.why, text, orders,
+        found.cluster_version, found.cluster_id or _derived_id(found.created),
+    )  # fmt: skip
 
 
 def version_of(record: RingRecord | None) -> RingVersion:
@@ -287,33 +315,45 @@ def version_of(record: RingRecord | None) -> RingVersion:
     return NO_RING if record is None else record.version
 
 
+def cluster_version_of(version: RingVersion) -> int:
+    """Return the cluster version of the record with this version."""
+    return max(1, version[6] - _CLUSTER_VERSION_BASE)
+
+
 def _owners(places: Iterable[Place], shape: ClusterShape) -> tuple[Any, ...]:
     """Return all values that determine the owners of each slot."""
     return shape, sorted((place.id, place.weight, place.zone) for place in places)
 
 
-def _made(
-    created_unix_ms: int,
-    number: int,
-    places: Iterable[Place],
-    shape: ClusterShape,
-    *,
-    step: Step,
-    former: PreviousRing | None,
-    by: NodeId,
-    why: str,
-    orders: Orders = NO_ORDERS,
-) -> RingRecord:
-    members = tuple(sorted(places, key=lambda place: place.id))
-    why = why[:RING_WHY_CHARACTERS_MAX]
+def _derived_id(created_unix_ms: int) -> str:
+    """Return the id of a cluster that began at version 1. Members that finish its upgrade at once must agree on it."""
+    return blake2b(created_unix_ms.to_bytes(6, "big"), digest_size=CLUSTER_ID_BYTES).hexdigest()
+
+
+def _fence(cluster_version: int) -> int:
+    """Return what the text adds to the hash version, to stop nodes of release 0.1."""
+    return int(cluster_version > 1)
+
+
+def _written(draft: RingRecord) -> RingRecord:
+    """Return a record with its text. The draft has the text of the record that it follows, or none."""
+    members = tuple(sorted(draft.places, key=lambda place: place.id))
+    why, former, orders = draft.why[:RING_WHY_CHARACTERS_MAX], draft.former, draft.orders
     before = None
     if former is not None:
         before = _BeforeText(**asdict(former.shape), members=former.places, lost=former.lost)
-    text = _RecordText(
-        **asdict(shape), members=members, created=created_unix_ms, number=number, step=step, by=by, why=why,
-        before=before, drained=orders.drained, flushes=tuple([_FlushText.of(mark) for mark in orders.flushes]),
+    shape = replace(draft.shape, hash_version=draft.shape.hash_version + _fence(draft.cluster_version))
+    fields = _RecordText(
+        **asdict(shape), members=members, created=draft.created_unix_ms, number=draft.number, step=draft.step,
+        by=draft.by, why=why, before=before, drained=orders.drained,
+        flushes=tuple([_FlushText.of(mark) for mark in orders.flushes]),
+        cluster_version=draft.cluster_version, cluster_id=draft.cluster_id if draft.cluster_version > 1 else "",
     )  # fmt: skip
-    return RingRecord(created_unix_ms, number, members, shape, step, former, by, why, msgspec.json.encode(text), orders)
+    text = msgspec.json.encode(fields)
+    # No node could read a record above the limit.
+    if draft.text and len(complete := keep_unknown(draft.text, text, _LAYOUT)) <= RING_RECORD_BYTES_MAX:
+        text = complete
+    return dataclasses.replace(draft, places=members, why=why, text=text)
 
 
 # --- the JSON text ------------------------------------------------------------------------------------------
@@ -323,7 +363,7 @@ class _RingText(Struct, frozen=True, kw_only=True):
     """A ring: its members, and the settings that all nodes share."""
 
     replicas: Count
-    virtual_nodes: Count
+    virtual_nodes: VirtualNodes
     hash_version: Count
     members: Annotated[tuple[Place, ...], Meta(max_length=MEMBERS_MAX)]
 
@@ -372,6 +412,32 @@ class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
     before: _BeforeText | None = None
     drained: Annotated[tuple[Id, ...], Meta(max_length=DRAINED_MAX)] = ()
     flushes: Annotated[tuple[_FlushText, ...], Meta(max_length=FLUSHES_MAX)] = ()
+    cluster_version: Count = 1
+    cluster_id: ClusterId = ""
+
+
+class _Header(Struct, frozen=True):
+    """The fields that show whether a newer release wrote a record. No release may change their types."""
+
+    created: int
+    step: str = "settled"
+    cluster_version: int = 1
+
+    def check(self) -> None:
+        if self.cluster_version > CLUSTER_VERSION_MAX:
+            raise NewerRecordError(self.created, f"cluster version {self.cluster_version}")
+        if self.step not in get_args(Step):
+            raise NewerRecordError(self.created, f"the step {self.step[:32]!a}")
 
 
 _read = msgspec.json.Decoder(_RecordText).decode
+_read_header = msgspec.json.Decoder(_Header).decode
+_PLACES = Layout(Place.__struct_fields__, {}, key="id")
+_LAYOUT = Layout(
+    _RecordText.__struct_fields__,
+    {
+        "members": _PLACES,
+        "before": Layout(_BeforeText.__struct_fields__, {"members": _PLACES}),
+        "flushes": Layout(_FlushText.__struct_fields__, {}, key="version"),
+    },
+)

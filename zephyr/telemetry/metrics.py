@@ -30,6 +30,7 @@ from zephyr.node.status import GossipStatus, NodeStatus
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.model import Authority, ClusterView, Instant
+from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, RequestCounts
@@ -125,6 +126,12 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_ring_members": _gauge("Members that own data."),
         "zephyr_ring_replicas": _gauge("Replication factor of the ring in use. It may differ from `--replicas`."),
         "zephyr_ring_number": _gauge("Version of the ring record."),
+        "zephyr_cluster_version": _gauge("The cluster version, which `zephyr upgrade finish` raises."),
+        "zephyr_member_version_max": _gauge(
+            "Highest cluster version that each member knows, with its release.", "member", "release",
+            series_max=MEMBERS_MAX,
+        ),
+        "zephyr_foreign_records": _counter("Ring records from peers that were refused because of their cluster id."),
         "zephyr_ring_changes": _counter("Changes of slot ownership."),
         "zephyr_other_ring": _counter("Peer requests rejected because of a ring mismatch."),
         "zephyr_authority": _gauge(
@@ -367,6 +374,10 @@ def _membership(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_ring_members", len(view.owners)
     yield "zephyr_ring_replicas", node.ring.replicas
     yield "zephyr_ring_number", view.number
+    yield "zephyr_cluster_version", node.upgrade.cluster_version
+    known = [row.member for row in node.upgrade.members if row.member.peer][:MEMBERS_MAX]
+    yield "zephyr_member_version_max", {(member.id, release_of(member)): member.version_max for member in known}
+    yield "zephyr_foreign_records", node.foreign_records
     yield "zephyr_ring_changes", node.ring_change_count
     yield "zephyr_other_ring", requests.other_ring
     yield "zephyr_authority", {mode: int(mode == view.authority) for mode in get_args(Authority)}

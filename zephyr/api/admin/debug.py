@@ -18,9 +18,11 @@ import msgspec
 from zephyr import __version__
 from zephyr.api.http.targets import key_text
 from zephyr.gossip.certificate import Certificate, Stub
+from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
-from zephyr.protocol.model import ClusterView, Explanation, Instant, MemberView, TimelineEntry
+from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
+from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import Move
 from zephyr.ring.slots import key_slot
 from zephyr.telemetry.metrics import disagreements
@@ -94,9 +96,31 @@ def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) 
             "event_loop_lag_s": lag_s and round(lag_s, 6),
         },
         "ring": _ring(node),
+        "upgrade": _upgrade(status.upgrade),
         "disagreements": disagreements(view),
         "members": [_member(status.gossip, row, started, now) for row in view.members],
     }
+
+
+def upgrade_page(upgrade: UpgradeStatus) -> dict[str, Any]:
+    """Return the cluster version, each member's version, and what keeps an upgrade from finishing."""
+    members = [{"id": row.member.id, **_versions(row.member), "gossip": row.gossip} for row in upgrade.members]
+    return {**_upgrade(upgrade), "obstacles": list(upgrade.obstacles), "members": members}
+
+
+def _upgrade(upgrade: UpgradeStatus) -> dict[str, Any]:
+    return {
+        "cluster_id": upgrade.cluster_id or None,
+        "cluster_version": upgrade.cluster_version,
+        "target_version": upgrade.target_version,
+        "state": upgrade.state,
+        "summary": upgrade.summary(),
+    }
+
+
+def _versions(member: Member) -> dict[str, Any]:
+    """Return a member's versions. One that only the ring record names has no address, and has announced nothing."""
+    return {"release": release_of(member) or None, "version_max": member.version_max if member.peer else None}
 
 
 def _ring(node: Node) -> dict[str, Any]:
@@ -240,6 +264,7 @@ def _member(gossip: GossipStatus, row: MemberView, started: Instant, now: Instan
     return {
         **msgspec.structs.asdict(member),
         "extensions": dict(member.extensions),
+        **_versions(member),
         "gossip": {
             "state": row.gossip,
             "incarnation": None if row.gossip == "unknown" else [member.epoch, row.incarnation],

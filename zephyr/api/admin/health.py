@@ -11,6 +11,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
 from zephyr.protocol.model import NodeId
+from zephyr.ring.record import NewerRecordError
 from zephyr.telemetry.metrics import VERDICT_AGREED
 
 NO_ETCD = "unconfirmed"
@@ -31,6 +32,7 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "node": node_id,
         "healthy": not problems,
         "problems": problems,
+        "notices": list(_notices(own)),
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
         "copies_missing": sum(copying.values()),
         "copying": copying,
@@ -49,6 +51,13 @@ def doubts(node: Said) -> dict[NodeId, str]:
         for row in node["views"]["members"]
         if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
     }
+
+
+def _notices(own: Said) -> Iterable[str]:
+    """Yield what an operator should know, although it does not make the cluster unhealthy."""
+    upgrade = own["views"]["upgrade"]
+    if upgrade["state"] != "finished" and own["views"]["ring"]["owners"]:
+        yield upgrade["summary"]
 
 
 def _info(node: Said) -> dict[str, Any]:
@@ -100,6 +109,8 @@ def _of_nodes(own: Said, nodes: Iterable[Said]) -> Iterable[str]:
         etcd, pending = node["views"]["etcd"], info.get("slots_pending")
         if etcd["state"] == "unreachable":
             yield f"{name} cannot reach etcd: {etcd['reason'] or 'no reason is known'}"
+        elif (etcd["reason"] or "").endswith(NewerRecordError.ADVICE):
+            yield f"{name}: {etcd['reason']}"
         if pending is None:
             yield f"{name} did not say what it has still to copy"
         elif pending:

@@ -35,7 +35,7 @@ from zephyr.api.limits import checked_key
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
-from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent
+from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, UpgradeRequested
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
@@ -107,6 +107,8 @@ class Pages:
                 web.get("/debug/certificate/{id:[^/]*}", self._certificate),
                 web.get("/debug/events", self._events),
                 web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
+                web.get("/cluster/upgrade", self._upgrade),
+                web.post("/cluster/upgrade", self._finish_upgrade),
                 web.post("/cluster/evict/{id:[^/]*}", self._evict),
                 web.post("/cluster/drain/{id:[^/]*}", self._drain),
                 web.delete("/cluster/drain/{id:[^/]*}", self._drain),
@@ -354,6 +356,16 @@ class Pages:
         if is_new:
             self.dispatch(DrainRequested(node_id, is_drained))
         return self._json({"member": node_id, "drained": is_drained, "proposed": is_new}, 202)
+
+    async def _upgrade(self, _request: web.Request) -> web.Response:
+        return self._json(debug.upgrade_page(self.served_node().status(self.now()).upgrade))
+
+    async def _finish_upgrade(self, _request: web.Request) -> web.Response:
+        upgrade = self.served_node().status(self.now()).upgrade
+        if upgrade.state == "blocked":
+            raise RefusedError(errors.CANNOT_UPGRADE, "; ".join(upgrade.obstacles))
+        self.dispatch(UpgradeRequested())
+        return self._json(debug.upgrade_page(upgrade), 202)
 
     def _json(self, document: dict[str, Any], status: int = 200) -> web.Response:
         return self._page(json.dumps(document).encode() + b"\n", b"application/json", status)

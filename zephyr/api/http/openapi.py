@@ -20,6 +20,7 @@ from zephyr.api.http import batch, cache_control, scan
 from zephyr.api.http.parameters import PARAMETERS, Options
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
+from zephyr.membership.upgrade import UpgradeState
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
 
@@ -238,7 +239,19 @@ def _orders() -> dict[str, Json]:
     evict = order("evict", "Propose that a member be removed", evicted, errors.CANNOT_EVICT)
     drain = order("drain", "Empty a member and keep it running", drained, errors.CANNOT_DRAIN)
     end_drain = order("endDrain", "Let a drained member own data again", drained, errors.CANNOT_DRAIN)
-    return {"/cluster/evict/{id}": {"post": evict}, "/cluster/drain/{id}": {"post": drain, "delete": end_drain}}
+    upgrade = _json("The state of the upgrade when the request arrived.", _ref("schemas", "Upgrade"))
+    status = _read(
+        "pages", "upgrade", "The versions of the cluster and its members", {"200": upgrade}, errors.NOT_READY
+    )
+    finish = _operation(
+        "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
+        errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
+    )  # fmt: skip
+    return {
+        "/cluster/evict/{id}": {"post": evict},
+        "/cluster/drain/{id}": {"post": drain, "delete": end_drain},
+        "/cluster/upgrade": {**status, "post": finish},
+    }
 
 
 def _operation(
@@ -422,12 +435,13 @@ _ETCD = _object(state=EtcdWitness, revision=int, since_s=float)
 _MEMBER = _object(
     id=_Id, state=str, epoch=int, gossip=_GOSSIP, etcd=_ETCD, in_ring=bool, routable=bool, verdict=str, reason=str
 )
+_UPGRADE = _object(cluster_id=str | None, cluster_version=int, target_version=int, state=UpgradeState, summary=str)
 VIEWS = _object(
     node=_Id, cluster=str, now_unix_ms=int, authority=Authority, authority_since_s=float,
     etcd=_object(state=EtcdState, revision=int, lease_ttl_s=float | None, reason=str),
     gossip=_object(health=int, probe_interval_s=float, event_loop_lag_s=float | None),
     ring=_object(epoch=str, digest=str, owners=list[_Id], step=str, by=str, why=str, drained=list[_Id]),
-    disagreements=int, members=[_MEMBER],
+    disagreements=int, members=[_MEMBER], upgrade=_UPGRADE,
 )  # fmt: skip
 """The part of `/debug/views` that other nodes pass on. They select it by this schema."""
 INFO = _object(
@@ -479,7 +493,8 @@ def _schemas() -> dict[str, Json]:
     row["description"] = "An error also has the members of a problem."
     key_owners = _object(key=_Key, slot=_Slot, owners=list[_Id])
     gossip = _object(_GOSSIP, incarnation=_Incarnation | None)
-    member = _object(_MEMBER, http=str, peer=str, zone=str, weight=float, gossip=gossip)
+    versions: Json = {"release": str | None, "version_max": int | None}
+    member = _object(_MEMBER, **versions, http=str, peer=str, zone=str, weight=float, gossip=gossip)
     owner = _object(id=_Id, share=_Share, replica_share=_Share, tokens=Annotated[int, Meta(ge=1)])
     page = dict[str, Any] | None
     said = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
@@ -507,8 +522,9 @@ def _schemas() -> dict[str, Json]:
         "Health": _object(
             node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
-            not_asked=list[_Id],
+            not_asked=list[_Id], notices=list[str],
         ),
+        "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipWitness, **versions)]),
         "Plan": _object(
             node=_Id, epoch=str, replicas=int, gained=int, bytes_gained=int | None,
             members=[_object(**get_type_hints(Move), bytes_gained=int | None)],

@@ -2,7 +2,17 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { fact, quiet } from "./parts.js";
-import { authorityWords, duration, lastChange, listed, observers, ringName, ringReason, witnessWord } from "./words.js";
+import {
+  authorityWords,
+  duration,
+  isGone,
+  lastChange,
+  listed,
+  observers,
+  ringName,
+  ringReason,
+  witnessWord,
+} from "./words.js";
 
 const ETCD_STATES = {
   connected: "connected",
@@ -31,7 +41,7 @@ function facts({ link }) {
   const nodes = observers(views, link.gathered);
   return html`<dl class="facts">
     ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", witnesses(views), "witnesses")}
-    ${fact("etcd", theEtcd(views))}
+    ${fact("etcd", theEtcd(views))} ${views.upgrade ? fact("Cluster version", theVersion(views)) : nothing}
     ${fact("Answered", link.gathered === null ? quiet("asking …") : whoAnswered(nodes, link.gathered.not_asked))}
   </dl>`;
 }
@@ -50,6 +60,17 @@ function theRing(link, nodes) {
   const when = lastChange(link.events.values(), ring, link.nowUnixMs);
   const change = ringReason(ring) && `; changed last ${when && `${when} `}by ${ringReason(ring)}`;
   return html`<b>${ringName(ring).replace("ring ", "number ")}</b> ${quiet(`with ${owners}, ${which}${change}`)}`;
+}
+
+/** The cluster's version and id, the release of each member, and the state of an upgrade. */
+function theVersion({ upgrade, members }) {
+  const running = members.filter((row) => row.release && !isGone(row));
+  const releases = [...new Set(running.map((row) => row.release))].sort();
+  const idsOn = (release) => running.filter((row) => row.release === release).map((row) => row.id);
+  const parts = releases.map((release) => `${releases.length > 1 ? listed(idsOn(release)) : "all"} on ${release}`);
+  if (upgrade.cluster_id) parts.push(`id ${upgrade.cluster_id}`);
+  if (upgrade.state !== "finished") parts.push(upgrade.summary);
+  return html`<b>${upgrade.cluster_version}</b> ${quiet(parts.join("; "))}`;
 }
 
 function theEtcd(views) {

@@ -1,0 +1,105 @@
+"""Golden bytes of the ring record and the registration. Those of version 1 were made by release 0.1 (7668eaa)."""
+
+import json
+import random
+
+import pytest
+
+from zephyr.config import Settings
+from zephyr.etcd.lease import EtcdMembership
+from zephyr.etcd.registration import decode_registration, encode_registration
+from zephyr.protocol.events import EtcdSnapshotRead, KeyValue, Stop
+from zephyr.protocol.model import FlushMark, Instant, Member, Registration
+from zephyr.ring.record import ClusterShape, NewerRecordError, Orders, Place, decode_record, first_record
+
+RECORD_1 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":1,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1},'
+    b'{"id":"n2","weight":2.0,"zone":"","since":2}],"created":1700000000000,"number":3,"step":"copy","by":"n1",'
+    b'"why":"orders","before":{"replicas":3,"virtual_nodes":1024,"hash_version":1,"members":[{"id":"n1","weight":1.0,'
+    b'"zone":"east","since":1}],"lost":[]},"drained":["n3"],"flushes":[{"prefix":"a%2F",'
+    b'"version":"000102030405060708090a0b0c0d0e0f","ends":1700000060000}]}'
+)
+RECORD_2 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":2,"step":"settled","by":"n1","why":"upgraded to cluster version 2",'
+    b'"cluster_version":2,"cluster_id":"0ba2188b1a75e549"}'
+)
+MEMBER_FIELDS = b'{"id":"n1","http":"h:1","gossip":"h:2","peer":"h:3","epoch":1000,"weight":2.0,"zone":"east",'
+REGISTRATION_PROTOTYPE = MEMBER_FIELDS + b'"state":"joining","protocol":[1,1]}'
+REGISTRATION_1 = MEMBER_FIELDS + b'"state":"serving","protocol":[3,4],"replicas":3,"virtual_nodes":1024}'
+REGISTRATION_2 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,5],"extensions":[["release","0.2.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":2}'
+)
+FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
+
+
+def member(protocol_max):
+    return Member("n1", "h:1", "h:2", "h:3", 1000, 2.0, "east", protocol=(3, protocol_max))
+
+
+def changed(text, **fields):
+    return json.dumps({**json.loads(text), **fields}).encode()
+
+
+def test_a_record_of_version_1_is_read_and_written_as_the_release_did():
+    orders = Orders(("n3",), (FlushMark(b"a/", bytes(range(16)), 1_700_000_060_000),))
+    record = FIRST.next("n1", "n2 joined", put=[Place("n2", 2.0, "", 0)]).amend("n1", "orders", orders)
+    assert decode_record(RECORD_1) == record
+    assert record.version.hex() == "fe74301a97ff00000003db3e337fff45"
+
+
+def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before():
+    record = decode_record(RECORD_2)
+    assert record == FIRST.upgrade("n1", 2)
+    assert record.version.hex() == "fe74301a97ffc20000000206b7d1288a"
+    assert record.shape == FIRST.shape
+    assert json.loads(record.next("n1", "reshaped", shape=ClusterShape(2, 64)).text)["hash_version"] == 2
+    assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
+
+
+def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
+    def parts(fields):
+        return [fields, fields["members"][-1], fields["before"], fields["before"]["members"][0], fields["flushes"][0]]
+
+    fields = json.loads(RECORD_1)
+    for number, part in enumerate(parts(fields)):
+        part["later"] = {"value": [10**30 + number]}
+    record = decode_record(json.dumps(fields).encode()).next("n1", "n0 joined", put=[Place("n0", 1.0, "", 0)])
+    record = record.amend("n1", "undrained", record.orders._replace(drained=())).upgrade("n1", 2).advance("n1")
+    after = json.loads(record.text)
+    assert [part["later"] for part in parts(after)] == [part["later"] for part in parts(fields)]
+    assert "drained" not in after
+    assert "later" not in after["members"][0]
+
+
+@pytest.mark.parametrize("fields", [{"cluster_version": 3}, {"cluster_version": 3, "members": {}}, {"step": "verify"}])
+def test_a_newer_record_is_recognised(fields):
+    with pytest.raises(NewerRecordError):
+        decode_record(changed(RECORD_2, **fields))
+
+
+@pytest.mark.parametrize(
+    "fields", [{"virtual_nodes": 65536}, {"cluster_id": ""}, {"cluster_id": "x"}, {"hash_version": 1}]
+)
+def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
+    with pytest.raises(ValueError, match=next(iter(fields))) as caught:
+        decode_record(changed(RECORD_2, **fields))
+    assert not isinstance(caught.value, NewerRecordError)
+
+
+def test_registrations_of_both_versions_are_read_and_may_grow():
+    assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
+    current, more = member(5).extended(release="0.2.0"), ((3, 1024), "0123456789abcdef", 2)
+    assert encode_registration(current, *more) == REGISTRATION_2
+    assert decode_registration("n1", changed(REGISTRATION_2, later=1)) == Registration(current, 0, 0, *more)
+
+
+@pytest.mark.parametrize(("prefix", "lease_id", "exits"), [(b"", 7, 1), (b"", 0, 0), (b"other/", 7, 0)])
+def test_a_node_refuses_to_start_beside_live_nodes_of_the_prototype_in_its_cluster(prefix, lease_id, exits):
+    now = Instant(0, 0)
+    etcd = EtcdMembership(Settings(id="n1"), member(5), random.Random(1), now)
+    etcd.start(now)
+    pair = KeyValue(b"/zephyrcache/%bmembers/n1" % prefix, REGISTRATION_PROTOTYPE, 1, lease_id)
+    effects = etcd.on_snapshot(EtcdSnapshotRead(1, (pair,)), now)
+    assert sum(isinstance(effect, Stop) and "zephyr copy" in effect.reason for effect in effects) == exits

@@ -1,0 +1,220 @@
+"""Upgrades on whole nodes in virtual time: when the cluster version rises, and that it stays."""
+
+import json
+import random
+from dataclasses import replace
+
+import pytest
+from simulated_cluster import IDS, Cluster
+
+from zephyr.protocol.events import TransactKey
+
+RING = b"/zephyrcache/ring"
+with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
+
+
+def rolled(ids=IDS, seed=1, **settings) -> Cluster:
+    """Return a cluster of version 1 with data, in which these members have been upgraded."""
+    cluster = Cluster(seed, **settings)
+    cluster.simulation.version_max = 1
+    cluster.started().write_all(b"value")
+    cluster.simulation.version_max = 2
+    for node_id in ids:
+        cluster.restart(node_id)
+        cluster.wait(3)
+    return cluster
+
+
+def status(cluster, node_id="n1"):
+    return cluster.node(node_id).status(cluster.simulation.instant()).upgrade
+
+
+def versions(cluster) -> set[int]:
+    return {item.node.swim.identity.version for item in cluster.simulation.nodes.values() if not item.stopped}
+
+
+def stored(cluster) -> dict:
+    return json.loads(cluster.simulation.etcd.pairs[RING].value)
+
+
+def store(cluster, record: dict) -> None:
+    etcd, now_s = cluster.simulation.etcd, cluster.simulation.now_s
+    put = TransactKey("ring", RING, json.dumps(record).encode(), 0, etcd.pairs[RING].mod_revision)
+    etcd.execute("operator", put, now_s, now_s, print)
+
+
+@with_and_without_etcd
+@pytest.mark.parametrize("lowest", [1, 2])
+def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):
+    cluster = Cluster(**settings)
+    cluster.simulation.start("n1")
+    cluster.simulation.version_max = lowest
+    cluster.simulation.start("n2")
+    cluster.wait(4)
+    assert cluster.ring_of_all() == ["n1", "n2"]
+    assert versions(cluster) == {lowest}
+
+
+@pytest.mark.thorough
+@with_and_without_etcd
+def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_upgraded(settings):
+    cluster = rolled(IDS[:4], **settings)
+    cluster.simulation.finish_upgrade("n1")
+    cluster.wait(11)
+    assert status(cluster).obstacles == ("n5 knows only version 1: upgrade it",)
+    cluster.simulation.crash("n5")
+    cluster.wait(1)
+    assert status(cluster).obstacles == ("n5 is not alive: gossip says dead",)
+    cluster.simulation.start("n5")
+    cluster.wait(3)
+    assert (status(cluster).state, versions(cluster)) == ("ready", {1})
+    for node_id in ("n2", "n4"):
+        cluster.simulation.finish_upgrade(node_id)
+    cluster.wait(8)
+    assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {2})
+    assert len({status(cluster, node_id).cluster_id for node_id in IDS}) == 1
+    assert cluster.read_all("n3") == []
+
+
+@with_and_without_etcd
+def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings):
+    cluster = Cluster(**settings).started()
+    record = cluster.node("n1").record
+    cluster.simulation.version_max = 1
+    cluster.simulation.start("n6")
+    cluster.wait(3)
+    assert "cluster version 2" in cluster.simulation.nodes["n6"].stopped
+    assert cluster.node("n1").record == record
+
+
+@pytest.mark.thorough
+def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
+    cluster = rolled()
+    backup = stored(cluster)
+    cluster.simulation.finish_upgrade("n1")
+    cluster.wait(1)
+    store(cluster, {**backup, "number": 50})
+    cluster.restart("n2")
+    cluster.wait(4)
+    assert versions(cluster) == {2}
+    assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (2, 51)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("upgraded", [[], IDS[1:]], ids=["first", "last"])
+def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finish_it(upgraded):
+    cluster = rolled(upgraded, etcd=())
+    cluster.simulation.settings = replace(cluster.simulation.settings, join=())
+    cluster.restart("n1")
+    cluster.split("n1")
+    cluster.wait(10)
+    assert status(cluster).cluster_version == 2
+    cluster.heal()
+    cluster.wait(12)
+    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {1})
+    assert cluster.read_all("n1") == []
+
+
+@pytest.mark.thorough
+def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
+    cluster = rolled(etcd=())
+    cluster.simulation.settings = replace(cluster.simulation.settings, join=("n6:79",))
+    cluster.simulation.start("n6")
+    cluster.simulation.start("n7")
+    cluster.split("n6", "n7")
+    cluster.wait(10)
+    assert versions(cluster) == {1, 2}
+    cluster.heal()
+    cluster.wait(45)
+    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {2})
+
+
+@pytest.mark.thorough
+def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns():
+    cluster = rolled(IDS[:4], etcd=())
+    cluster.split("n5")
+    cluster.wait(25)
+    cluster.simulation.finish_upgrade("n1")
+    cluster.wait(1)
+    cluster.heal()
+    cluster.wait(20)
+    assert cluster.simulation.nodes["n5"].stopped
+    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {2})
+
+
+@pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": 3, "members": {}}])
+def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
+    cluster.write_all(b"value")
+    newer = {**stored(cluster), "number": 6, **news}
+    store(cluster, newer)
+    cluster.simulation.start("n6")
+    cluster.wait(8)
+    assert stored(cluster) == newer
+    assert "upgrade this node" in cluster.simulation.nodes["n6"].stopped
+    assert "upgrade this node" in cluster.node("n1").view.etcd.reason
+    assert cluster.read_all("n1") == []
+
+
+# --- finish, with a fault at any moment -------------------------------------------------------------------
+
+
+def roll_back(cluster, victim):
+    cluster.simulation.version_max = 1
+    cluster.restart(victim)
+    cluster.simulation.version_max = 2
+
+
+def wipe_etcd(cluster, _victim):
+    cluster.etcd_fails()
+    cluster.simulation.etcd.wipe()
+    cluster.etcd_returns()
+
+
+FAULTS = {
+    "kill": lambda cluster, victim: cluster.simulation.crash(victim),
+    "restart": Cluster.restart,
+    "leave": lambda cluster, victim: cluster.simulation.leave(victim),
+    "pause": lambda cluster, victim: cluster.simulation.pause(victim, 7),
+    "partition": Cluster.split,
+    "rollback": roll_back,
+    "etcd-cut": Cluster.cut_from_etcd,
+    "etcd-down": lambda cluster, _victim: cluster.etcd_fails(),
+    "etcd-wiped": wipe_etcd,
+}
+CASES = [(fault, True) for fault in FAULTS] + [(fault, False) for fault in FAULTS if not fault.startswith("etcd")]
+
+
+@pytest.mark.parametrize(
+    "seed", [pytest.param(seed, marks=pytest.mark.chaos if seed else pytest.mark.thorough) for seed in range(20)]
+)
+@pytest.mark.parametrize(("fault", "has_etcd"), CASES)
+def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etcd, seed):
+    rng = random.Random(f"{fault}/{has_etcd}/{seed}")
+    cluster = rolled(seed=seed, **({} if has_etcd else {"etcd": ()}))
+    simulation, victim = cluster.simulation, rng.choice(["n2", "n3"])
+    finish_s = simulation.now_s + 1
+    simulation.at(finish_s, lambda: "n2" in simulation.nodes and simulation.finish_upgrade("n2"))
+    simulation.at(finish_s + rng.uniform(-1, 1) * rng.choice([0.003, 0.015, 1]), lambda: FAULTS[fault](cluster, victim))
+    highest = {}
+
+    def watch(duration_s):
+        for _ in range(duration_s * 20):
+            cluster.wait(0.05)
+            for life in simulation.nodes.values():
+                assert life.node.swim.identity.version >= highest.get(life.address, 1)
+                highest[life.address] = life.node.swim.identity.version
+
+    watch(rng.choice([10, 20]))
+    cluster.heal()
+    cluster.etcd_returns()
+    if fault in ("leave", "rollback"):
+        simulation.crash(victim)
+    if victim not in simulation.nodes:
+        simulation.start(victim)
+    watch(20)
+    assert len(versions(cluster)) == 1
+    simulation.finish_upgrade("n1")
+    watch(1)
+    assert not [life.stopped for life in simulation.nodes.values() if life.stopped]
+    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {2})
+    assert cluster.read_all(victim) == []

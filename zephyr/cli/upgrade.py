@@ -1,0 +1,64 @@
+"""`zephyr upgrade`: the state of a rolling upgrade, and its last step."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import click
+
+from zephyr.cli.client import ask, client_options, document_of
+from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_json, print_table, printable
+
+FINISH_WAIT_S = 15.0
+"""Longer than a node keeps the order (`zephyr.membership.upgrade.ORDER_S`)."""
+POLL_S = 0.1
+
+
+@click.group()
+def upgrade() -> None:
+    """Follow and finish a rolling upgrade."""
+
+
+@upgrade.command()
+@client_options
+def status(urls: list[str], timeout_s: float, output: str) -> None:
+    """Show the cluster version, and the highest version that each member knows."""
+    document = _request(urls, timeout_s, "GET")
+    if output == "json":
+        print_json(document)
+        return
+    rows = [(row["id"], row["release"], row["version_max"], row["gossip"]) for row in document["members"]]
+    print_table(("id", "release", "highest version", "gossip"), rows)
+    click.echo(printable(document["summary"]), err=True)
+
+
+@upgrade.command()
+@client_options
+def finish(urls: list[str], timeout_s: float, output: str) -> None:
+    """Raise the cluster version, and wait until all members use it. Earlier releases cannot join afterwards.
+
+    Every member must be alive and run the new release. Repeating the command does no harm.
+    """
+    document = _request(urls, timeout_s, "POST")
+    deadline_s = time.monotonic() + FINISH_WAIT_S
+    while document["state"] != "finished":
+        if time.monotonic() >= deadline_s:
+            raise CommandError(f"not confirmed after {FINISH_WAIT_S:g} s: {document['summary']}", EXIT_ERROR)
+        time.sleep(POLL_S)
+        document = _request(urls, timeout_s, "GET")
+    if output == "json":
+        print_json(document)
+    else:
+        click.echo(printable(document["summary"]), err=True)
+
+
+def _request(urls: list[str], timeout_s: float, method: str) -> dict[str, Any]:
+    """Ask the first node that has the route. Nodes of release 0.1 do not."""
+    for first in range(len(urls)):
+        try:
+            return document_of(ask(urls[first:], timeout_s, method, "/cluster/upgrade"), "state", "summary", "members")
+        except CommandError as error:
+            if error.exit_code != EXIT_NOT_FOUND:
+                raise
+    raise CommandError("this node runs a release without cluster versions: upgrade it, or ask another", EXIT_ERROR)

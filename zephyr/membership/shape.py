@@ -1,0 +1,56 @@
+"""How members agree on `--replicas` and `--virtual-nodes`: the ring changes once they all announce the same values.
+
+They announce them in their registrations. Without etcd they use gossip, which needs cluster version 2.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+import msgspec
+
+from zephyr.config import Settings
+from zephyr.etcd.lease import EtcdMembership
+from zephyr.protocol.model import Member, NodeId
+from zephyr.protocol.versions import needs_version
+from zephyr.ring.record import ClusterShape, RingRecord
+
+
+def with_shape(member: Member, settings: Settings) -> Member:
+    """Return this node's member as gossip announces it."""
+    return member if settings.etcd else member.extended(shape=f"{settings.replicas}/{settings.virtual_nodes}")
+
+
+def agreed_shape(record: RingRecord, etcd: EtcdMembership | None, present: Mapping[NodeId, Member]) -> ClusterShape:
+    """Return the shape of the next ring."""
+    if etcd is not None:
+        registrations = etcd.registrations
+        wanted = {ClusterShape(*registrations[item].shape) if item in registrations else None for item in record.ids}
+    elif record.cluster_version > 1:
+        wanted = {_announced(present[item]) if item in present else None for item in record.ids}
+    else:
+        return record.shape
+    shape = wanted.pop()
+    return record.shape if wanted or shape is None else shape
+
+
+def difference(record: RingRecord, own: Settings) -> str:
+    """Return a sentence if the ring overrides this node's settings."""
+    ring = record.shape
+    if not record.places or (own.replicas, own.virtual_nodes) == (ring.replicas, ring.virtual_nodes):
+        return ""
+    advice = "it changes when every member has the new values"
+    if not own.etcd and record.cluster_version == 1:
+        advice = needs_version(2, "with --etcd none, a change")
+    return (
+        f"--replicas {own.replicas} and --virtual-nodes {own.virtual_nodes} are not in effect, because the ring "
+        f"has {ring.replicas} and {ring.virtual_nodes}; {advice}"
+    )
+
+
+def _announced(member: Member) -> ClusterShape | None:
+    replicas, _, virtual_nodes = member.extension("shape").partition("/")
+    try:
+        return msgspec.convert({"replicas": replicas, "virtual_nodes": virtual_nodes}, ClusterShape, strict=False)
+    except msgspec.ValidationError:
+        return None

@@ -1,0 +1,120 @@
+"""When the cluster version may rise, and how far an upgrade has come.
+
+state        meaning
+blocked      some member knows a higher version, but another one does not, or is not alive
+ready        `zephyr upgrade finish` would raise the version; until then, a rollback works
+finishing    the ring record has the version, but not every live member has reported it
+finished     all members use the highest version that any of them knows
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from math import inf
+from typing import Literal, NamedTuple, TypeAlias
+
+from zephyr.protocol.model import Instant, MemberView, NodeId, Registration
+from zephyr.ring.record import RingRecord
+
+ORDER_S = 10.0
+"""Time after which an order to finish lapses. It must not take effect long after the operator saw it fail."""
+FALSE_START_MS = 60_000
+"""Longest time that restarted nodes need to find their cluster again."""
+
+UpgradeState: TypeAlias = Literal["blocked", "ready", "finishing", "finished"]
+
+
+class UpgradeStatus(NamedTuple):
+    """An upgrade as one node sees it."""
+
+    state: UpgradeState
+    cluster_version: int
+    cluster_id: str
+    """Empty at version 1."""
+    target_version: int
+    obstacles: tuple[str, ...]
+    members: tuple[MemberView, ...]
+    """The members that own data or may be running."""
+
+    def summary(self) -> str:
+        """Describe the state, and the operator's next step."""
+        if self.state == "finished":
+            return f"all members use cluster version {self.cluster_version}"
+        step = "; ".join(self.obstacles) or "run zephyr upgrade finish once you no longer need a rollback"
+        return f"the upgrade to cluster version {self.target_version} is not finished: {step}"
+
+
+def upgrade_status(
+    record: RingRecord | None,
+    rows: Sequence[MemberView],
+    registrations: Mapping[NodeId, Registration],
+    *,
+    objection: str,
+    lagging: Sequence[NodeId] = (),
+) -> UpgradeStatus:
+    """Assess an upgrade. `objection`: why this node cannot change the record; `lagging` members use an older one."""
+    members = tuple(row for row in rows if row.in_ring or row.gossip not in ("dead", "left"))
+    version = 1 if record is None else record.cluster_version
+    cluster_id = record.cluster_id if record is not None and version > 1 else ""
+    target = max([version, *(row.member.version_max for row in members if row.member.peer)])
+    state: UpgradeState
+    if record is not None and target == version:
+        obstacles = [f"{node_id} has not confirmed version {version} yet" for node_id in lagging]
+        state = "finishing" if obstacles else "finished"
+    else:
+        found = [objection, *(_obstacle(row, registrations.get(row.member.id), target) for row in members)]
+        obstacles = [item for item in found if item]
+        state = "blocked" if obstacles else "ready"
+    return UpgradeStatus(state, version, cluster_id, target, tuple(obstacles), members)
+
+
+def _obstacle(row: MemberView, registration: Registration | None, target: int) -> str:
+    member = row.member
+    if row.gossip != "alive":
+        return f"{member.id} is not alive: gossip says {row.gossip}"
+    # etcd may hear of a rollback before gossip does.
+    known = min(member.version_max, target if registration is None else registration.member.version_max)
+    if known < target:
+        return f"{member.id} knows only version {known}: upgrade it"
+    return "" if row.routable else f"{member.id} cannot be reached"
+
+
+class Upgrade:
+    """This node's reasons to write the cluster version into the ring record."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self._id = node_id
+        self._ordered_until_s = -inf
+        self._rival: RingRecord | None = None
+        """A record of this cluster that a node without the upgrade has made."""
+
+    def order(self, now: Instant) -> None:
+        """Raise the version as soon as all members are ready, within `ORDER_S`."""
+        self._ordered_until_s = now.monotonic_s + ORDER_S
+
+    def is_ordered(self, now: Instant) -> bool:
+        """Return whether an order to finish is in force."""
+        return now.monotonic_s < self._ordered_until_s
+
+    def on_conflict(self, winner: RingRecord, loser: RingRecord, now: Instant) -> None:
+        """Keep the higher cluster version of two records that have met."""
+        if loser.cluster_version > winner.cluster_version and not _is_false_start(loser, winner, now):
+            self.order(now)
+        elif loser.cluster_version < winner.cluster_version and loser.cluster_id == winner.cluster_id:
+            self._rival = loser
+
+    def above_rival(self, record: RingRecord) -> RingRecord | None:
+        """Return a record that stops the nodes of release 0.1 which were cut off during the upgrade, if there are any.
+
+        They order records by number alone. With etcd, the rule for a lost record has the same effect.
+        """
+        rival = self._rival
+        if rival is None or rival.cluster_id != record.cluster_id or rival.number < record.number:
+            return None
+        return record.upgrade(self._id, record.cluster_version, above=rival.number)
+
+
+def _is_false_start(loser: RingRecord, winner: RingRecord, now: Instant) -> bool:
+    """Return whether restarted nodes founded a ring before they found their cluster. That must not end its upgrade."""
+    is_young = now.unix_ms - loser.created_unix_ms < FALSE_START_MS
+    return is_young and (len(loser.ids) == 1 or set(loser.ids) <= set(winner.ids))
