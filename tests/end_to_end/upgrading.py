@@ -226,7 +226,7 @@ class Upgrade:
         return await asyncio.to_thread(run_zephyr, "upgrade", *words, "--url", f"http://{node.http}")
 
     async def status(self):
-        return json.loads((await self.command("status", "--json")).stdout)
+        return json.loads((await self.command("status", "--output", "json")).stdout)
 
     async def finish(self):
         done = await self.command("finish")
