@@ -14,6 +14,7 @@ import random
 import sys
 import time
 from collections.abc import Callable
+from itertools import count
 from typing import Any
 
 import uvloop
@@ -66,6 +67,7 @@ class LightPeer:
         envelope = Envelope(settings.cluster, settings.id, None, os.urandom)
         self.gossip = GossipTransport(settings, envelope, GossipHost(self._dispatch, lambda: self.swim.member.epoch))
         host = PeerHost(
+            next_call_id=count(1).__next__,
             identity=lambda: self.swim.member, ring_version=lambda: bytes(8), serve=self._serve, replied=_ignore,
             failed=_ignore, dispatch=_ignore,
         )  # fmt: skip

@@ -169,10 +169,10 @@ def test_the_store_is_read_when_asked():
     metrics, node = Metrics(), a_node()
     metrics.node, metrics.now = node, lambda: NOW
     assert samples(metrics)["zephyr_store_items"] == 0
-    node.begin_write(WriteRequest(b"kept", b"value"), NOW)
-    node.begin_write(WriteRequest(b"gone", b"value"), NOW)
-    node.begin_write(WriteRequest(b"gone", None), NOW)
-    node.begin_write(WriteRequest(b"brief", b"value", ttl_ms=10), NOW)
+    node.submit(WriteRequest(b"kept", b"value"), NOW)
+    node.submit(WriteRequest(b"gone", b"value"), NOW)
+    node.submit(WriteRequest(b"gone", None), NOW)
+    node.submit(WriteRequest(b"brief", b"value", ttl_ms=10), NOW)
     later = Instant(NOW.monotonic_s + 60, NOW.unix_ms + 60_000)
     node.handle(TimerFired(), later)
     found = samples(metrics)
@@ -188,7 +188,7 @@ def test_evictions_are_counted():
     metrics, node = Metrics(), a_node(memory=2 << 20)
     metrics.node, metrics.now = node, lambda: NOW
     for number in range(40):
-        node.begin_write(WriteRequest(b"%d" % number, bytes(100_000)), NOW)
+        node.submit(WriteRequest(b"%d" % number, bytes(100_000)), NOW)
     found = samples(metrics)
     assert found["zephyr_evictions_total"] == 40 - found["zephyr_store_items"] > 0
     assert found["zephyr_store_bytes"] <= found["zephyr_store_bytes_max"]
@@ -305,8 +305,8 @@ def test_each_bounded_resource_shows_how_full_it_is():
 def test_the_parts_of_the_memory_add_up_to_what_is_bounded():
     metrics, node = Metrics(), a_node()
     metrics.node, metrics.now = node, lambda: NOW
-    node.begin_write(WriteRequest(b"kept", b"value"), NOW)
-    node.begin_write(WriteRequest(b"gone", None), NOW)
+    node.submit(WriteRequest(b"kept", b"value"), NOW)
+    node.submit(WriteRequest(b"gone", None), NOW)
     node.hints.keep("n2", b"key", bytes(100), NOW.monotonic_s)
     found = samples(metrics)
     parts = [found[f'zephyr_memory_bytes{{part="{part}"}}'] for part in ("values", "tombstones", "hints")]

@@ -57,9 +57,9 @@ PROGRAM = textwrap.dedent(
     assert keys.keys() == {"register", "ring"}
     assert node.view.owners == ("n1",), node.view
     assert node.readiness() == ()
-    written = node.begin_write(WriteRequest(b"key", b"value", ttl_ms=50), now())
+    written = node.submit(WriteRequest(b"key", b"value", ttl_ms=50), now())
     assert isinstance(written, Outcome) and written.failure is None, written
-    read = node.begin_read(ReadRequest(b"key"), now())
+    read = node.submit(ReadRequest(b"key"), now())
     assert isinstance(read, Outcome) and read.record.endswith(b"value")
     clock[0] += 2
     node.handle(TimerFired(), now())

@@ -27,11 +27,12 @@ class Node:
         self.due_s = inf
         self.heard_s: list[float] = []
         self.heard = asyncio.Event()
-        self.coordinator = SimpleNamespace(requests=SimpleNamespace(due_s=inf))
 
     def deadline(self) -> float:
-        self.coordinator.requests.due_s = self.due_s
         return self.due_s
+
+    def end_turn(self, _now):
+        return [], self.due_s
 
     def handle(self, event, now):
         if type(event) is LoopLagged:
@@ -52,25 +53,24 @@ def make_runtime():
     runtime = Runtime(Settings(id="n1"))
     runtime._loop = asyncio.get_running_loop()
     runtime.node = Node()
-    runtime._coordinator = runtime.node.coordinator
-    runtime.gossip = SimpleNamespace(drain=lambda: None)
+    runtime.driver.attach(runtime.node, {}, flush_peers=lambda: None, drain_gossip=lambda: None)
     return runtime
 
 
 async def test_a_request_that_waits_for_an_earlier_moment_moves_the_timer_forward(runtime):
     node, began_s = runtime.node, monotonic_s()
     node.due_s = began_s + WAIT_MAX_S
-    runtime._arm()
-    node.due_s = node.coordinator.requests.due_s = began_s + 0.02
-    runtime._arm_for_request()
+    runtime.driver.dispatch(LoopLagged(0))
+    node.due_s = began_s + 0.02
+    runtime.driver._end_turn()
     await asyncio.wait_for(node.heard.wait(), WAIT_MAX_S)
     assert began_s + 0.02 <= node.heard_s[0] < began_s + WAIT_MAX_S
 
 
 async def test_a_moment_for_which_nobody_waits_any_more_is_no_event(runtime):
     node, began_s = runtime.node, monotonic_s()
-    node.due_s = node.coordinator.requests.due_s = began_s + 0.01
-    runtime._arm_for_request()
+    node.due_s = began_s + 0.01
+    runtime.driver._end_turn()
     node.due_s = began_s + 0.06
     await asyncio.wait_for(node.heard.wait(), WAIT_MAX_S)
     assert [heard_s >= began_s + 0.06 for heard_s in node.heard_s] == [True]
@@ -78,10 +78,11 @@ async def test_a_moment_for_which_nobody_waits_any_more_is_no_event(runtime):
 
 async def test_a_timer_that_was_due_while_the_machine_slept_fires_when_it_wakes(runtime, monkeypatch):
     slept_s = 0.0
-    monkeypatch.setattr("zephyr.runtime.runtime.monotonic_s", lambda: monotonic_s() + slept_s)
+    for module in ("runtime", "driver"):
+        monkeypatch.setattr(f"zephyr.runtime.{module}.monotonic_s", lambda: monotonic_s() + slept_s)
     runtime.metrics = SimpleNamespace(observe_event_loop_lag=lambda _lag_s: None)
     runtime.node.due_s = monotonic_s() + 10 * WAIT_MAX_S
-    runtime._arm()
+    runtime.driver.dispatch(LoopLagged(0))
     meter = asyncio.create_task(runtime._measure_lag())
     await asyncio.sleep(0)
     slept_s = 3600.0
@@ -98,7 +99,7 @@ def test_data_that_has_arrived_is_read_before_a_deadline_counts(loop_factory):
         def be_busy():
             busy.recv(1)
             runtime.node.due_s = monotonic_s() + 0.01
-            runtime._arm()
+            runtime.driver.dispatch(LoopLagged(0))
             there.send(b"x")
             time.sleep(0.03)
 

@@ -36,7 +36,7 @@ async def reach_all() -> list[dict]:
     loop.set_exception_handler(lambda _loop, context: failures.append(context))
     told: asyncio.Queue[object] = asyncio.Queue()
     me = Member("n1", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", 1)
-    ignored = dict.fromkeys(("serve", "replied", "failed"), lambda *_: None)
+    ignored = dict.fromkeys(("serve", "replied", "failed", "next_call_id"), lambda *_: None)
     settings = Settings(id="n1", peer="127.0.0.1:0", gossip="127.0.0.1:0")
     host = PeerHost(identity=lambda: me, ring_version=lambda: NO_RING, dispatch=told.put_nowait, **ignored)
     peers = PeerTransport(settings, host, random.Random(1))

@@ -19,8 +19,9 @@ from zephyr.config import Settings
 from zephyr.gossip.envelope import Envelope
 from zephyr.node import Node
 from zephyr.peer.tcp import COPYING
+from zephyr.protocol.calls import Later
 from zephyr.protocol.events import (
-    CONTROL_CALL_ID_MIN,
+    AnswerPeer,
     CompleteRequest,
     CompleteSurvey,
     DatagramReceived,
@@ -62,23 +63,16 @@ from zephyr.protocol.model import (
     CLUSTER_VERSION_MAX,
     PROTOCOL_MAX,
     PROTOCOL_MIN,
-    Explanation,
-    FlushRequest,
+    UNSENT,
+    AnyRequest,
     Instant,
     Member,
     NodeId,
     Outcome,
-    ReadRequest,
-    Request,
-    ScanPage,
-    ScanRequest,
-    UpdateRequest,
-    WriteRequest,
+    SurveyResult,
 )
-from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.frames import GATHERED
-from zephyr.replication.requests import Pending
-from zephyr.replication.updates import encode_outcome
+from zephyr.protocol.operations import Answer
+from zephyr.protocol.peer import LENGTH_BYTES, Operation, Reply, decode_frame, encode_reply
 from zephyr.ring.record import decode_record
 
 EPOCH_UNIX_MS = 1_700_000_000_000
@@ -103,10 +97,9 @@ class SimulatedNode:
     """Open connections: peer -> its host and its epoch when the connection was made."""
     streams: dict[int, Callable[[tuple[bytes, ...]], None]] = field(default_factory=dict)
     """Gossip streams that wait for this node's answer."""
-    forwarded: dict[int, Callable[[Outcome], None]] = field(default_factory=dict)
+    forwarded: dict[int, Callable[[Answer], None]] = field(default_factory=dict)
     """Requests from peers -> the function that answers each."""
-    calls: list[SendPeer] = field(default_factory=list)
-    """Calls to peers of this instant. Those to one peer share a frame."""
+    is_turn_ending: bool = False
     timer_s: float = float("inf")
     watch_id: int = 0
     stopped: str = ""
@@ -147,7 +140,7 @@ class Simulation:
         """How far the wall clock of each node is ahead. The monotonic clocks are exact."""
         self.outcomes: dict[tuple[str, int], Outcome] = {}
         """Results of requests, by (address of the life that was asked, request id)."""
-        self.surveys: dict[tuple[str, int], ScanPage | Explanation] = {}
+        self.surveys: dict[tuple[str, int], SurveyResult] = {}
         """Results of listings and explanations, with the same keys."""
         self._lives = 0
         self._streams = 0
@@ -261,29 +254,27 @@ class Simulation:
         """Ask a node to raise the cluster version, as `zephyr upgrade finish` does."""
         self._handle(self.nodes[host], UpgradeRequested())
 
-    def submit(self, node_id: NodeId, request: Request | ScanRequest | FlushRequest) -> Outcome | tuple[str, int]:
+    def submit(self, node_id: NodeId, request: AnyRequest) -> Outcome | tuple[str, int]:
         """Give a client's request to a node. Return its outcome, or the key under which `outcomes` will have it.
 
         The result of a listing goes to `surveys`.
         """
         simulated = self.nodes[node_id]
-        node, now = simulated.node, self.instant(node_id)
-        match request:
-            case ReadRequest():
-                result = node.begin_read(request, now)
-            case WriteRequest():
-                result = node.begin_write(request, now)
-            case UpdateRequest():
-                result = node.begin_update(request, now)
-            case ScanRequest():
-                result = node.begin_scan(request, now)
-            case FlushRequest():
-                result = node.begin_flush(request, now)
-        if isinstance(result, Outcome):
-            return result
-        self._carry_out(simulated, result.effects)
-        self._arm(simulated)
-        return simulated.address, result.request_id
+        result = simulated.node.submit(request, self.instant(node_id))
+        self._end_turn_soon(simulated)
+        return result if isinstance(result, Outcome) else (simulated.address, result)
+
+    def _end_turn_soon(self, simulated: SimulatedNode) -> None:
+        """Collect the node's output after all else of this instant, so that the calls to one peer share a frame."""
+        if not simulated.is_turn_ending and simulated.node.has_output():
+            simulated.is_turn_ending = True
+            self.at(self.now_s, lambda: self._end_turn(simulated))
+
+    def _end_turn(self, simulated: SimulatedNode) -> None:
+        simulated.is_turn_ending = False
+        if not simulated.stopped:
+            self._carry_out(simulated, simulated.node.end_turn(self.instant(simulated.host))[0])
+            self._arm(simulated)
 
     def _handle(self, simulated: SimulatedNode, event: Event) -> None:
         if not simulated.stopped and not self._is_paused(simulated, lambda: self._handle(simulated, event)):
@@ -314,7 +305,7 @@ class Simulation:
             match effect:
                 case SendPeer():
                     self._send(simulated, effect)
-                case CompleteRequest() | CompleteSurvey():
+                case AnswerPeer() | CompleteRequest() | CompleteSurvey():
                     self._complete(simulated, effect)
                 case SetPeers(members):
                     simulated.peers = members
@@ -333,11 +324,11 @@ class Simulation:
                 case _:
                     self._call_etcd(simulated, effect)
 
-    def _complete(self, simulated: SimulatedNode, effect: CompleteRequest | CompleteSurvey) -> None:
+    def _complete(self, simulated: SimulatedNode, effect: AnswerPeer | CompleteRequest | CompleteSurvey) -> None:
         """Keep the result of a client's request, or answer the peer that forwarded it."""
         match effect:
-            case CompleteRequest(request_id, outcome) if request_id in simulated.forwarded:
-                simulated.forwarded.pop(request_id)(outcome)
+            case AnswerPeer(ticket, status, payload):
+                simulated.forwarded.pop(ticket)((status, payload))
             case CompleteRequest(request_id, outcome):
                 self.outcomes[simulated.address, request_id] = outcome
             case CompleteSurvey(request_id, result):
@@ -478,29 +469,12 @@ class Simulation:
 
     def _send(self, caller: SimulatedNode, effect: SendPeer) -> None:
         """Send a call, after the connections that the same effects ask for have been made."""
-        if effect.operation not in GATHERED:
-            self.at(self.now_s, lambda: self._depart(caller, effect))
-            return
-        if not caller.calls:
-            self.at(self.now_s, lambda: self._send_calls(caller))
-        caller.calls.append(effect)
-
-    def _send_calls(self, caller: SimulatedNode) -> None:
-        calls, caller.calls = caller.calls, []
-        for call in caller.node.coordinator.gather(calls, self.instant(caller.host)):
-            self._depart(caller, call)
+        self.at(self.now_s, lambda: self._depart(caller, effect))
 
     def _depart(self, caller: SimulatedNode, effect: SendPeer) -> None:
         host = _host_of(caller, effect.node_id)
         if effect.node_id not in caller.connected and not self._has_detour(caller.host, host, effect.operation):
-            if caller.stopped:
-                return
-            if effect.call_id >= CONTROL_CALL_ID_MIN:
-                self._handle(caller, PeerAnswered(effect.call_id))
-                return
-            now = self.instant(caller.host)
-            failed = caller.node.peer_failed(effect.call_id, "no connection", now, sent=False)
-            self._carry_out(caller, failed)
+            self._return(caller, effect.call_id, (UNSENT, ("no connection",)))
         elif self._passes(caller.host, host, effect.operation):
             version = effect.ring_version or caller.node.view.version
             self.at(self.now_s + self._latency_s(), lambda: self._arrive(caller, effect, version))
@@ -510,31 +484,25 @@ class Simulation:
         if target is None or target.stopped or self._is_paused(target, lambda: self._arrive(caller, effect, version)):
             return
         now = self.instant(target.host)
-        reply = target.node.serve_peer(effect.operation, effect.arguments, version, now)
-        if isinstance(reply, Pending):
-            # The answer follows when the forwarded request has ended.
-            target.forwarded[reply.request_id] = lambda outcome: self._answer(
-                caller, effect, (Status.OK, encode_outcome(outcome))
-            )
-            self._carry_out(target, reply.effects)
+        reply = target.node.serve_peer(effect.operation, _over_the_wire(effect.arguments), version, now)
+        if isinstance(reply, Later):
+            target.forwarded[reply.ticket] = lambda answer: self._answer(caller, effect, answer)
         else:
             self._answer(caller, effect, reply)
-        self._arm(target)
+        self._end_turn_soon(target)
 
-    def _answer(self, caller: SimulatedNode, effect: SendPeer, reply: tuple[int, tuple[object, ...]]) -> None:
+    def _answer(self, caller: SimulatedNode, effect: SendPeer, reply: Answer) -> None:
         if self._passes(_host_of(caller, effect.node_id), caller.host, effect.operation):
             copy_s = self.copy_s if effect.operation == Operation.PULL else 0.0
             self.at(self.now_s + copy_s + self._latency_s(), lambda: self._return(caller, effect.call_id, reply))
 
-    def _return(self, caller: SimulatedNode, call_id: int, reply: tuple[int, tuple[object, ...]]) -> None:
+    def _return(self, caller: SimulatedNode, call_id: int, reply: Answer) -> None:
         if caller.stopped or self._is_paused(caller, lambda: self._return(caller, call_id, reply)):
             return
-        if call_id >= CONTROL_CALL_ID_MIN:
-            self._handle(caller, PeerAnswered(call_id, *reply))
-            return
-        now = self.instant(caller.host)
-        self._carry_out(caller, caller.node.peer_replied(call_id, *reply, now))
-        self._arm(caller)
+        event = PeerAnswered(call_id, int(reply[0]), _over_the_wire(reply[1]))
+        self._carry_out(caller, caller.node.peer_answered(event, self.instant(caller.host)))
+        caller.node.coordinator.requests.check_invariants()
+        self._end_turn_soon(caller)
 
     def _look_after_connections(self, simulated: SimulatedNode) -> None:
         if not simulated.stopped:
@@ -561,6 +529,13 @@ def _are_foreign(one: SimulatedNode, other: SimulatedNode) -> bool:
     """Return whether either node would refuse the other's hello."""
     first, second = one.node.swim.identity, other.node.swim.identity
     return not (first.admits(second.sent_ids) and second.admits(first.sent_ids))
+
+
+def _over_the_wire(values: tuple[object, ...]) -> tuple[object, ...]:
+    """Return arguments or a payload as a peer decodes them."""
+    frame = decode_frame(encode_reply(0, 0, values)[LENGTH_BYTES:])
+    assert isinstance(frame, Reply)
+    return frame.payload
 
 
 def _host_of(caller: SimulatedNode, node_id: NodeId) -> str:

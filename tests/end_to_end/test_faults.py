@@ -49,7 +49,7 @@ def ping(node) -> None:
 @pytest.mark.parametrize(
     ("place", "etcd", "provoke"),
     [
-        ("replication.coordinator.Coordinator.begin_read", "none", ask),
+        ("replication.coordinator.Coordinator.submit", "none", ask),
         ("gossip.swim.Swim.handle", "none", ping),
         ("gossip.swim.Swim.poll", "none", None),
         ("peer.tcp.PeerTransport._sweep", "none", None),

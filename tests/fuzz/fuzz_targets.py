@@ -13,10 +13,12 @@ import math
 import random
 import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from typing import NamedTuple
 
 from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
+from msgspec import ValidationError
 
 from zephyr import config
 from zephyr.api.errors import RefusedError
@@ -35,6 +37,7 @@ from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES, Member
+from zephyr.protocol.operations import OPERATIONS
 from zephyr.ring.record import decode_record
 from zephyr.text import readers
 from zephyr.text.redact import redact
@@ -193,6 +196,11 @@ def peer(data: bytes) -> bool:
         return bool(frames)
     if isinstance(frame, peer_wire.Hello):
         assert peer_wire.decode_frame(peer_wire.encode_hello(frame)[peer_wire.LENGTH_BYTES :]) == frame
+    elif not isinstance(frame, peer_wire.Goodbye):
+        fields = frame.arguments if isinstance(frame, peer_wire.Request) else frame.payload
+        for kind in {kind for spec in OPERATIONS.values() for kind in (spec.request, spec.reply)}:
+            with suppress(ValidationError):
+                kind.decode(fields).encode()
     return True
 
 

@@ -3,8 +3,10 @@
 import pytest
 
 from zephyr.membership.exchange import CALL_TIMEOUT_S, CALLS_MAX, Exchange
+from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import NO_RING, Instant
+from zephyr.protocol.operations import RingText
 from zephyr.protocol.peer import Operation, Status
 from zephyr.ring.record import ClusterShape, Place, first_record
 
@@ -13,8 +15,12 @@ RING = first_record(1000, [Place("n1", 1.0, "", 0)], ClusterShape(3, 64), "n1", 
 NEXT = RING.next("n1", "a change")
 
 
+def new_exchange() -> Exchange:
+    return Exchange(Calls(), lambda *_: None)
+
+
 def test_a_peer_is_asked_once_it_is_connected_and_its_record_is_taken():
-    exchange = Exchange()
+    exchange = new_exchange()
     exchange.ask("n2")
     exchange.ask("n2")
     assert exchange.is_asking
@@ -28,7 +34,7 @@ def test_a_peer_is_asked_once_it_is_connected_and_its_record_is_taken():
 
 
 def test_a_peer_that_cannot_be_reached_is_not_waited_for():
-    exchange = Exchange()
+    exchange = new_exchange()
     exchange.ask("n2")
     assert exchange.poll({"n2": False}, NOW) == []
     assert not exchange.is_asking
@@ -39,7 +45,7 @@ def test_a_peer_that_cannot_be_reached_is_not_waited_for():
 
 
 def test_a_peer_that_is_silent_is_given_up():
-    exchange = Exchange()
+    exchange = new_exchange()
     exchange.ask("n2")
     exchange.poll({"n2": True}, NOW)
     exchange.poll({"n2": True}, Instant(NOW.monotonic_s + CALL_TIMEOUT_S, 3000))
@@ -47,7 +53,7 @@ def test_a_peer_that_is_silent_is_given_up():
 
 
 def test_only_so_many_peers_are_asked_at_once():
-    exchange, connected = Exchange(), {f"n{number}": True for number in range(CALLS_MAX + 3)}
+    exchange, connected = new_exchange(), {f"n{number}": True for number in range(CALLS_MAX + 3)}
     for node_id in connected:
         exchange.ask(node_id)
     calls = exchange.poll(connected, NOW)
@@ -62,7 +68,7 @@ def test_only_so_many_peers_are_asked_at_once():
     [(Status.OK, ()), (Status.OK, (b"{}",)), (Status.OK, ("text",)), (Status.OVERLOADED, (RING.text,))],
 )
 def test_an_answer_without_a_record_returns_none(status, payload):
-    exchange = Exchange()
+    exchange = new_exchange()
     exchange.ask("n2")
     [call] = exchange.poll({"n2": True}, NOW)
     assert exchange.on_answered(PeerAnswered(call.call_id, status, payload)) is None
@@ -70,19 +76,19 @@ def test_an_answer_without_a_record_returns_none(status, payload):
 
 
 def test_a_record_that_nobody_asked_for_is_not_taken():
-    assert Exchange().on_answered(PeerAnswered(99, Status.OK, (RING.text,))) is None
+    assert new_exchange().on_answered(PeerAnswered(99, Status.OK, (RING.text,))) is None
 
 
 def test_a_caller_with_an_older_ring_receives_the_newer_record():
-    exchange = Exchange()
-    assert exchange.serve((), NO_RING, RING) == ((Status.OK, (RING.text,)), None)
-    assert exchange.serve((), RING.version, RING) == ((Status.OK, ()), None)
-    assert exchange.serve((), NEXT.version, RING) == ((Status.OK, ()), None)
-    assert exchange.serve((), NO_RING, None) == ((Status.OK, ()), None)
+    exchange = new_exchange()
+    assert exchange.serve(RingText(), NO_RING, RING) == (RingText(RING.text), None)
+    assert exchange.serve(RingText(), RING.version, RING) == (RingText(), None)
+    assert exchange.serve(RingText(), NEXT.version, RING) == (RingText(), None)
+    assert exchange.serve(RingText(), NO_RING, None) == (RingText(), None)
 
 
 def test_a_caller_that_made_a_record_sends_it():
-    [call] = Exchange().tell(NEXT, ["n2"], NOW)
+    [call] = new_exchange().tell(NEXT, ["n2"], NOW)
     assert call.arguments == (NEXT.text,)
-    assert Exchange().serve(call.arguments, RING.version, RING) == ((Status.OK, ()), NEXT)
-    assert Exchange().serve((b"garbage",), RING.version, RING)[0][0] == Status.BAD_REQUEST
+    assert new_exchange().serve(RingText.decode(call.arguments), RING.version, RING) == (RingText(), NEXT)
+    assert new_exchange().serve(RingText(b"garbage"), RING.version, RING)[0][0] == Status.BAD_REQUEST

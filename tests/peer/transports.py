@@ -7,6 +7,7 @@ import random
 import socket
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import count
 from typing import Any
 
 from msgspec.structs import replace as changed
@@ -15,9 +16,11 @@ from waiting import WAIT_MAX_S
 from zephyr.config import Settings, parse_address
 from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
+from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
+from zephyr.protocol.operations import Relay
 from zephyr.protocol.peer import (
     Frame,
     FrameDecoder,
@@ -92,6 +95,7 @@ class Node:
             replied=self._replied,
             failed=self._failed,
             dispatch=self._dispatch,
+            next_call_id=count(1 << 32).__next__,
             pauses=self.pauses,
         )
         return PeerTransport(self.settings, host, random.Random(7))
@@ -122,7 +126,10 @@ class Node:
         self, operation: int, arguments: tuple[Any, ...], version: bytes
     ) -> tuple[int, tuple[Any, ...]] | asyncio.Future[tuple[int, tuple[Any, ...]]]:
         if operation == Operation.RELAY:
-            return self.transport.serve_relay(arguments, version)
+            services = Services()
+            services.add(Relay, lambda request, *_: self.transport.serve_relay(request, version))
+            answer = services.serve(operation, arguments, version, None)
+            return answer.ticket if isinstance(answer, Later) else answer
         self.served.append((operation, arguments, version))
         self.changes.happened()
         if operation == Operation.READ:

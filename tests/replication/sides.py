@@ -2,14 +2,18 @@
 
 from dataclasses import replace
 from types import SimpleNamespace
+from typing import NamedTuple
 
 from zephyr.config import Settings
-from zephyr.protocol.events import CompleteRequest, Effect, SendPeer
-from zephyr.protocol.model import Instant, Outcome
-from zephyr.protocol.peer import Operation
+from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
+from zephyr.protocol.operations import Fetch, Pull
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.replica import Replica
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
@@ -42,13 +46,16 @@ class Side:
         self.id = node_id
         self.store = empty_store(memory, ghosts)
         self.clock = HybridLogicalClock(node_id)
-        self.transfers = TransferContext(self.store, self.clock)
+        self.transfers = TransferContext(self.store, self.clock, Calls())
         self.catch_up = CatchUp(node_id, ring(), self.transfers)
 
     def serve(self, call: SendPeer) -> tuple[int, tuple]:
         if call.operation == Operation.FETCH:
-            return self.transfers.serve_fetch(call.arguments)
-        return self.catch_up.serve(call.arguments)
+            return Status.OK, self.transfers.serve_fetch(Fetch.decode(call.arguments)).encode()
+        return self.serve_pull(call.arguments)
+
+    def serve_pull(self, arguments: tuple) -> tuple[int, tuple]:
+        return Status.OK, self.catch_up.serve(Pull.decode(arguments)).encode()
 
     def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:
         version = self.clock.stamp(at(second).unix_ms)
@@ -64,16 +71,57 @@ class Side:
         return None if record is None else record[17:]
 
 
+class Pending(NamedTuple):
+    request_id: int
+    effects: list[Effect]
+
+
+class Driven(Coordinator):
+    """A coordinator whose turn ends after each call, which returns the effects."""
+
+    def __init__(self, settings: Settings, calls: Calls):
+        self.store, self.clock = empty_store(settings.memory), HybridLogicalClock(settings.id)
+        super().__init__(
+            settings, Replica(settings, ring(), self.store, self.clock, lambda _: True, calls=calls), calls
+        )
+        self.hints, self.latencies, self.services = self.replica.hints, self.routes.latencies, Services()
+        self.offer(self.services)
+        self.serve = self.services.serve
+
+    def begin(self, request, now: Instant) -> Outcome | Pending:
+        result, effects = self.submit(request, now), self.end_turn(now)
+        if isinstance(result, Outcome):
+            return Pending(0, [*effects, CompleteRequest(0, result)]) if effects else result
+        return Pending(result, effects)
+
+    def begin_all(self, requests, now: Instant) -> tuple[list[Outcome | int], list[SendPeer]]:
+        return [self.submit(request, now) for request in requests], sends(self.end_turn(now))
+
+    def replied(self, call_id: int, status: int, payload: tuple, now: Instant) -> list[Effect]:
+        return self.context.calls.on_answered(PeerAnswered(call_id, status, payload), now) + self.end_turn(now)
+
+    def failed(self, call_id: int, reason: str, now: Instant, *, sent: bool) -> list[Effect]:
+        return self.replied(call_id, UNANSWERED if sent else UNSENT, (reason,), now)
+
+    def restarted(self, now: Instant) -> list[Effect]:
+        self.restart(now)
+        return self.end_turn(now)
+
+    def confirmed(self, until_s: float, now: Instant) -> list[Effect]:
+        self.confirm(until_s, now)
+        return self.end_turn(now)
+
+
 def use_ring(coordinator: Coordinator, ring: Ring, now: Instant, version: bytes = RING_ONE) -> list[Effect]:
     """Change the ring."""
     coordinator.use(ring, version)
-    return coordinator.restart(now)
+    return coordinator.restarted(now)
 
 
-def build(*ids: str, replicas: int = 3, **settings: object) -> Coordinator:
+def build(*ids: str, replicas: int = 3, cluster_version: int = 1, **settings: object) -> Driven:
     """Return the coordinator of n1, with an empty store and a ring of these members."""
     changed = replace(SETTINGS, replicas=replicas, **settings)
-    coordinator = Coordinator(changed, ring(), empty_store(changed.memory), HybridLogicalClock("n1"))
+    coordinator = Driven(changed, Calls(lambda: cluster_version))
     use_ring(coordinator, ring(*ids, replicas=replicas), at(0))
     return coordinator
 
@@ -123,6 +171,6 @@ def route(coordinator, unreachable=(), suspects=()):
             in_ring=True,
             gossip="suspect" if node_id in suspects else "alive",
         )
-        for node_id in ("n1", "n2", "n3", "n4", "n5")
+        for node_id in ("n1", "n2", "n3", "n4", "n5", *unreachable)
     ]
     coordinator.routes.update(SimpleNamespace(members=rows))

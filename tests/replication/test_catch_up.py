@@ -12,6 +12,7 @@ from sides import UNIX_MS, Side, at, ring
 
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
+from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (
     DatagramReceived,
     PeerAnswered,
@@ -323,7 +324,7 @@ def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them
     mark, found, pages = b"", 0, 0
     while slots:
         packed = struct.pack(f">{len(slots)}H", *slots)
-        status, (pairs, done, mark, _, ghosts) = source.catch_up.serve((packed, bytes(len(slots)), mark))
+        status, (pairs, done, mark, _, ghosts) = source.serve_pull((packed, bytes(len(slots)), mark))
         assert status == Status.OK
         assert len(ghosts) <= PULL_PAGE_BYTES_MAX
         assert done or mark or pairs, "every page goes on"
@@ -339,13 +340,13 @@ def test_a_node_sends_no_ghosts_of_a_slot_that_it_neither_holds_nor_owns():
     source.store.remember_ghosts(first, {1: version})
     source.put(KEYS[1], b"value")
     question = struct.pack(">2H", first, second), bytes(2), b""
-    status, payload = source.catch_up.serve(question)
+    status, payload = source.serve_pull(question)
     assert status == Status.OK
     assert [key for key, _ in payload[0]] == [KEYS[1]]
     assert payload[4] == b""
     use(source.catch_up, ring("n1"), at(1))
     use(source.catch_up, ring("n2"), at(2), ring("n1"))
-    assert len(source.catch_up.serve(question)[1][4]) == 26
+    assert len(source.serve_pull(question)[1][4]) == 26
 
 
 def test_a_ghost_from_a_clock_far_ahead_is_refused():
@@ -371,7 +372,7 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
     cluster.sides["n2"] = Side("n2")
     use(cluster.sides["n2"].catch_up, ring("n1", "n2", replicas=2), at(1))
     sizes = []
-    serve = cluster.sides["n1"].catch_up.serve
+    serve = cluster.sides["n1"].serve_pull
 
     def measured(arguments):
         status, payload = serve(arguments)
@@ -379,7 +380,7 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
         sizes.append((len(pairs), sum(len(key) + len(record) for key, record in pairs)))
         return status, payload
 
-    cluster.sides["n1"].catch_up.serve = measured
+    cluster.sides["n1"].serve_pull = measured
     cluster.settle()
     assert cluster.sides["n2"].store.items == PULL_PAGE_KEYS_MAX + 120
     assert max(count for count, _ in sizes) <= PULL_PAGE_KEYS_MAX
@@ -397,7 +398,7 @@ def test_a_record_larger_than_a_page_travels_alone():
 
 def test_a_page_has_time_for_the_largest_value():
     store = Side("n1").store
-    transfers = TransferContext(store, HybridLogicalClock("n1"))
+    transfers = TransferContext(store, HybridLogicalClock("n1"), Calls())
     catch_up = CatchUp("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S)
     use(catch_up, ring("n1", "n2"), at(1))
     calls: list[SendPeer] = []
@@ -502,7 +503,7 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
     newcomer.catch_up._sources["n1"].slots.pop(broken_off)
     answer = PeerAnswered(call.call_id, Status.OK, ((), 0, b"mark", bytes(16), b""))
     newcomer.catch_up.on_answered(answer, at(2))
-    assert newcomer.catch_up._sources["n1"].request()[1][2] == b""
+    assert newcomer.catch_up._sources["n1"].request().cursor == b""
     cluster.settle()
     kept = [key for key in KEYS if key_slot(key) in wanted and key_slot(key) != broken_off]
     assert [key for key in kept if newcomer.value(key) is None] == []
@@ -680,4 +681,4 @@ def test_an_answer_of_another_form_is_none(payload, status):
 @given(arguments=st.lists(VALUES, max_size=3).map(tuple))
 def test_a_question_of_another_form_is_refused(arguments):
     with suppress(ValidationError):
-        assert ASKING.side.catch_up.serve(arguments)[0] == Status.OK
+        assert ASKING.side.serve_pull(arguments)[0] == Status.OK

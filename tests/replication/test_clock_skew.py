@@ -14,26 +14,26 @@ def test_the_only_owner_does_not_follow_a_jump_of_its_clock_for_a_while(jump_ms)
     coordinator = build("n1")
     coordinator.skew.heard("n2", at(1).unix_ms, at(1))
     jumped = Instant(2.0, at(2).unix_ms + jump_ms)
-    written = coordinator.begin_write(WriteRequest(b"key", b"v", ttl_ms=5000), jumped)
+    written = coordinator.begin(WriteRequest(b"key", b"v", ttl_ms=5000), jumped)
     assert version_unix_ms(written.version) == at(2).unix_ms
-    assert coordinator.begin_read(ReadRequest(b"key"), jumped).record is not None, "deadlines are the wall clock's"
-    counted = coordinator.begin_update(UpdateRequest(b"other", "increment", step=1), jumped)
+    assert coordinator.begin(ReadRequest(b"key"), jumped).record is not None, "deadlines are the wall clock's"
+    counted = coordinator.begin(UpdateRequest(b"other", "increment", step=1), jumped)
     assert version_unix_ms(counted.version) == at(2).unix_ms
     if jump_ms > 0:
         later = Instant(2.0 + STEADY_S, jumped.unix_ms + round(STEADY_S * 1000))
-        assert version_unix_ms(coordinator.begin_write(WriteRequest(b"key", b"w"), later).version) == later.unix_ms
+        assert version_unix_ms(coordinator.begin(WriteRequest(b"key", b"w"), later).version) == later.unix_ms
 
 
 def test_the_only_owner_stamps_nothing_beside_what_others_refused_since_its_clock_jumped():
     coordinator = build("n1", "n2", "n3")
     coordinator.skew.heard("n2", at(1).unix_ms, at(1))
     jumped = Instant(2.0, at(2).unix_ms + 3_600_000)
-    for call in sends(coordinator.begin_write(WriteRequest(b"key", b"v"), jumped).effects):
+    for call in sends(coordinator.begin(WriteRequest(b"key", b"v"), jumped).effects):
         coordinator.replied(call.call_id, Status.CLOCK_SKEW, (at(2).unix_ms,), jumped)
     use_ring(coordinator, ring("n1"), at(2), RING_TWO)
     later = Instant(3.0, at(3).unix_ms + 3_600_000)
-    assert version_unix_ms(coordinator.begin_write(WriteRequest(b"key", b"w"), later).version) == at(3).unix_ms
-    counted = coordinator.begin_update(UpdateRequest(b"other", "increment", step=1), later)
+    assert version_unix_ms(coordinator.begin(WriteRequest(b"key", b"w"), later).version) == at(3).unix_ms
+    counted = coordinator.begin(UpdateRequest(b"other", "increment", step=1), later)
     assert version_unix_ms(counted.version) == at(3).unix_ms
 
 
@@ -45,7 +45,7 @@ def test_the_only_owner_follows_its_clock_where_no_peer_ever_agreed_or_one_agree
         if peer:
             coordinator.skew.heard(peer, at(1).unix_ms, at(1))
             coordinator.skew.heard(peer, jumped.unix_ms, jumped)
-        written = coordinator.begin_write(WriteRequest(b"key", b"v"), Instant(3.0, jumped.unix_ms + 1000))
+        written = coordinator.begin(WriteRequest(b"key", b"v"), Instant(3.0, jumped.unix_ms + 1000))
         assert version_unix_ms(written.version) == jumped.unix_ms + 1000
 
 
@@ -53,7 +53,7 @@ def test_a_clock_that_jumped_is_not_trusted_any_more():
     coordinator = build("n1", "n2", "n3")
     coordinator.skew.heard("n2", at(0.9).unix_ms, at(0.9))
     jumped = Instant(1.0, at(1.0).unix_ms + 60_000)
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value", quorum="1"), jumped)
+    pending = coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), jumped)
     assert len(sends(pending.effects)) == len(pending.effects) == 2
     assert coordinator.store.items == 0
     for call in sends(pending.effects):
@@ -67,7 +67,7 @@ def test_the_only_owner_in_reach_stamps_nothing_since_its_clock_jumped():
     coordinator.skew.heard("n2", at(1).unix_ms, at(1))
     route(coordinator, unreachable=["n2", "n3"])
     jumped = Instant(2.0, at(2).unix_ms + 3_600_000)
-    refused = coordinator.begin_write(WriteRequest(b"key", b"value", quorum="1"), jumped)
+    refused = coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), jumped)
     assert refused.failure is Failure.UNAVAILABLE
     assert coordinator.store.items == 0
 
@@ -75,7 +75,7 @@ def test_the_only_owner_in_reach_stamps_nothing_since_its_clock_jumped():
 def test_a_write_that_all_others_refuse_for_its_stamp_marks_this_nodes_clock_as_off():
     coordinator = build("n1", "n2", "n3")
     route(coordinator)
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), at(3600))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), at(3600))
     first, second = sends(pending.effects)
     theirs = (at(1).unix_ms,)
     assert coordinator.replied(first.call_id, Status.CLOCK_SKEW, theirs, at(3600)) == []
@@ -85,7 +85,7 @@ def test_a_write_that_all_others_refuse_for_its_stamp_marks_this_nodes_clock_as_
     assert coordinator.hints.pending == 0
     coordinator.poll(at(3600))
     assert coordinator.skew.is_off
-    refused = coordinator.begin_write(WriteRequest(b"key", b"value"), at(3600.1))
+    refused = coordinator.begin(WriteRequest(b"key", b"value"), at(3600.1))
     assert refused.failure is Failure.CLOCK_SKEW
     coordinator.poll(at(3600 + AGE_MAX_S + 1))
     assert not coordinator.skew.is_off, "it is asked again after a while"
@@ -93,7 +93,7 @@ def test_a_write_that_all_others_refuse_for_its_stamp_marks_this_nodes_clock_as_
 
 def test_an_owner_that_refused_the_stamp_as_ahead_is_sent_it_again_where_others_took_it():
     coordinator = build("n1", "n2", "n3")
-    first, second = sends(coordinator.begin_write(WriteRequest(b"key", b"value"), at(1)).effects)
+    first, second = sends(coordinator.begin(WriteRequest(b"key", b"value"), at(1)).effects)
     assert completed(coordinator.replied(first.call_id, Status.OK, acknowledged(), at(1.1))).failure is None
     coordinator.replied(second.call_id, Status.CLOCK_SKEW, (at(0).unix_ms,), at(1.2))
     assert coordinator.hints.targets_of(b"key") == (second.node_id,)
@@ -103,14 +103,14 @@ def test_a_node_whose_clock_was_set_back_stamps_like_the_others_again():
     coordinator = build("n1", "n2", "n3")
     coordinator.clock.stamp(at(3600).unix_ms)
     coordinator.poll(at(2))
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), at(2))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), at(2))
     record = sends(pending.effects)[0].arguments[1]
     assert version_unix_ms(record_version(record)) == at(2).unix_ms
 
 
 def test_a_write_that_was_stamped_far_ahead_is_not_stored_here_after_the_clock_was_set_back():
     coordinator = build("n1", "n2", "n3")
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), Instant(1, at(61).unix_ms))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), Instant(1, at(61).unix_ms))
     coordinator.replied(sends(pending.effects)[0].call_id, Status.OTHER_RING, (RING_TWO,), at(1.1))
     coordinator.poll(at(1.1))
     coordinator.skew.heard("n2", at(1.2).unix_ms, at(1.2))
@@ -121,11 +121,11 @@ def test_a_write_that_was_stamped_far_ahead_is_not_stored_here_after_the_clock_w
 def test_a_record_with_a_stamp_from_far_ahead_does_not_count():
     coordinator = build("n1", "n2", "n3")
     ahead = record_at(3600, b"ahead")
-    [digest] = sends(coordinator.begin_read(ReadRequest(b"key"), at(2)).effects)
+    [digest] = sends(coordinator.begin(ReadRequest(b"key"), at(2)).effects)
     [other] = sends(coordinator.replied(digest.call_id, Status.OK, version_found(ahead), at(2.1)))
     outcome = completed(coordinator.replied(other.call_id, Status.OK, version_found(None), at(2.2)))
     assert (outcome.failure, outcome.record) == (None, None)
-    first, second = sends(coordinator.begin_write(WriteRequest(b"key", b"v"), at(2)).effects)
+    first, second = sends(coordinator.begin(WriteRequest(b"key", b"v"), at(2)).effects)
     refused = acknowledged(existed=True, newest=record_version(ahead), applied=False)
     assert coordinator.replied(first.call_id, Status.OK, refused, at(2.1)) == []
     assert completed(coordinator.replied(second.call_id, Status.OK, acknowledged(), at(2.2))).failure is None
@@ -135,7 +135,7 @@ def test_answers_that_are_long_on_their_way_are_no_sign_of_a_wrong_clock():
     coordinator = build("n1", "n2", "n3")
     for number in range(3):
         asked = at(1 + number)
-        for effect in coordinator.begin_write(WriteRequest(b"key", b"value"), asked).effects:
+        for effect in coordinator.begin(WriteRequest(b"key", b"value"), asked).effects:
             coordinator.replied(effect.call_id, 0, (True, False, VERSION_ZERO, asked.unix_ms + 10), at(1.9 + number))
         coordinator.skew.poll(at(1.9 + number))
         assert coordinator.skew.ms == 0

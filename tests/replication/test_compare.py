@@ -7,6 +7,7 @@ from msgspec import ValidationError
 from sides import UNIX_MS, Side, at, ring
 
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.operations import Compare, Refusal
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.anti_entropy import (
     CALL_TIMEOUT_S,
@@ -48,8 +49,9 @@ class Pair:
             second += 0.05
 
     def serve(self, call, now):
-        if call.operation is Operation.COMPARE:
-            return self.machines[call.node_id].serve(call.arguments, now)
+        if call.operation == Operation.COMPARE:
+            reply = self.machines[call.node_id].serve(Compare.decode(call.arguments), now)
+            return reply if isinstance(reply, Refusal) else (Status.OK, reply.encode())
         return self.sides[call.node_id].serve(call)
 
     def digests(self) -> list[int]:
@@ -101,7 +103,7 @@ def test_a_slot_too_large_for_a_digest_is_listed():
 def test_nothing_is_compared_while_a_node_fetches_its_slots():
     pair = Pair()
     pair.sides["n2"].catch_up.ring_changed(ring("n1", "n2"), bytes(16), at(1))
-    status, _ = pair.machines["n2"].serve(("n1", 0, STRETCH_SLOTS, b""), at(2))
+    status, _ = pair.machines["n2"].serve(Compare("n1", 0, STRETCH_SLOTS, b""), at(2))
     assert status == Status.UNCONFIRMED
     assert pair.machines["n2"].deadline() == float("inf")
 
@@ -150,4 +152,4 @@ def test_a_member_that_gives_no_answer_is_left_for_the_next_round(has_failed):
 def test_a_question_of_another_form_is_refused(arguments):
     pair = Pair()
     with pytest.raises(ValidationError):
-        pair.machines["n2"].serve(arguments, at(1))
+        pair.machines["n2"].serve(Compare.decode(arguments), at(1))

@@ -4,6 +4,7 @@ import pytest
 from sides import (
     RING_ONE,
     RING_TWO,
+    Pending,
     acknowledged,
     at,
     build,
@@ -19,7 +20,7 @@ from sides import (
 from zephyr.api.http.responses import server_timing
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.requests import OTHER_RING_PAUSE_S, Pending
+from zephyr.replication.jobs import OTHER_RING_PAUSE_S
 from zephyr.replication.skew import AGE_MAX_S
 from zephyr.replication.updates import encode_update
 from zephyr.ring.slots import key_slot
@@ -28,27 +29,27 @@ from zephyr.store.record import VERSION_ZERO, record_value, record_version
 
 def test_the_only_owner_answers_in_one_call():
     alone = build("n1")
-    written = alone.begin_write(WriteRequest(b"key", b"value", b"text/plain", ttl_ms=1000), at(1))
+    written = alone.begin(WriteRequest(b"key", b"value", b"text/plain", ttl_ms=1000), at(1))
     assert isinstance(written, Outcome)
     assert written.failure is None
     assert not written.existed
-    assert record_value(alone.begin_read(ReadRequest(b"key"), at(1.5)).record) == b"value"
-    assert alone.begin_write(WriteRequest(b"key", b"again"), at(1.6)).existed
-    assert alone.begin_write(WriteRequest(b"key", None), at(1.7)).failure is None
-    assert alone.begin_read(ReadRequest(b"key"), at(1.8)).record is None
+    assert record_value(alone.begin(ReadRequest(b"key"), at(1.5)).record) == b"value"
+    assert alone.begin(WriteRequest(b"key", b"again"), at(1.6)).existed
+    assert alone.begin(WriteRequest(b"key", None), at(1.7)).failure is None
+    assert alone.begin(ReadRequest(b"key"), at(1.8)).record is None
 
 
 def test_a_deadline_is_set_by_the_coordinator_once():
     alone = build("n1")
-    alone.begin_write(WriteRequest(b"key", b"value", ttl_ms=1000), at(1))
-    assert alone.begin_read(ReadRequest(b"key"), at(1.99)).record is not None
-    assert alone.begin_read(ReadRequest(b"key"), at(2.01)).record is None
+    alone.begin(WriteRequest(b"key", b"value", ttl_ms=1000), at(1))
+    assert alone.begin(ReadRequest(b"key"), at(1.99)).record is not None
+    assert alone.begin(ReadRequest(b"key"), at(2.01)).record is None
 
 
 def test_a_node_that_owns_nothing_of_a_key_coordinates_its_write():
     coordinator = build("n1", "n2", "n3", "n4")
     key = key_owned_by(coordinator, lambda owners: "n1" not in owners)
-    pending = coordinator.begin_write(WriteRequest(key, b"value"), at(1))
+    pending = coordinator.begin(WriteRequest(key, b"value"), at(1))
     assert isinstance(pending, Pending)
     calls = sends(pending.effects)
     assert {call.node_id for call in calls} == {"n2", "n3", "n4"}
@@ -69,7 +70,7 @@ def test_a_node_that_owns_nothing_of_a_key_coordinates_its_write():
 def test_a_write_is_not_sent_to_an_owner_that_cannot_be_reached():
     coordinator = build("n1", "n2", "n3")
     route(coordinator, unreachable=["n2"])
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), at(1))
     assert [call.node_id for call in sends(pending.effects)] == ["n3"]
 
 
@@ -77,7 +78,7 @@ def test_a_leaving_node_counts_its_own_acknowledgement_once():
     coordinator = build("n1", "n2", "n3")
     route(coordinator, unreachable=["n1"])
     key = key_owned_by(coordinator, lambda owners: "n1" in owners)
-    pending = coordinator.begin_write(WriteRequest(key, b"v", quorum="all"), at(1))
+    pending = coordinator.begin(WriteRequest(key, b"v", quorum="all"), at(1))
     first, second = sends(pending.effects)
     assert coordinator.replied(first.call_id, Status.OK, acknowledged(), at(1.1)) == []
     assert completed(coordinator.replied(second.call_id, Status.OK, acknowledged(), at(1.2))).failure is None
@@ -88,7 +89,7 @@ def test_a_write_that_waits_for_its_turn_here_is_not_kept_in_a_slot_that_was_los
     coordinator = build("n1", "n2", "n3")
     later = ring("n1", "n2", "n3", "n4", "n5")
     key = next(key for key in (b"%d" % number for number in range(1000)) if "n1" not in later.owners(key_slot(key)))
-    calls = sends(coordinator.begin_write(WriteRequest(key, b"value"), at(1)).effects)
+    calls = sends(coordinator.begin(WriteRequest(key, b"value"), at(1)).effects)
     assert coordinator.store.items == 0, "until a peer's clock agrees"
     if is_lost:
         use_ring(coordinator, later, at(1.1), RING_TWO)
@@ -100,8 +101,8 @@ def test_a_write_that_waits_for_its_turn_here_is_not_kept_in_a_slot_that_was_los
 @pytest.mark.parametrize("acknowledged", [1, 2])
 def test_an_unconfirmed_owner_keeps_a_write_only_if_enough_others_have_it(acknowledged):
     coordinator = build("n1", "n2", "n3")
-    calls = sends(coordinator.begin_write(WriteRequest(b"key", b"value"), at(1)).effects)
-    coordinator.confirm(1.1, at(1.1))
+    calls = sends(coordinator.begin(WriteRequest(b"key", b"value"), at(1)).effects)
+    coordinator.confirmed(1.1, at(1.1))
     for call in calls[:acknowledged]:
         applied = (True, False, VERSION_ZERO, at(1.2).unix_ms)
         coordinator.replied(call.call_id, Status.OK, applied, at(1.2))
@@ -111,16 +112,16 @@ def test_an_unconfirmed_owner_keeps_a_write_only_if_enough_others_have_it(acknow
 def test_a_quorum_that_cannot_be_met_is_refused_before_anything_is_sent():
     coordinator = build("n1", "n2", "n3")
     route(coordinator, unreachable=["n2", "n3"])
-    outcome = coordinator.begin_write(WriteRequest(b"key", b"value"), at(1))
+    outcome = coordinator.begin(WriteRequest(b"key", b"value"), at(1))
     assert outcome.failure is Failure.UNAVAILABLE
     assert coordinator.store.items == 0
-    assert coordinator.begin_write(WriteRequest(b"key", b"v", quorum="7"), at(1)).failure is Failure.UNAVAILABLE
+    assert coordinator.begin(WriteRequest(b"key", b"v", quorum="7"), at(1)).failure is Failure.UNAVAILABLE
 
 
 def test_a_write_decided_by_this_node_alone_still_reaches_the_others():
     coordinator = build("n1", "n2", "n3")
     coordinator.skew.heard("n2", at(0.9).unix_ms, at(0.9))  # So its clock is known to be right.
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value", quorum="1"), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), at(1))
     assert {call.node_id for call in sends(pending.effects)} == {"n2", "n3"}
     assert completed(pending.effects).failure is None
 
@@ -134,7 +135,7 @@ def test_the_only_owner_in_reach_takes_a_write_that_needs_one_replica(is_known_d
     if is_known_dead:
         route(coordinator, unreachable=["n2", "n3"])
     later = at(1 + AGE_MAX_S)
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value", quorum="1"), later)
+    pending = coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), later)
     outcome = pending if is_known_dead else None
     for call in [] if is_known_dead else sends(pending.effects):
         assert coordinator.store.items == 0, "a peer may still refuse the stamp"
@@ -147,7 +148,7 @@ def test_the_only_owner_in_reach_takes_a_write_that_needs_one_replica(is_known_d
 def test_a_clock_that_is_set_back_during_a_write_leaves_no_record_from_the_future():
     coordinator = build("n1", "n2", "n3")
     ahead = Instant(1, at(3600).unix_ms)
-    first, second = sends(coordinator.begin_write(WriteRequest(b"key", b"value"), ahead).effects)
+    first, second = sends(coordinator.begin(WriteRequest(b"key", b"value"), ahead).effects)
     for call in (first, second):
         coordinator.replied(call.call_id, Status.CLOCK_SKEW, (at(1.1).unix_ms,), at(1.1))
     assert coordinator.store.items == 0
@@ -156,7 +157,7 @@ def test_a_clock_that_is_set_back_during_a_write_leaves_no_record_from_the_futur
 @pytest.mark.parametrize("wanted", ["1", "quorum"])
 def test_the_only_owner_in_reach_keeps_nothing_that_a_peer_refused_or_that_needs_another_replica(wanted):
     coordinator = build("n1", "n2", "n3")
-    first, second = sends(coordinator.begin_write(WriteRequest(b"key", b"value", quorum=wanted), at(3600)).effects)
+    first, second = sends(coordinator.begin(WriteRequest(b"key", b"value", quorum=wanted), at(3600)).effects)
     if wanted == "1":
         coordinator.replied(first.call_id, Status.CLOCK_SKEW, (at(1).unix_ms,), at(3600))
         effects = coordinator.failed(second.call_id, "no connection", at(3600), sent=False)
@@ -169,7 +170,7 @@ def test_the_only_owner_in_reach_keeps_nothing_that_a_peer_refused_or_that_needs
 
 def test_a_write_that_one_round_may_have_applied_is_not_said_to_be_nowhere():
     coordinator = build("n1", "n2", "n3")
-    first, _second = sends(coordinator.begin_write(WriteRequest(b"key", b"value"), at(1)).effects)
+    first, _second = sends(coordinator.begin(WriteRequest(b"key", b"value"), at(1)).effects)
     coordinator.replied(first.call_id, Status.OTHER_RING, (RING_TWO,), at(1.1))
     effects = coordinator.poll(at(1.1 + OTHER_RING_PAUSE_S))
     for call in sends(effects):
@@ -179,7 +180,7 @@ def test_a_write_that_one_round_may_have_applied_is_not_said_to_be_nowhere():
 
 def test_owners_that_missed_a_write_get_hints_when_the_others_have_answered_or_the_deadline_is_over():
     coordinator = build("n2", "n3", "n4", "n5", replicas=4)
-    first, second, third, silent = sends(coordinator.begin_write(WriteRequest(b"key", b"value"), at(1)).effects)
+    first, second, third, silent = sends(coordinator.begin(WriteRequest(b"key", b"value"), at(1)).effects)
     for call in (first, second, third):
         effects = coordinator.replied(call.call_id, Status.OK, acknowledged(), at(1.1))
     assert completed(effects).hinted == ()
@@ -191,7 +192,7 @@ def test_owners_that_missed_a_write_get_hints_when_the_others_have_answered_or_t
 
 def test_a_write_overtaken_by_a_newer_one_is_stamped_above_it():
     coordinator = build("n1", "n2", "n3")
-    pending = coordinator.begin_write(WriteRequest(b"key", b"mine"), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"mine"), at(1))
     first = sends(pending.effects)
     newer = record_version(record_at(1.3))
     second = sends(
@@ -208,7 +209,7 @@ def test_a_write_overtaken_by_a_newer_one_is_stamped_above_it():
 
 def test_this_node_takes_its_own_write_once_somebody_else_has_taken_the_stamp():
     coordinator = build("n1", "n2", "n3")
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), at(1))
     assert coordinator.store.items == 0
     outcome = completed(coordinator.replied(sends(pending.effects)[0].call_id, Status.OK, acknowledged(), at(1.1)))
     assert (outcome.failure, outcome.answered) == (None, 2)
@@ -219,7 +220,7 @@ def test_a_sloppy_write_counts_a_record_that_another_node_keeps_and_asks_the_nex
     coordinator = build("n1", "n2", "n3", "n4", "n5")
     route(coordinator)
     key = key_owned_by(coordinator, lambda owners: {*owners} == {"n1", "n2", "n3"})
-    first, second = sends(coordinator.begin_write(WriteRequest(key, b"v", is_sloppy=True), at(1)).effects)
+    first, second = sends(coordinator.begin(WriteRequest(key, b"v", is_sloppy=True), at(1)).effects)
     [keeper] = sends(coordinator.failed(first.call_id, "silent", at(1.1), sent=False))
     assert (keeper.operation, keeper.arguments) == (Operation.KEEP, (first.node_id, *first.arguments))
     [other] = sends(coordinator.replied(keeper.call_id, Status.OVERLOADED, (), at(1.2)))
@@ -232,7 +233,7 @@ def test_a_sloppy_write_counts_a_record_that_another_node_keeps_and_asks_the_nex
 def test_a_traced_write_notes_whom_it_asked_and_when_each_answered():
     coordinator = build("n2", "n3", "n4")
     trace: Trace = {}
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value", trace=trace), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"value", trace=trace), at(1))
     first, second, _ = sends(pending.effects)
     coordinator.replied(first.call_id, Status.OK, acknowledged(), at(1.25))
     coordinator.replied(second.call_id, Status.OK, acknowledged(), at(1.5))
@@ -247,5 +248,6 @@ def test_an_owner_passes_an_update_on_to_an_earlier_one_that_only_the_caller_can
     coordinator = build("n1", "n2", "n3")
     key = key_owned_by(coordinator, lambda owners: owners[0] == "n2")
     request = encode_update(UpdateRequest(key, "increment", step=1), 1000)
-    [call] = sends(coordinator.begin_forwarded(request, RING_ONE, at(1)).effects)
+    coordinator.serve(Operation.UPDATE, request.encode(), RING_ONE, at(1))
+    [call] = sends(coordinator.end_turn(at(1)))
     assert (call.node_id, call.operation) == ("n2", Operation.UPDATE)

@@ -7,6 +7,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 from sides import UNIX_MS, at, ring
 
 from zephyr.config import Settings
+from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Instant
@@ -24,7 +25,7 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
 
 
 def bounded(in_all: int, of_target: int, **settings: object) -> Hints:
-    hints = Hints(Settings(id="n1", **settings), lambda *_: None, lambda _growth: None)
+    hints = Hints(Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None)
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
 
@@ -36,7 +37,9 @@ def taken():
 
 @pytest.fixture
 def hints(taken):
-    return Hints(Settings(id="n1"), lambda key, content, _now: taken.append((key, content)), lambda _growth: None)
+    return Hints(
+        Settings(id="n1"), Calls(), lambda key, content, _now: taken.append((key, content)), lambda _growth: None
+    )
 
 
 def answer(call, statuses):

@@ -1,17 +1,20 @@
-"""The machines of one read and one write: every order of replies is an input."""
+"""One read and one write, from a node that owns nothing: every order of replies is an input."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from sides import RING_ONE, RING_TWO, UNIX_MS, at, build, sends
 
-from zephyr.protocol.model import Failure
+from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.reads import NO_VERSION, Read
-from zephyr.replication.requests import UNANSWERED
-from zephyr.replication.updates import UpdateWrite
-from zephyr.replication.writes import RESTAMPS_MAX, Change, Write
-from zephyr.store.record import pack_record, record_version
+from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
+from zephyr.replication.writes import RESTAMPS_MAX, Write
+from zephyr.store.record import pack_record, version_after
 
-OWNERS = ("n1", "n2", "n3")
+OWNERS = ("a", "b", "c")
+READ, DIGEST, REPAIR, WRITE = Operation.READ, Operation.DIGEST, Operation.REPAIR, Operation.WRITE
+DEADLINE_S = 2.0
 
 
 def version(number: int) -> bytes:
@@ -22,74 +25,120 @@ def record(number: int) -> bytes:
     return pack_record(version(number), b"value-%d" % number)
 
 
+class Owners:
+    """A ring in which all slots have the same owners."""
+
+    def __init__(self, owners):
+        self.owners = lambda _slot: owners
+        self.members, self.replicas, self.owners_per_slot = owners, len(owners), len(owners)
+
+
+class Played:
+    """One job, whose peers the test plays."""
+
+    def __init__(self, kind, request, first=OWNERS, second=None, **fields):
+        self.coordinator, self.now, self.open = build(), at(0), {}
+        self.coordinator.use(Owners(first), RING_ONE, second and Owners(second))
+        self.job = kind(self.coordinator.context, request, 0, DEADLINE_S, **fields)
+        self.job.start(self.now)
+        self.first_calls = self._note(self.coordinator.end_turn(self.now))
+
+    @property
+    def outcome(self):
+        return self.job.outcome
+
+    def _note(self, effects):
+        self.coordinator.check_invariants()
+        self.open |= {call.node_id: call for call in sends(effects)}
+        return [(call.node_id, call.operation) for call in sends(effects)]
+
+    def answer(self, node_id, status, *payload):
+        """Answer a node's last call, and return the calls that follow."""
+        return self._note(self.coordinator.replied(self.open.pop(node_id).call_id, status, payload, self.now))
+
+    def found(self, node_id, entry, mark=NO_VERSION, *, is_in_sync=True):
+        return self.answer(node_id, Status.OK, entry, is_in_sync, mark)
+
+    def repaired(self, node_id):
+        return self.answer(node_id, Status.OK, True)
+
+    def applied(self, node_id, *, existed=False):
+        return self.answer(node_id, Status.OK, True, existed, self.job.version, UNIX_MS)
+
+    def overtaken(self, node_id, by_ms=100):
+        return self.answer(node_id, Status.OK, False, True, version_after(UNIX_MS + by_ms), UNIX_MS)
+
+    def lost(self, node_id):
+        return self.answer(node_id, UNANSWERED, "connection lost")
+
+    def refused(self, node_id):
+        return self.answer(node_id, Status.UNREACHABLE)
+
+    def wait_until(self, second):
+        self.now = at(second)
+        return self._note(self.coordinator.poll(self.now))
+
+    def change_ring(self, owners, told_by):
+        self.coordinator.use(Owners(owners), RING_TWO)
+        return [node_id for node_id, _ in self.answer(told_by, Status.OTHER_RING, RING_TWO)]
+
+
+def read_of(need: int) -> Played:
+    return Played(Read, ReadRequest(b"key", str(need)))
+
+
+def write_to(need: int, *groups, **fields) -> Played:
+    return Played(Write, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
+
+
 def test_a_read_asks_as_many_owners_as_it_needs_and_no_more():
-    read = Read(OWNERS, 2)
-    assert read.calls() == [("n1", Operation.READ), ("n2", Operation.DIGEST)]
-    assert read.calls() == []
+    read = read_of(2)
+    assert read.first_calls == [("a", READ), ("b", DIGEST)]
+    assert read.found("b", version(1)) == read.found("a", record(1)) == []
+    assert read.outcome.record == record(1)
 
 
 def test_a_read_asks_another_owner_for_each_that_fails():
-    read = Read(OWNERS, 2)
-    read.calls()
-    read.on_failure("n1", "n1 is silent")
-    assert read.calls() == [("n3", Operation.READ)], "the record is still to be had"
-    read.on_found("n2", NO_VERSION)
-    assert (read.calls(), read.outcome) == ([], None)
-    read.on_found("n3", record(1))
-    assert read.calls() == [("n2", Operation.REPAIR)]
-    assert (read.calls(), read.outcome) == ([], None)
-    read.on_repaired("n2")
-    assert read.calls() == []
-    assert read.outcome.failure is None
-    assert read.outcome.record == record(1)
-    assert (read.outcome.answered, read.outcome.asked) == (2, 3)
+    read = read_of(2)
+    assert read.lost("a") == [("c", READ)], "the record is still to be had"
+    assert read.found("b", NO_VERSION) == []
+    assert (read.found("c", record(1)), read.outcome) == ([("b", REPAIR)], None)
+    assert read.repaired("b") == []
+    assert (read.outcome.record, read.outcome.answered, read.outcome.asked) == (record(1), 2, 3)
 
 
 def test_a_read_does_not_depend_on_the_owner_that_it_repairs():
-    read = Read(OWNERS, 2)
-    read.calls()
-    read.on_found("n1", record(2))
-    read.on_found("n2", version(1))
-    assert read.calls() == [("n2", Operation.REPAIR)]
-    assert read.calls() == [("n3", Operation.DIGEST)]
-    read.on_found("n3", version(2))
-    assert read.calls() == []
+    read = read_of(2)
+    read.found("a", record(2))
+    assert read.found("b", version(1)) == [("b", REPAIR), ("c", DIGEST)]
+    read.found("c", version(2))
     assert read.outcome.record == record(2)
-    read.on_repaired("n2")
-    assert read.calls() == []
+    assert read.repaired("b") == []
 
 
 def test_a_mark_above_what_all_have_makes_it_a_miss():
-    read = Read(OWNERS, 2)
-    read.calls()
-    read.on_found("n1", record(1))
-    read.on_found("n2", version(1), version(2))
-    assert read.calls() == []
-    assert read.outcome.record is None
-    assert read.background == [(node_id, Operation.DROP, version(2)) for node_id in ("n1", "n2")]
+    read = read_of(2)
+    read.found("a", record(1))
+    assert read.found("b", version(1), version(2)) == [("a", Operation.DROP), ("b", Operation.DROP)]
+    assert read.open["a"].arguments == (b"key", version(2))
+    assert (read.outcome.failure, read.outcome.record) == (None, None)
 
 
 def test_an_owner_that_received_an_older_record_does_not_count_for_a_newer_one_that_came_meanwhile():
-    read = Read(OWNERS, 2)
-    read.calls()
-    read.hedge()
-    read.on_found("n2", NO_VERSION)
-    assert read.calls() == [("n3", Operation.READ)]
-    read.on_found("n3", record(1))
-    assert read.calls() == [("n2", Operation.REPAIR)]
-    read.on_found("n1", record(2))
-    read.on_repaired("n2")
-    assert read.calls() == [("n2", Operation.REPAIR), ("n3", Operation.REPAIR)]
+    read = read_of(2)
+    assert read.wait_until(HEDGE_DELAY_UNKNOWN_S) == [("c", READ)]
+    read.found("b", NO_VERSION)
+    assert read.found("c", record(1)) == [("b", REPAIR)]
+    assert read.found("a", record(2)) == [("c", REPAIR)]
+    assert (read.repaired("b"), read.outcome) == ([("b", REPAIR)], None)
 
 
 def test_a_read_that_runs_out_of_owners_says_why():
-    read = Read(OWNERS, 2)
-    read.calls()
+    read = read_of(2)
     for node_id in OWNERS:
-        read.on_failure(node_id, f"{node_id} is silent")
-        read.calls()
+        read.lost(node_id)
     assert read.outcome.failure is Failure.UNAVAILABLE
-    assert "n3 is silent" in read.outcome.detail
+    assert "c: connection lost" in read.outcome.detail
 
 
 @st.composite
@@ -107,233 +156,162 @@ def replicas(draw):
 def test_a_read_of_any_replicas_in_any_order_is_the_newest_that_a_quorum_knows(held, need, rng, lossy):
     """A model of three replicas answers in any order; some calls fail; one more owner may be asked on the way."""
     state = dict(zip(OWNERS, held, strict=True))
-    read = Read(OWNERS, need)
-    calls: list[tuple[str, Operation]] = []
+    read = read_of(need)
     heard: dict[str, int] = {}
-    while True:
-        calls += read.calls()
-        if not calls or read.outcome is not None:
-            break
-        node_id, operation = calls.pop(rng.randrange(len(calls)))
-        number, mark, is_in_sync = state[node_id]
-        if read.is_choice_left and rng.random() < 0.2:
-            read.hedge()
+    sent = [0]
+    while read.job.state == "asking":
+        if rng.random() < 0.2:
+            read.wait_until(HEDGE_DELAY_UNKNOWN_S)
+        node_id = rng.choice([*read.open])
+        call, (number, mark, is_in_sync) = read.open[node_id], state[node_id]
         if rng.random() < lossy:
-            read.on_failure(node_id, f"{node_id} is silent")
+            read.lost(node_id)
             heard.pop(node_id, None)
-        elif operation is Operation.REPAIR:
-            repaired = int.from_bytes(record_version(read.best)[:8], "big")
-            if repaired > max(number, mark):
-                state[node_id] = [repaired, 0, is_in_sync]
-            read.on_repaired(node_id)
-            heard[node_id] = repaired
+        elif call.operation == REPAIR:
+            heard[node_id] = int.from_bytes(call.arguments[1][:8], "big")
+            if heard[node_id] > max(number, mark):
+                state[node_id] = [heard[node_id], 0, is_in_sync]
+            read.repaired(node_id)
         else:
-            entry = record(number) if operation is Operation.READ else version(number)
-            read.on_found(node_id, entry if number else NO_VERSION, version(mark), is_in_sync=is_in_sync)
+            entry = record(number) if call.operation == READ else version(number)
+            read.found(node_id, entry if number else NO_VERSION, version(mark), is_in_sync=is_in_sync)
             heard[node_id] = number
-    outcome = read.outcome
-    assert outcome is not None
-    if outcome.failure is not None:
-        assert outcome.failure is Failure.UNAVAILABLE
-        return
+            sent.append(number if call.operation == READ else 0)
     level = [node_id for node_id in heard if state[node_id][2]]
-    assert len(level) >= need
+    if len(level) < need:
+        read.wait_until(DEADLINE_S)
+        assert read.outcome.failure is Failure.UNAVAILABLE
+        return
+    assert read.outcome.failure is None
     marks = [held[OWNERS.index(node_id)][1] for node_id in level if not held[OWNERS.index(node_id)][0]]
-    newest = max(heard.values())
-    if newest and newest >= max(marks, default=0):
-        assert outcome.record == record(newest)
-    else:
-        assert outcome.record is None
-    if need > 1 and outcome.record is not None:
+    newest = max(*heard.values(), *sent)
+    assert read.outcome.record == (record(newest) if newest and newest >= max(marks, default=0) else None)
+    if need > 1 and read.outcome.record is not None:
         taken = [node_id for node_id in level if max(state[node_id][:2]) >= newest]
         assert len(taken) >= need, "a later quorum read is not older"
 
 
-def write_to(owners: tuple[str, ...], need: int, *others: object, kind: type[Write] = Write) -> Write:
-    write = kind(Change(b"value", b"", 0))
-    write.use(owners, need, *others)
-    return write
-
-
 def test_a_write_is_done_at_its_quorum():
-    write = write_to(OWNERS, 2)
-    assert write.begin(version(5)) == [*OWNERS]
-    write.on_reply("n1", applied=True, existed=False, newest=version(5))
-    assert write.outcome() is None
-    write.on_reply("n2", applied=True, existed=True, newest=version(5))
-    outcome = write.outcome()
-    assert outcome.failure is None
-    assert outcome.existed
-    assert outcome.version == version(5)
+    write = write_to(2)
+    assert write.first_calls == [(node_id, WRITE) for node_id in OWNERS]
+    write.applied("a")
+    assert write.outcome is None
+    write.applied("b", existed=True)
+    assert (write.outcome.failure, write.outcome.existed) == (None, True)
+    assert write.outcome.version == write.open["c"].arguments[1][:16]
 
 
-def test_a_write_that_nobody_can_have_applied_is_unavailable_and_otherwise_unknown():
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.on_failure("n1", Status.UNCONFIRMED, "refused")
-    write.on_failure("n2", Status.UNCONFIRMED, "refused")
-    assert write.outcome().failure is Failure.UNKNOWN, "the third owner may still apply it"
-    write.on_failure("n3", Status.UNCONFIRMED, "refused")
-    assert write.outcome().failure is Failure.UNAVAILABLE
-
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.on_failure("n1", Status.UNCONFIRMED, "refused")
-    write.on_failure("n2", UNANSWERED, "connection lost")
-    write.on_failure("n3", Status.UNCONFIRMED, "refused")
-    assert write.outcome().failure is Failure.UNKNOWN
-
-
-def test_owners_that_missed_a_write_are_named_once_and_those_that_refused_it_are_not():
-    write = write_to(OWNERS, 1)
-    write.begin(version(5))
-    write.on_reply("n1", applied=True, existed=False, newest=version(5))
-    write.on_failure("n2", UNANSWERED, "connection lost")
-    write.on_failure("n3", Status.UNCONFIRMED, "refused")
-    assert write.missed == ["n2", "n3"]
-    write = write_to(OWNERS, 1)
-    write.begin(version(5))
-    write.on_failure("n2", Status.TOO_LARGE, "too large")
-    assert write.missed == []
+@pytest.mark.parametrize(("status", "hinted"), [(Status.UNCONFIRMED, ("b", "c")), (Status.TOO_LARGE, ("b",))])
+def test_owners_that_missed_a_write_get_a_hint_unless_they_can_never_take_it(status, hinted):
+    write = write_to(1)
+    write.applied("a")
+    write.lost("b")
+    write.answer("c", status)
+    assert write.coordinator.hints.targets_of(b"key") == hinted
 
 
 def test_an_update_that_an_owner_refuses_waits_for_no_other_owner():
-    write = write_to(OWNERS, 2, kind=UpdateWrite)
-    write.begin(version(5))
-    write.on_reply("n2", applied=False, existed=True, newest=version(9))
-    assert write.overtaken() is None
-    assert write.outcome().failure is Failure.CONFLICT
+    write = write_to(2, record=record(5), is_update=True)
+    assert write.answer("b", Status.OK, False, True, version(9), UNIX_MS) == []
+    assert (write.outcome.failure, write.job.may_be_applied) == (Failure.CONFLICT, True)
+
+
+def test_an_update_is_not_sent_again_by_another_ring():
+    write = write_to(2, record=record(5), is_update=True)
+    assert write.change_ring(("a", "b", "d"), told_by="c") == []
+    assert (write.outcome.failure, write.job.awaits_ring) == (Failure.CONFLICT, True)
 
 
 def test_an_update_succeeds_if_the_refusal_comes_late_and_that_owner_gets_a_hint():
-    write = write_to(OWNERS, 2, kind=UpdateWrite)
-    write.begin(version(5))
-    write.on_reply("n1", applied=True, existed=False, newest=version(5))
-    write.on_reply("n3", applied=True, existed=False, newest=version(5))
-    write.on_reply("n2", applied=False, existed=False, newest=version(9))
-    assert (write.outcome().failure, write.outcome().answered, write.outcome().hinted) == (None, 2, ("n2",))
+    write = write_to(2, record=record(5), is_update=True)
+    write.applied("a")
+    write.applied("c")
+    write.answer("b", Status.OK, False, True, version(9), UNIX_MS)
+    assert (write.outcome.failure, write.outcome.answered) == (None, 2)
+    assert write.coordinator.hints.targets_of(b"key") == ("b",)
 
 
-def test_a_write_overtaken_by_a_newer_version_is_to_be_stamped_above_it():
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.on_reply("n1", applied=False, existed=True, newest=version(9))
-    assert write.overtaken() == version(9)
-    assert write.begin(version(10)) == [*OWNERS]
-    write.on_reply("n1", applied=True, existed=True, newest=version(10))
-    write.on_reply("n2", applied=True, existed=True, newest=version(10))
-    assert write.outcome().version == version(10)
+def test_a_write_overtaken_by_a_newer_version_is_stamped_above_it_and_ignores_answers_to_the_first_round():
+    write = write_to(2)
+    earlier = write.open["c"]
+    assert write.overtaken("a") == write.first_calls
+    write.open["c"] = earlier
+    write.applied("c")
+    write.applied("a")
+    assert write.outcome is None
+    write.applied("b")
+    assert write.outcome.version > version_after(UNIX_MS + 100)
 
 
 def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion():
-    write = write_to(OWNERS, 3)
-    write.begin(version(5))
-    write.on_reply("n1", applied=True, existed=True, newest=version(5))
-    write.on_reply("n2", applied=True, existed=True, newest=version(5))
-    write.on_reply("n3", applied=False, existed=True, newest=version(9))
-    assert write.overtaken() is None
-    assert (write.outcome().failure, write.outcome().version) == (None, version(5))
-    assert write.missed == ["n3"], "it may have refused only because of a promise, and lack the record"
+    write = write_to(3)
+    write.applied("a")
+    write.applied("b")
+    assert write.overtaken("c") == []
+    assert write.outcome.failure is None
+    assert write.outcome.hinted == ("c",), "it may have refused only because of a promise, and lack the record"
 
 
 def test_a_write_gives_up_racing_after_a_bounded_number_of_stamps():
-    write = write_to(OWNERS, 1)
+    write = write_to(1)
     for number in range(RESTAMPS_MAX):
-        write.begin(version(number))
-        write.on_reply("n1", applied=False, existed=True, newest=version(100 + number))
-        assert write.overtaken() is not None
-    write.begin(version(50))
-    write.on_reply("n1", applied=False, existed=True, newest=version(200))
-    assert write.overtaken() is None
-    assert write.outcome().failure is None
+        assert write.overtaken("a", by_ms=number)
+    assert write.overtaken("a") == []
+    assert write.outcome.failure is None
 
 
-@given(st.integers(1, 3), st.lists(st.sampled_from(["ack", "lost", "refused"]), min_size=3, max_size=3))
-def test_a_write_succeeds_exactly_when_its_quorum_acknowledged(need: int, replies: list[str]):
-    write = write_to(OWNERS, need)
-    write.begin(version(5))
-    for node_id, reply in zip(OWNERS, replies, strict=True):
-        if reply == "ack":
-            write.on_reply(node_id, applied=True, existed=False, newest=version(5))
-        else:
-            write.on_failure(node_id, UNANSWERED if reply == "lost" else Status.UNCONFIRMED, reply)
-    outcome = write.outcome()
-    if replies.count("ack") >= need:
-        assert outcome.failure is None
-    elif replies.count("refused") == len(replies):
-        assert outcome.failure is Failure.UNAVAILABLE
-    else:
-        assert outcome.failure is Failure.UNKNOWN
+groups = st.lists(st.sampled_from("abcde"), min_size=1, max_size=3, unique=True).map(tuple)
 
 
-groups = st.lists(st.sampled_from(["n1", "n2", "n3", "n4", "n5"]), min_size=1, max_size=3, unique=True).map(tuple)
+@given(groups, st.none() | groups, st.data())
+def test_a_write_needs_the_quorum_of_each_group_and_is_unknown_unless_all_refused(first, second, data):
+    need = data.draw(st.integers(1, len(first)))
+    write = write_to(need, first, second)
+    owners = [node_id for node_id, _ in write.first_calls]
+    assert sorted(owners) == sorted({*first, *(second or ())}), "each owner is asked once"
 
+    def is_quorum(nodes):
+        return all(len(nodes.intersection(group)) >= min(need, len(group)) for group in (first, second or ()))
 
-@given(groups, groups, st.data())
-def test_a_write_needs_the_quorum_of_each_group(first, second, data):
-    need, second_need = data.draw(st.integers(1, len(first))), data.draw(st.integers(1, len(second)))
-    write = write_to(first, need, (second, second_need))
-    owners = write.begin(version(5))
-    assert sorted(owners) == sorted({*first, *second}), "each owner is asked once"
-    replies = {node_id: data.draw(st.sampled_from(["ack", "lost", "refused"])) for node_id in owners}
-    taken, silent = set[str](), {*owners}
-    for node_id in [*data.draw(st.permutations(owners)), ""]:
-        outcome = write.outcome()
-        groups = (first, need), (second, second_need)
-        if all(len(taken.intersection(group)) >= count for group, count in groups):
-            assert outcome.failure is None
-        elif all(len((taken | silent).intersection(group)) >= count for group, count in groups):
-            assert outcome is None
-        else:
-            is_nowhere = not taken and not silent and "lost" not in replies.values()
-            assert outcome.failure is (Failure.UNAVAILABLE if is_nowhere else Failure.UNKNOWN)
-        if not node_id:
+    replies = {}
+    for node_id in data.draw(st.permutations(owners)):
+        assert write.outcome is None
+        replies[node_id] = data.draw(st.sampled_from(["applied", "lost", "refused"]))
+        getattr(write, replies[node_id])(node_id)
+        taken = {node_id for node_id, reply in replies.items() if reply == "applied"}
+        if is_quorum(taken):
+            assert write.outcome.failure is None
+            return
+        if not is_quorum(taken | {*write.open}):
             break
-        silent.remove(node_id)
-        if replies[node_id] == "ack":
-            taken.add(node_id)
-            write.on_reply(node_id, applied=True, existed=False, newest=version(5))
-        else:
-            write.on_failure(node_id, UNANSWERED if replies[node_id] == "lost" else Status.UNCONFIRMED, "refused")
+    is_only_second = len((taken | {*write.open}).intersection(first)) >= need
+    assert (write.outcome is None) is is_only_second, "the next ring may do without the new owners"
+    write.wait_until(DEADLINE_S)
+    is_nowhere = [*replies.values()] == ["refused"] * len(owners)
+    assert write.outcome.failure is (Failure.UNAVAILABLE if is_nowhere else Failure.UNKNOWN)
 
 
 def test_a_write_that_one_group_has_is_unknown_at_its_deadline():
-    write = write_to(("n1", "n2"), 2, (("n3", "n4"), 2))
-    write.begin(version(5))
-    assert write.timed_out().failure is Failure.UNKNOWN
-    for node_id in ("n1", "n2"):
-        write.on_reply(node_id, applied=True, existed=False, newest=version(5))
-    assert write.outcome() is None
-    assert write.timed_out().failure is Failure.UNKNOWN
-    assert "2 acknowledgements needed while the ring changes" in write.timed_out().detail
+    write = write_to(2, ("a", "b"), ("c", "d"))
+    write.applied("a")
+    write.applied("b")
+    write.wait_until(DEADLINE_S)
+    assert write.outcome.failure is Failure.UNKNOWN
+    assert "2 acknowledgements needed while the ring changes" in write.outcome.detail
 
 
-def test_a_value_copied_to_a_new_owner_between_rounds_does_not_count_as_having_existed():
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.on_reply("n1", applied=True, existed=False, newest=version(5))
-    write.use(("n1", "n8", "n9"), 2)
-    assert write.begin(version(5)) == ["n8", "n9"]
-    write.on_reply("n8", applied=True, existed=True, newest=version(5))
-    write.on_reply("n9", applied=True, existed=True, newest=version(5))
-    assert not write.outcome().existed
-
-
-def test_a_value_that_an_earlier_round_wrote_does_not_count_as_having_existed():
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.on_reply("n1", applied=True, existed=False, newest=version(5))
-    write.use(("n1", "n2", "n4"), 2)
-    assert write.begin(version(5)) == ["n2", "n4"]
-    write.on_reply("n2", applied=True, existed=True, newest=version(5))
-    assert not write.outcome().existed
+@pytest.mark.parametrize("others", [["x", "y"], ["b", "d"]])
+def test_a_value_that_an_earlier_round_wrote_does_not_count_as_having_existed_nor_does_its_copy(others):
+    write = write_to(2)
+    write.applied("a")
+    assert write.change_ring(("a", *others), told_by="c") == others
+    write.applied(others[0], existed=True)
+    assert (write.outcome.failure, write.outcome.existed) == (None, False)
 
 
 def test_a_new_owner_decides_whether_a_key_existed_if_no_earlier_round_found_out():
-    write = write_to(OWNERS, 2)
-    write.begin(version(5))
-    write.use(("n1", "n2", "n4"), 2)
-    write.begin(version(5))
-    write.on_reply("n4", applied=True, existed=True, newest=version(5))
-    write.on_reply("n1", applied=True, existed=True, newest=version(5))
-    assert write.outcome().existed
+    write = write_to(2)
+    write.change_ring(("a", "b", "d"), told_by="c")
+    write.applied("d", existed=True)
+    write.applied("a", existed=True)
+    assert write.outcome.existed

@@ -16,10 +16,10 @@ from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
         (Operation.READ, (b"",), Status.BAD_REQUEST),
         (Operation.READ, (bytes(2000),), Status.BAD_REQUEST),
         (Operation.READ, (b"key", b"more"), Status.BAD_REQUEST),
-        (Operation.DIGEST, (b"key", bytes(16), b"more"), Status.BAD_REQUEST),
+        (Operation.DIGEST, (b"key", bytes(16), b"a later field"), Status.OK),
         (Operation.WRITE, (b"key",), Status.BAD_REQUEST),
         (Operation.WRITE, (b"key", b"short"), Status.BAD_REQUEST),
-        (Operation.WRITE, (b"key", bytes(16) + b"\x09\x00"), Status.BAD_REQUEST),
+        (Operation.WRITE, (b"key", bytes(16) + b"\x09\x01"), Status.BAD_REQUEST),
         (Operation.WRITE, (b"key", bytes(16) + b"\x02\x00\x00"), Status.BAD_REQUEST),
         (Operation.WRITE, (b"key", bytes(16) + b"\x04\xff"), Status.BAD_REQUEST),
         (99, (b"key",), Status.BAD_REQUEST),
@@ -29,7 +29,7 @@ from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
 )
 def test_a_peers_request_is_checked_before_it_is_served(operation, arguments, status):
     coordinator = build("n1", "n2", "n3")
-    answered, _ = coordinator.replica.serve(operation, arguments, RING_ONE, at(2))
+    answered, _ = coordinator.serve(operation, arguments, RING_ONE, at(2))
     assert answered == status
 
 
@@ -39,10 +39,10 @@ def test_a_request_by_an_older_ring_is_refused_and_one_by_a_newer_ring_is_served
     mine = key_owned_by(coordinator, lambda owners: owners == ("n1",))
     other = key_owned_by(coordinator, lambda owners: owners == ("n2",))
     refused = (Status.OTHER_RING, (RING_ONE,))
-    assert replica.serve(Operation.READ, (mine,), NO_RING, at(1)) == refused, "it may not know all owners of now"
-    assert replica.serve(Operation.READ, (mine,), RING_TWO, at(1))[0] == Status.OK
+    assert coordinator.serve(Operation.READ, (mine,), NO_RING, at(1)) == refused, "it may not know all owners of now"
+    assert coordinator.serve(Operation.READ, (mine,), RING_TWO, at(1))[0] == Status.OK
     assert not replica.is_behind
-    assert replica.serve(Operation.READ, (other,), RING_TWO, at(1)) == refused
+    assert coordinator.serve(Operation.READ, (other,), RING_TWO, at(1)) == refused
     assert replica.is_behind
     assert replica.other_ring_count == 2
 
@@ -50,28 +50,28 @@ def test_a_request_by_an_older_ring_is_refused_and_one_by_a_newer_ring_is_served
 def test_a_stamp_too_far_ahead_is_refused_and_counted():
     coordinator = build("n1", "n2", "n3")
     ahead = record_at(1 + CLOCK_DRIFT_MAX_MS / 1000 + 0.1)
-    assert coordinator.replica.serve(Operation.WRITE, (b"key", ahead), RING_ONE, at(1))[0] == Status.CLOCK_SKEW
+    assert coordinator.serve(Operation.WRITE, (b"key", ahead), RING_ONE, at(1))[0] == Status.CLOCK_SKEW
     assert coordinator.replica.refused_stamp_count == 1
     assert coordinator.store.items == 0
 
 
 def test_a_replica_accepts_no_write_that_is_older_than_an_update_that_has_read_the_key():
-    replica = build("n1", "n2", "n3").replica
+    coordinator = build("n1", "n2", "n3")
     older, newer = record_at(1), record_at(1.1)
-    asked = replica.serve(Operation.READ, (b"key", record_version(newer)), RING_ONE, at(1))
+    asked = coordinator.serve(Operation.READ, (b"key", record_version(newer)), RING_ONE, at(1))
     assert asked == (Status.OK, (None, True, VERSION_ZERO))
     refused = (Status.OK, (False, False, record_version(newer), at(1).unix_ms))
-    assert replica.serve(Operation.WRITE, (b"key", older), RING_ONE, at(1)) == refused
-    assert replica.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[1][0] is True
-    assert replica.serve(Operation.WRITE, (b"other", older), RING_ONE, at(1))[1][0] is True
+    assert coordinator.serve(Operation.WRITE, (b"key", older), RING_ONE, at(1)) == refused
+    assert coordinator.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[1][0] is True
+    assert coordinator.serve(Operation.WRITE, (b"other", older), RING_ONE, at(1))[1][0] is True
     ahead = record_version(record_at(100))
-    assert replica.serve(Operation.READ, (b"key", ahead), RING_ONE, at(1))[0] == Status.CLOCK_SKEW
+    assert coordinator.serve(Operation.READ, (b"key", ahead), RING_ONE, at(1))[0] == Status.CLOCK_SKEW
 
 
 def test_a_replica_answers_an_older_write_with_the_newer_version():
     coordinator = build("n1", "n2", "n3")
     newer, older = record_at(1), record_at(0.5)
-    assert coordinator.replica.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[1][0] is True
-    status, payload = coordinator.replica.serve(Operation.WRITE, (b"key", older), RING_ONE, at(1))
+    assert coordinator.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[1][0] is True
+    status, payload = coordinator.serve(Operation.WRITE, (b"key", older), RING_ONE, at(1))
     assert (status, payload) == (Status.OK, (False, True, record_version(newer), at(1).unix_ms))
-    assert coordinator.replica.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[0] == Status.OK, "idempotent"
+    assert coordinator.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[0] == Status.OK, "idempotent"

@@ -1,25 +1,36 @@
 """Limits of the requests of a coordinator: their deadlines, their number and their size."""
 
 import pytest
-from sides import RING_TWO, SETTINGS, acknowledged, at, build, completed, key_owned_by, route, sends, version_found
+from sides import (
+    RING_TWO,
+    SETTINGS,
+    Pending,
+    acknowledged,
+    at,
+    build,
+    completed,
+    key_owned_by,
+    route,
+    sends,
+    version_found,
+)
 
 from zephyr.protocol.events import CompleteRequest
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.protocol.peer import Status
-from zephyr.replication import coordinator as module
-from zephyr.replication import requests
-from zephyr.replication.requests import OTHER_RING_PAUSE_S, Pending
+from zephyr.replication import jobs, requests
+from zephyr.replication.jobs import OTHER_RING_PAUSE_S
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
 
 
-@pytest.mark.parametrize(("begin", "request_"), [
-    ("begin_read", ReadRequest(b"key")),
-    ("begin_write", WriteRequest(b"key", b"value")),
-    ("begin_update", UpdateRequest(b"key", "increment", step=1)),
+@pytest.mark.parametrize("request_", [
+    ReadRequest(b"key"),
+    WriteRequest(b"key", b"value"),
+    UpdateRequest(b"key", "increment", step=1),
 ])  # fmt: skip
-def test_without_a_ring_requests_wait_for_a_moment_and_are_refused(begin, request_):
+def test_without_a_ring_requests_wait_for_a_moment_and_are_refused(request_):
     lost = build()
-    getattr(lost, begin)(request_, at(1))
+    lost.begin(request_, at(1))
     assert lost.poll(at(1.9)) == []
     outcome = completed(lost.poll(at(2.2)))
     assert (outcome.failure, outcome.detail) == (Failure.UNAVAILABLE, "this node knows no ring yet")
@@ -27,26 +38,26 @@ def test_without_a_ring_requests_wait_for_a_moment_and_are_refused(begin, reques
 
 def test_a_request_that_came_before_the_first_ring_is_carried_out_by_it():
     new, ring = build(), build("n1").replica.ring
-    new.begin_write(WriteRequest(b"key", b"value"), at(1))
+    new.begin(WriteRequest(b"key", b"value"), at(1))
     new.use(ring, RING_TWO)
-    assert completed(new.restart(at(1.1))).failure is None
+    assert completed(new.restarted(at(1.1))).failure is None
 
 
 def test_the_deadline_covers_each_moment_that_a_request_waits_for():
     coordinator = build("n1", "n2", "n3")
     assert coordinator.requests.due_s == coordinator.deadline() == float("inf")
-    coordinator.begin_write(WriteRequest(b"key", b"value"), at(1))
+    coordinator.begin(WriteRequest(b"key", b"value"), at(1))
     assert coordinator.requests.due_s == 1 + SETTINGS.request_timeout
-    [call] = sends(coordinator.begin_read(ReadRequest(b"key"), at(2)).effects)
+    [call] = sends(coordinator.begin(ReadRequest(b"key"), at(2)).effects)
     assert coordinator.requests.due_s == pytest.approx(2 + HEDGE_DELAY_UNKNOWN_S)
     coordinator.replied(call.call_id, Status.OTHER_RING, (RING_TWO,), at(2.01))
     coordinator.poll(at(2 + HEDGE_DELAY_UNKNOWN_S))
     assert coordinator.requests.due_s == coordinator.deadline() == pytest.approx(2.01 + OTHER_RING_PAUSE_S)
     route(coordinator, unreachable=["n2"])
-    coordinator.begin_write(WriteRequest(b"key", b"value"), at(2.2))
+    coordinator.begin(WriteRequest(b"key", b"value"), at(2.2))
     assert coordinator.requests.due_s > 2.2, "a hint is kept once the write is decided"
     coordinator.skew.heard("n3", at(2.1).unix_ms, at(2.1))
-    [call] = sends(coordinator.begin_write(WriteRequest(b"key", b"value", quorum="1"), at(2.2)).effects)
+    [call] = sends(coordinator.begin(WriteRequest(b"key", b"value", quorum="1"), at(2.2)).effects)
     coordinator.replied(call.call_id, Status.OK, acknowledged(), at(2.2))
     assert coordinator.requests.due_s == coordinator.hints.deadline() == -float("inf")
     assert coordinator.deadline() > 2.2
@@ -54,7 +65,7 @@ def test_the_deadline_covers_each_moment_that_a_request_waits_for():
 
 def test_a_passed_deadline_leaves_the_outcome_of_a_write_unknown():
     coordinator = build("n1", "n2", "n3")
-    pending = coordinator.begin_write(WriteRequest(b"key", b"value"), at(1))
+    pending = coordinator.begin(WriteRequest(b"key", b"value"), at(1))
     assert coordinator.deadline() == 1 + SETTINGS.request_timeout
     assert coordinator.poll(at(2.9)) == []
     outcome = completed(coordinator.poll(at(3)))
@@ -66,7 +77,7 @@ def test_a_passed_deadline_leaves_the_outcome_of_a_write_unknown():
 def increment(coordinator, second: float, **changes: object):
     """Begin an update of a key whose first owner is this node."""
     key = key_owned_by(coordinator, lambda owners: owners[0] == "n1")
-    return coordinator.begin_update(UpdateRequest(key, "increment", step=1, **changes), at(second))
+    return coordinator.begin(UpdateRequest(key, "increment", step=1, **changes), at(second))
 
 
 def test_an_update_that_waits_for_others_of_its_key_until_its_deadline_says_so():
@@ -83,18 +94,25 @@ def test_an_update_that_its_first_owner_refused_is_not_said_to_have_no_answer():
     coordinator = build("n1", "n2", "n3")
     key = key_owned_by(coordinator, lambda owners: owners[0] == "n2")
     update = UpdateRequest(key, "increment", step=1, timeout_s=0.1)
-    [call] = sends(coordinator.begin_update(update, at(1)).effects)
+    [call] = sends(coordinator.begin(update, at(1)).effects)
     assert coordinator.replied(call.call_id, Status.OTHER_RING, (RING_TWO,), at(1.05)) == []
     outcome = completed(coordinator.poll(at(1.1)))
     assert outcome.failure is Failure.UNAVAILABLE, "nothing was applied"
     assert "owners" in outcome.detail
 
 
+def test_a_read_ends_at_a_deadline_that_is_earlier_than_its_hedge_delay():
+    coordinator = build("n1", "n2", "n3")
+    coordinator.begin(ReadRequest(b"key", timeout_s=0.01), at(1))
+    assert coordinator.deadline() == 1.01 < 1 + HEDGE_DELAY_UNKNOWN_S
+    assert completed(coordinator.poll(at(1.01))).failure is Failure.UNKNOWN
+
+
 def test_clients_own_timeouts_end_in_their_order():
     coordinator = build("n1", "n2", "n3")
-    slow = coordinator.begin_read(ReadRequest(b"a", timeout_s=30), at(1))
-    quick = coordinator.begin_read(ReadRequest(b"b", timeout_s=0.5), at(1))
-    default = coordinator.begin_read(ReadRequest(b"c"), at(1))
+    slow = coordinator.begin(ReadRequest(b"a", timeout_s=30), at(1))
+    quick = coordinator.begin(ReadRequest(b"b", timeout_s=0.5), at(1))
+    default = coordinator.begin(ReadRequest(b"c"), at(1))
     ended = []
     for _ in range(4):
         effects = coordinator.poll(at(coordinator.deadline()))
@@ -108,11 +126,11 @@ def test_deadlines_of_finished_requests_do_not_pile_up(timeout_s, monkeypatch):
     monkeypatch.setattr(requests, "TIMERS_SPARE", 10)
     coordinator = build("n1", "n2", "n3")
     for _ in range(200):
-        pending = coordinator.begin_read(ReadRequest(b"key", timeout_s=timeout_s), at(1))
+        pending = coordinator.begin(ReadRequest(b"key", timeout_s=timeout_s), at(1))
         [call] = sends(pending.effects)
         completed(coordinator.replied(call.call_id, Status.OK, version_found(None), at(1.1)))
     assert len(coordinator.requests._timers) <= 14
-    still_open = coordinator.begin_read(ReadRequest(b"key", timeout_s=timeout_s), at(1))
+    still_open = coordinator.begin(ReadRequest(b"key", timeout_s=timeout_s), at(1))
     coordinator.poll(at(1 + HEDGE_DELAY_UNKNOWN_S))
     [effect] = coordinator.poll(at(coordinator.deadline()))
     assert effect.request_id == still_open.request_id
@@ -120,9 +138,9 @@ def test_deadlines_of_finished_requests_do_not_pile_up(timeout_s, monkeypatch):
 
 def test_calls_without_an_answer_are_counted_by_peer():
     coordinator = build("n1", "n2", "n3")
-    [call] = sends(coordinator.begin_read(ReadRequest(b"key"), at(1)).effects)
+    [call] = sends(coordinator.begin(ReadRequest(b"key"), at(1)).effects)
     coordinator.failed(call.call_id, "the connection ended", at(1.1), sent=True)
-    coordinator.begin_write(WriteRequest(b"key", b"value", quorum="all", timeout_s=1), at(2))
+    coordinator.begin(WriteRequest(b"key", b"value", quorum="all", timeout_s=1), at(2))
     coordinator.poll(at(5))
     assert sum(coordinator.latencies.unanswered.values()) >= 3
     assert coordinator.latencies.unanswered[call.node_id] == 2
@@ -131,20 +149,19 @@ def test_calls_without_an_answer_are_counted_by_peer():
 def test_more_replicas_than_there_are_is_refused_also_where_all_goes_well():
     coordinator = build("n1", "n2")
     for request in (ReadRequest(b"key", quorum="3"), WriteRequest(b"key", b"value", quorum="3")):
-        begin = coordinator.begin_read if isinstance(request, ReadRequest) else coordinator.begin_write
-        assert begin(request, at(1)).failure is Failure.UNAVAILABLE
+        assert coordinator.begin(request, at(1)).failure is Failure.UNAVAILABLE
 
 
 def test_overload_is_refused_and_nothing_is_sent(monkeypatch):
-    monkeypatch.setattr(module, "REQUESTS_MAX", 3)
+    monkeypatch.setattr(jobs, "REQUESTS_MAX", 3)
     coordinator = build("n1", "n2", "n3")
     for number in range(3):
-        assert isinstance(coordinator.begin_read(ReadRequest(b"key-%d" % number), at(1)), Pending)
-    assert coordinator.begin_read(ReadRequest(b"one more"), at(1)).failure is Failure.OVERLOADED
+        assert isinstance(coordinator.begin(ReadRequest(b"key-%d" % number), at(1)), Pending)
+    assert coordinator.begin(ReadRequest(b"one more"), at(1)).failure is Failure.OVERLOADED
 
 
 def test_an_item_above_the_memory_bound_is_refused_before_anything_is_sent():
     coordinator = build("n1", "n2", "n3", memory=1 << 20)
-    outcome = coordinator.begin_write(WriteRequest(b"key", bytes(2 << 20)), at(1))
+    outcome = coordinator.begin(WriteRequest(b"key", bytes(2 << 20)), at(1))
     assert isinstance(outcome, Outcome)
     assert outcome.failure is Failure.TOO_LARGE

@@ -4,8 +4,9 @@ import pytest
 from msgspec import ValidationError
 from sides import UNIX_MS, Side, at
 
-from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
+from zephyr.protocol.operations import Fetch, call_of
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.transfer import LISTS_MAX, Transfer
 from zephyr.ring.slots import key_slot
@@ -22,9 +23,8 @@ def fetch(receiver: Side, source: Side, *slots: int, is_refetch: bool = True) ->
     transfer.slots.update(dict.fromkeys(slots))
     pages = []
     while transfer.slots:
-        operation, arguments = transfer.request()
-        serve = source.transfers.serve_fetch if operation is Operation.FETCH else source.catch_up.serve
-        status, payload = serve(arguments)
+        operation, arguments = call_of(transfer.request())
+        status, payload = source.serve(SendPeer(source.id, 1, operation, arguments, 0))
         pages.append((operation, sum(len(key) + len(found) for key, found in payload[0])))
         if transfer.take(PeerAnswered(1, status, payload), at(9)):
             transfer.complete()
@@ -52,7 +52,7 @@ def test_of_two_that_differ_in_a_few_keys_only_those_records_travel():
     source, receiver = pair()
     newer = [source.put(key, b"w" * 1000, second=5) for key in KEYS[:3]]
     pages = fetch(receiver, source, SLOT)
-    records = sum(size for operation, size in pages if operation is Operation.FETCH)
+    records = sum(size for operation, size in pages if operation == Operation.FETCH)
     assert records == sum(map(len, newer)) + sum(map(len, KEYS[:3]))
     assert sum(size for _, size in pages) <= 2 * records
     assert receiver.store.digest(SLOT, UNIX_MS) == source.store.digest(SLOT, UNIX_MS)
@@ -81,7 +81,7 @@ def test_a_full_receiver_takes_newer_versions_of_what_it_has_and_nothing_else():
     assert receiver.store.is_nearly_full
     source.put(KEYS[0], b"w" * 1000, second=5)
     pages = fetch(receiver, source, SLOT)
-    assert sum(size for operation, size in pages if operation is Operation.FETCH) < 1100
+    assert sum(size for operation, size in pages if operation == Operation.FETCH) < 1100
     assert receiver.value(KEYS[0]) == b"w" * 1000
     assert (receiver.store.items, receiver.store.evictions) == (25, 0)
     for key in KEYS[25:]:  # Otherwise, a read here would confirm an older value of another owner.
@@ -114,7 +114,7 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
 
     def forgetful(arguments):
         nonlocal forgotten
-        if arguments[2] and not forgotten:
+        if arguments.cursor and not forgotten:
             forgotten = True
             source.transfers._lists.clear()
         return serve(arguments)
@@ -132,7 +132,7 @@ def test_lists_are_bounded():
     for number in range(PULL_PAGE_KEYS_MAX + 1):
         source.put(b"{one slot}%d" % number, b"v")
     for _ in range(LISTS_MAX + 10):
-        status, payload = source.catch_up.serve((SLOT.to_bytes(2, "big"), b"\0", b""))
+        status, payload = source.serve_pull((SLOT.to_bytes(2, "big"), b"\0", b""))
         assert (status, payload[1]) == (Status.OK, 0)
     assert len(source.transfers._lists) == LISTS_MAX
 
@@ -150,13 +150,13 @@ def test_lists_are_bounded():
 )
 def test_a_question_of_another_form_is_refused(arguments):
     with pytest.raises(ValidationError):
-        Side("n1").catch_up.serve(arguments)
+        Side("n1").serve_pull(arguments)
 
 
 @pytest.mark.parametrize("keys", [(), (b"",), ("key",), (b"k",) * (PULL_PAGE_KEYS_MAX + 1)])
 def test_keys_of_another_form_are_refused(keys):
     with pytest.raises(ValidationError):
-        Side("n1").transfers.serve_fetch(keys)
+        Side("n1").transfers.serve_fetch(Fetch.decode(keys))
 
 
 def test_an_answer_of_another_form_raises_an_error():

@@ -4,12 +4,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import ValidationError
+from sides import at, build, key_owned_by
 
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
-from zephyr.replication.requests import UPDATES_IN_LINE_MAX, UpdateQueues
+from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.replication.updates import (
     COUNTER_MAX,
     COUNTER_MIN,
+    UPDATES_IN_LINE_MAX,
     Change,
     decide,
     decode_outcome,
@@ -137,10 +139,9 @@ def test_an_update_travels_unchanged(request_):
 )
 def test_anything_else_is_no_update_and_no_outcome(value):
     arguments = value if isinstance(value, tuple) else (value,)
-    if len(arguments) != 9:
+    for kind in (ForwardUpdate, UpdateOutcome):
         with pytest.raises(ValidationError):
-            decode_update(arguments)
-    assert decode_outcome(arguments) is None or len(arguments) == 8
+            kind.decode(arguments[:7])
 
 
 @pytest.mark.parametrize(
@@ -149,10 +150,10 @@ def test_anything_else_is_no_update_and_no_outcome(value):
      (5, 0), (6, 1 << 63), (7, "many"), (7, "-1"), (8, 0), (8, 10**9)],
 )  # fmt: skip
 def test_an_update_out_of_bounds_is_refused(place, value):
-    arguments = list(encode_update(put(), 1000))
+    arguments = list(encode_update(put(), 1000).encode())
     arguments[place] = value
     with pytest.raises(ValidationError):
-        decode_update(tuple(arguments))
+        ForwardUpdate.decode(tuple(arguments))
 
 
 def test_an_outcome_travels_unchanged():
@@ -161,32 +162,11 @@ def test_an_outcome_travels_unchanged():
         assert decode_outcome(encode_outcome(outcome)) == outcome
 
 
-def test_updates_of_one_key_are_made_in_the_order_of_asking():
-    lines = UpdateQueues()
-    for request_id in (1, 2, 3):
-        assert lines.join(b"key", request_id)
-    assert lines.join(b"other", 4)
-    assert lines.is_first(b"key", 1)
-    assert not lines.is_first(b"key", 2)
-    assert lines.is_first(b"other", 4)
-    lines.leave(b"key", 2)
-    assert not lines.freed, "the first is still at work"
-    lines.leave(b"key", 1)
-    assert lines.freed.popleft() == 3
-    assert not lines.freed
-    for request_id, key in ((3, b"key"), (3, b"key"), (4, b"other")):
-        lines.leave(key, request_id)
-    assert not lines.freed
-    lines.check_invariants(())
-    assert not lines._lines
-
-
-def test_an_update_that_comes_again_keeps_its_place_and_a_full_line_takes_nobody():
-    lines = UpdateQueues()
-    for request_id in range(UPDATES_IN_LINE_MAX):
-        assert lines.join(b"key", request_id)
-    assert lines.join(b"key", 5)
-    assert not lines.join(b"key", UPDATES_IN_LINE_MAX)
-    assert UPDATES_IN_LINE_MAX not in lines._lines[b"key"]
-    lines.leave(b"key", UPDATES_IN_LINE_MAX)
-    assert not lines.freed
+def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
+    coordinator = build("n1", "n2")
+    request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners[0] == "n1"), "increment", step=1)
+    (*waiting, refused), [call] = coordinator.begin_all([request] * (UPDATES_IN_LINE_MAX + 1), at(1))
+    assert refused.failure is Failure.OVERLOADED
+    for request_id in waiting[:3]:
+        ended, call = coordinator.failed(call.call_id, "lost", at(1), sent=False)
+        assert ended.request_id == request_id

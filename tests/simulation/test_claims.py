@@ -11,11 +11,10 @@ from zephyr.chaos.checks.history import read_history, write_history
 from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed, replay_command
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.config import Settings
-from zephyr.protocol.peer import Status
-from zephyr.replication import flush_versions
-from zephyr.replication.reads import Read, _Seen
+from zephyr.protocol.operations import Differences, Found
+from zephyr.replication import flush_versions, reads, scan
+from zephyr.replication.reads import Read
 from zephyr.replication.repair.anti_entropy import Comparisons
-from zephyr.replication.survey import Survey
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store
 
@@ -62,7 +61,7 @@ def test_seeds_have_clusters_of_all_sizes():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-QUORUM, ON_FOUND = Settings.quorum, Read.on_found
+QUORUM, COUNT = Settings.quorum, Read._count
 
 
 def one_is_a_quorum(settings, text, replicas):
@@ -79,9 +78,9 @@ def without_bump(_clock, version, unix_ms):
     return int.from_bytes(version[:8], "big") >> 16 <= unix_ms + CLOCK_DRIFT_MAX_MS
 
 
-def without_marks(read, node_id, found, _mark=b"", *, is_in_sync=True):
+def without_marks(read, node_id, found):
     """Ignore the marks of entries that existed before."""
-    ON_FOUND(read, node_id, found, is_in_sync=is_in_sync)
+    COUNT(read, node_id, Found(found.entry, found.is_in_sync, b""))
 
 
 @dataclass
@@ -105,14 +104,14 @@ MUTANTS = {
         Read, "_holder_of_newest", lambda *_: "", ("stale-reads", "atomic", "monotonic-reads")
     ),
     "reads repair no replica": Mutant(
-        _Seen, "is_behind", lambda *_: False, ("monotonic-reads", "atomic"), seed=8
+        reads, "_is_behind", lambda *_: False, ("monotonic-reads", "atomic"), seed=8
     ),
     "owners find no differences": Mutant(  # Hints repair most misses, so few seeds show it.
-        Comparisons, "serve", lambda *_: (Status.OK, (b"",)), ("acknowledged-lost",), seed=10
+        Comparisons, "serve", lambda *_: Differences(b""), ("acknowledged-lost",), seed=10
     ),
-    "ghosts are ignored": Mutant(Read, "on_found", without_marks, ("resurrection", "stale-reads"), seed=291),
+    "ghosts are ignored": Mutant(Read, "_count", without_marks, ("resurrection", "stale-reads"), seed=291),
     "a flush ignores other clocks": Mutant(flush_versions, "version_after", lambda _: b"", ("flushes",), seed=2),
-    "a scan needs no quorum": Mutant(Survey, "_counted_end", lambda _self, _start, end, _: end, ("scans",), seed=20),
+    "a scan needs no quorum": Mutant(scan, "_counted_end", lambda _context, _start, end, _: end, ("scans",), seed=20),
 }  # fmt: skip
 
 

@@ -18,6 +18,8 @@ def flush(cluster: Cluster, node_id: str, prefix: bytes = b"key-", timeout_s: fl
 
 def ended(cluster: Cluster, begun: tuple[str, int]) -> Outcome:
     """Wait until a flush is answered."""
+    if isinstance(begun, Outcome):
+        return begun
     while begun not in cluster.simulation.outcomes:
         cluster.wait(0.01)
     return cluster.simulation.outcomes[begun]

@@ -20,8 +20,8 @@ from zephyr.membership.ownership import Ownership
 from zephyr.membership.policy import Facts, Rule, rule_for
 from zephyr.membership.proposals import Proposer
 from zephyr.node import Node
-from zephyr.replication import writes
 from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.placement import Placements
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.replica import Replica
@@ -132,7 +132,7 @@ def trusts_its_lease(_ownership, etcd, _record):
 
 OBJECTION = Replica.objection
 RING_CHANGED = DepartedSlots.ring_changed
-USE = Coordinator.use
+USE, COMPUTE, BEGIN = Coordinator.use, Placements._compute, Write.begin
 
 
 def serves_older_rings(replica, slot, version, now):
@@ -150,11 +150,16 @@ def drops_all_when_out(kept, ring, *, is_settled, **others):
     RING_CHANGED(kept, ring, is_settled=is_settled, **others)
 
 
-class SecondGroupAlone(Write):
-    """While data is copied, the second group are the new owners."""
+def has_no_second_group(placements, owners, _second):
+    return COMPUTE(placements, owners, ())
 
-    def use(self, owners, need, second=None):
-        super().use(*(second or (owners, need)))
+
+def writes_to_the_second_group_alone(write, now):
+    """While data is copied, the second group are the new owners."""
+    if write.placement.second:
+        write.need = write.placement.second_need(write.request.quorum)
+        write.placement = COMPUTE(write.context.placements, write.placement.second, ())
+    BEGIN(write, now)
 
 
 def reads_the_second_group(coordinator, ring, version, second=None):
@@ -251,15 +256,15 @@ MUTANTS = {
         test_ring_changes.test_members_that_learn_late_of_a_step_read_what_the_others_write,
     ),
     "the owners before get no write during the switch": Mutant(
-        writes, "second_group", lambda *_: None,
+        Placements, "_compute", has_no_second_group,
         test_ring_changes.test_members_that_learn_late_of_a_step_read_what_the_others_write,
     ),
     "the owners before get no write while data is copied": Mutant(
-        writes, "Write", SecondGroupAlone,
+        Write, "begin", writes_to_the_second_group_alone,
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
     ),
     "the new owners get no write while data is copied": Mutant(
-        writes, "second_group", lambda *_: None,
+        Placements, "_compute", has_no_second_group,
         test_ring_changes.test_new_members_get_the_writes_that_come_after_they_copied_a_slot,
     ),
     "the new owners are read while data is copied": Mutant(

@@ -10,6 +10,7 @@ from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.model import (
     Condition,
+    ExplainRequest,
     Failure,
     Outcome,
     ReadRequest,
@@ -274,13 +275,13 @@ def test_the_minority_of_a_split_changes_nothing(cluster):
 def test_a_batch_sends_each_peer_one_frame(cluster):
     node, now = cluster.node("n1"), cluster.simulation.instant()
     requests = [WriteRequest(b"batch-%d" % number, b"%d" % number) for number in range(100)]
-    begun, calls = node.begin_all(requests, now)
-    effects = node.coordinator.gather(calls, now)
+    begun = [node.submit(request, now) for request in requests]
+    effects, _ = node.end_turn(now)
     assert len({effect.node_id for effect in effects}) == len(effects) == 4
     simulated = cluster.simulation.nodes["n1"]
     cluster.simulation._carry_out(simulated, effects)
     cluster.wait(0.3)
-    keys = [(simulated.address, item.request_id) for item in begun]
+    keys = [(simulated.address, request_id) for request_id in begun]
     assert all(cluster.simulation.outcomes[key].failure is None for key in keys)
     assert record_value(cluster.ask("n4", ReadRequest(b"batch-7")).record) == b"7"
 
@@ -329,11 +330,9 @@ def test_an_explanation_shows_the_state_of_each_replica(cluster):
     written = cluster.ask("n1", WriteRequest(key, b"value", ttl_ms=60_000))
     cluster.cut("n1", owners[1])
     cluster.ask("n1", WriteRequest(key, None), 3.0)
-    pending = cluster.node("n1").begin_explain(key, cluster.simulation.instant())
-    simulated = cluster.simulation.nodes["n1"]
-    cluster.simulation._carry_out(simulated, pending.effects)
+    asked = cluster.simulation.submit("n1", ExplainRequest(key))
     cluster.wait(3)
-    told = cluster.simulation.surveys[simulated.address, pending.request_id]
+    told = cluster.simulation.surveys[asked]
     rows = {row.node_id: row for row in told.replicas}
     assert told.owners == owners
     assert (rows[owners[0]].state, rows[owners[0]].is_in_sync) == ("tombstone", True)

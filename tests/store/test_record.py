@@ -9,13 +9,18 @@ from zephyr.store.record import (
     DEFAULT_CONTENT_TYPE,
     HEADER_BYTES,
     HybridLogicalClock,
+    ValueType,
     pack_record,
     record_content_type,
     record_expires_unix_ms,
+    record_extensions,
     record_is_tombstone,
     record_is_valid,
+    record_type,
     record_value,
     record_version,
+    type_extension,
+    unpack_record,
     version_unix_ms,
 )
 
@@ -46,6 +51,19 @@ def test_a_record_survives_its_packing(version, value, expires_unix_ms, content_
     assert record_is_tombstone(record) == tombstone
 
 
+def test_a_record_with_unknown_flags_is_read_and_keeps_them_when_it_is_packed_again():
+    later = bytes(16) + b"\xac" + b"\x03a/b" + b"\x01\x01" + b"\x02xy" + b"\x00" + b"value"
+    assert record_is_valid(later)
+    assert (unpack_record(later), record_type(later)) == ((0, b"a/b", b"value"), ValueType.HASH)
+    assert pack_record(bytes(16), record_value(later), 0, b"a/b", extensions=record_extensions(later)) == later
+    assert not any(record_is_valid(later[:end]) for end in range(len(later) - len(b"value")))
+
+
+def test_a_value_type_of_a_later_release_is_not_taken_for_a_known_one():
+    types = [record_type(pack_record(bytes(16), b"v", 5, extensions=type_extension(number))) for number in range(3)]
+    assert types == [ValueType.STRING, ValueType.HASH, ValueType.UNKNOWN]
+
+
 def test_the_usual_content_type_takes_no_room():
     assert len(pack_record(bytes(16), b"value")) == HEADER_BYTES + 5
 
@@ -56,7 +74,12 @@ def test_arbitrary_bytes_are_a_record_only_if_they_can_be_read_as_one(data):
         content_type, value = record_content_type(data), record_value(data)
         expires_unix_ms, tombstone = record_expires_unix_ms(data), record_is_tombstone(data)
         packed = pack_record(
-            record_version(data), value, expires_unix_ms=expires_unix_ms, content_type=content_type, tombstone=tombstone
+            record_version(data),
+            value,
+            expires_unix_ms,
+            content_type,
+            tombstone=tombstone,
+            extensions=record_extensions(data),
         )
         assert packed == data or content_type == DEFAULT_CONTENT_TYPE
 

@@ -4,20 +4,17 @@
 either side may have been cut off. After that, it asks a peer that shows a higher version. The peer shows its version in
 answers to gossip, or when it refuses a request because of its ring.
 
-    RING request   (record,) or (): the caller's own record, if the caller has just made it
-    reply          (record,) or (): the callee's record, if it is newer than the version in the request's header
-
 `zephyr.membership.trust` decides whether a record belongs to this cluster.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
 
-from zephyr.protocol.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.calls import Calls, OnAnswered
+from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId, RingVersion
-from zephyr.protocol.peer import Operation, Status
+from zephyr.protocol.operations import Refusal, RingText, bad_request, reply_of
 from zephyr.ring.record import NewerRecordError, RingRecord, decode_record, version_of
 
 CALL_TIMEOUT_S = 2.0
@@ -28,14 +25,16 @@ CALLS_MAX = 16
 class Exchange:
     """The peers that this node has to ask for their record, and the calls under way."""
 
-    def __init__(self) -> None:
+    def __init__(self, calls: Calls, on_answered: OnAnswered) -> None:
+        """`on_answered` must pass its event to the method of that name, and use the record."""
         self.newer: NewerRecordError | None = None
         """Set once a peer has sent a record of a newer release."""
         self._wanted: dict[NodeId, None] = {}
         """Peers to ask, in this order."""
         self._calls: dict[int, tuple[NodeId, float]] = {}
         """Calls under way -> (peer, monotonic second at which this node gives up)."""
-        self._last_call_id = CONTROL_CALL_ID_MIN
+        self._table = calls
+        self._on_answered = on_answered
 
     @property
     def is_asking(self) -> bool:
@@ -56,46 +55,42 @@ class Exchange:
             node_id = next(iter(self._wanted))
             del self._wanted[node_id]
             if connected.get(node_id):
-                effects.append(self._call(node_id, (), now))
+                effects.append(self._call(node_id, RingText(), now))
         return effects
 
     def tell(self, record: RingRecord, node_ids: Iterable[NodeId], now: Instant) -> list[Effect]:
         """Send peers a record that this node has made."""
-        return [self._call(node_id, (record.text,), now) for node_id in node_ids]
+        return [self._call(node_id, RingText(record.text), now) for node_id in node_ids]
 
-    def _call(self, node_id: NodeId, arguments: tuple[bytes, ...], now: Instant) -> Effect:
-        self._last_call_id += 1
-        until_s = now.monotonic_s + CALL_TIMEOUT_S
-        self._calls[self._last_call_id] = node_id, until_s
-        return SendPeer(node_id, self._last_call_id, Operation.RING, arguments, until_s)
+    def _call(self, node_id: NodeId, request: RingText, now: Instant) -> Effect:
+        call = self._table.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self._on_answered)
+        self._calls[call.call_id] = node_id, call.deadline_s
+        return call
 
     def on_answered(self, event: PeerAnswered) -> RingRecord | None:
         """Return the record that a peer sent, or None. A failed call counts as none, like an answer of another form."""
         known = self._calls.pop(event.call_id, None) is not None
-        return self._decoded(event.payload) if known and event.status == Status.OK else None
+        reply = reply_of(event, RingText)
+        return self._decoded(reply.text) if known and isinstance(reply, RingText) else None
 
     def serve(
-        self, arguments: tuple[Any, ...], version: RingVersion, record: RingRecord | None
-    ) -> tuple[tuple[int, tuple[Any, ...]], RingRecord | None]:
-        """Answer a peer, and return (status and payload, the record that the peer sent).
+        self, request: RingText, version: RingVersion, record: RingRecord | None
+    ) -> tuple[RingText | Refusal, RingRecord | None]:
+        """Answer a peer, and return (the answer, the record that the peer sent).
 
         `version` is that of the peer's ring. `record` is this node's record.
         """
-        told = self._decoded(arguments)
-        if arguments and told is None:
-            return (Status.BAD_REQUEST, ("a ring's record",)), None
+        told = self._decoded(request.text)
+        if request.text and told is None:
+            return bad_request("a ring's record"), None
         is_newer = record is not None and record.version > max(version, version_of(told))
-        return (Status.OK, (record.text,) if is_newer and record is not None else ()), told
+        return RingText(record.text if is_newer and record is not None else b""), told
 
-    def _decoded(self, payload: tuple[Any, ...]) -> RingRecord | None:
-        match payload:
-            case (bytes(text),):
-                try:
-                    return decode_record(text)
-                except NewerRecordError as error:
-                    self.newer = error
-                    return None
-                except ValueError:
-                    return None
-            case _:
-                return None
+    def _decoded(self, text: bytes) -> RingRecord | None:
+        try:
+            return decode_record(text) if text else None
+        except NewerRecordError as error:
+            self.newer = error
+            return None
+        except ValueError:
+            return None

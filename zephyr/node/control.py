@@ -16,6 +16,7 @@ from zephyr.membership.ownership import Ownership
 from zephyr.membership.shape import with_shape
 from zephyr.membership.trust import Trust
 from zephyr.node.links import Links
+from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import (
     DatagramReceived,
     DrainRequested,
@@ -51,6 +52,7 @@ from zephyr.protocol.model import (
     Member,
     RingVersion,
 )
+from zephyr.protocol.operations import Refusal, RingText
 from zephyr.ring.record import RingRecord, version_of
 
 ASK_RINGS_S = 0.5
@@ -76,7 +78,8 @@ class ControlPlane:
         self.cluster = Cluster(settings, self.etcd, self.swim, rng)
         self.trust = Trust(settings, self.etcd, self.swim, now)
         self.swim.set_identity(self.trust.identity(None, now), now)
-        self.exchange = Exchange()
+        self.calls = Calls(lambda: self.swim.identity.version)
+        self.exchange = Exchange(self.calls, self.on_answered)
         self.ownership = Ownership(settings, self.etcd, self.swim, now)
         self.links = Links(settings.id)
         self._on_record = on_record
@@ -177,11 +180,9 @@ class ControlPlane:
         """Handle a peer's response in an exchange of records."""
         return self._learn_from_peer(self.exchange.on_answered(event), now)
 
-    def serve_ring(
-        self, arguments: tuple[Any, ...], version: RingVersion, _now: Instant
-    ) -> tuple[int, tuple[Any, ...]]:
+    def serve_ring(self, request: RingText, version: RingVersion, _now: Instant) -> RingText | Refusal:
         """Serve a peer that asks for this node's record, or sends its own."""
-        answer, told = self.exchange.serve(arguments, version, self.cluster.record)
+        answer, told = self.exchange.serve(request, version, self.cluster.record)
         if told is not None:
             self._received_records.append(told)
         return answer

@@ -5,7 +5,8 @@ information between them, and has no policy of its own.
 
 - Control plane: `handle(event, now) -> effects`. One event is one synchronous call, so no caller ever sees a
   half-changed state.
-- Data plane: typed methods such as `begin_read`.
+- Data plane: `submit`, `serve_peer` and `peer_answered`. If `has_output` is true afterwards, the shell calls
+  `end_turn` once it has passed on all that arrived together, so that the calls to each peer share a frame.
 - Time: `deadline()` returns the time for the next `TimerFired`.
 
 The node has no socket, clock, task or log. The same class therefore runs in `zephyr.runtime` and in the simulator
@@ -15,11 +16,9 @@ The node has no socket, clock, task or log. The same class therefore runs in `ze
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Sequence
+from functools import partial
 from math import inf
-from typing import Any, TypeAlias
-
-from msgspec import ValidationError
+from typing import Any
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
@@ -36,6 +35,7 @@ from zephyr.node.ring_installer import Installed, RingInstaller
 from zephyr.node.shutdown import Shutdown
 from zephyr.node.status import NodeStatus, of_gossip, of_lease, of_repair, of_requests, of_store
 from zephyr.node.timeline import Timeline, note
+from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import (
     CompleteRequest,
     Effect,
@@ -48,7 +48,9 @@ from zephyr.protocol.events import (
 )
 from zephyr.protocol.limits import FLUSHES_MAX, memory_shares
 from zephyr.protocol.model import (
+    AnyRequest,
     ClusterView,
+    ExplainRequest,
     Failure,
     FlushRequest,
     Instant,
@@ -61,20 +63,19 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
-from zephyr.protocol.peer import Operation, Status
+from zephyr.protocol.operations import BATCHED, Answer, Explain, Fields, ListKeys, RingText
+from zephyr.protocol.peer import Operation
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.flush_versions import CALL_ID_MIN as FLUSH_CALL_ID_MIN
+from zephyr.replication.explain import explain, serve_explain
 from zephyr.replication.flush_versions import FlushVersions
 from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
-from zephyr.replication.repair.hints import CALL_ID_MIN as HINTS_CALL_ID_MIN
 from zephyr.replication.repair.hints import Hints
-from zephyr.replication.repair.transfer import CALL_ID_MIN as TRANSFER_CALL_ID_MIN
-from zephyr.replication.requests import Pending
-from zephyr.replication.survey import CALL_ID_MIN as SURVEY_CALL_ID_MIN
-from zephyr.replication.survey import Survey
-from zephyr.replication.updates import encode_outcome
+from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.replica import Replica
+from zephyr.replication.scan import scan, serve_list
+from zephyr.replication.survey import Surveys
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
@@ -82,8 +83,9 @@ from zephyr.ring.transition import SurvivingRing
 from zephyr.store.record import HybridLogicalClock
 from zephyr.store.store import Store
 
-Service: TypeAlias = Callable[[tuple[Any, ...], RingVersion, Instant], tuple[int, tuple[Any, ...]] | Pending]
-"""(arguments, version of the caller's ring, now) -> (status, payload), or an answer that comes later."""
+_KEY_REQUESTS = (ReadRequest, WriteRequest, UpdateRequest)
+_KEY_OPERATIONS = BATCHED | {int(Operation.MANY)}
+"""Operations that change nothing but the store."""
 
 
 def _make_store(settings: Settings) -> Store:
@@ -113,12 +115,11 @@ class Node:
         self._expiry = Expiry(self.store, clock, now)
         self._control = ControlPlane(settings, member, rng, now, self._expiry.apply_flushes)
         self._rings = RingInstaller(settings, self.cluster.reconcile({}, now, is_asking=True)[0])
-        self._repair = Repair(settings, self.ring, self.store, clock, now)
+        self._repair = Repair(settings, self.ring, TransferContext(self.store, clock, self.calls), now)
         self._shutdown = Shutdown(settings, self._control)
-        self.coordinator = Coordinator(
-            settings, self.ring, self.store, clock, self.catch_up.is_in_sync, phi=self._phi_of
-        )
-        self.coordinator.replica.no_ring_detail = self.cluster.no_ring_detail
+        replica = Replica(settings, self.ring, self.store, clock, self.catch_up.is_in_sync, calls=self.calls)
+        replica.no_ring_detail = self.cluster.no_ring_detail
+        self.coordinator = Coordinator(settings, replica, self.calls, self.swim.phi)
         self.ready = Readiness(
             settings,
             self.swim,
@@ -128,17 +129,14 @@ class Node:
             coordinator=self.coordinator,
             now=now,
         )
-        self.survey = Survey(settings, self.coordinator.replica, self.exchange.ask)
-        self._flushes = FlushVersions(settings.id, self.coordinator.replica, self.cluster.proposer.orders.has_exited)
-        self.begin_read = self.coordinator.begin_read
-        self.begin_write = self.coordinator.begin_write
-        self.begin_update = self.coordinator.begin_update
-        self.begin_all = self.coordinator.begin_all
+        self.services = self._table_of_services()
+        """The handlers of peers' requests. The runtime adds those of the transport."""
+        self._surveys = Surveys(self.coordinator.context, self.services)
+        self._flushes = FlushVersions(settings.id, replica, self.calls, self.cluster.proposer.orders.has_exited)
         self._handlers = self._control.handlers()
         self._handlers[LeaveRequested] = self._shutdown.begin
         self._handlers[PeerConnected] = self._on_peer_connected
-        self._handlers[PeerAnswered] = self._on_peer_answered
-        self._services = self._table_of_services()
+        self._handlers[PeerAnswered] = self.calls.on_answered
 
     # --- state for other modules --------------------------------------------------------------------
 
@@ -219,7 +217,7 @@ class Node:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `TimerFired` is due; -inf for now."""
-        if self.coordinator.newer_rings:
+        if self.coordinator.context.newer_rings:
             return -inf
         return min(
             self._control.deadline(),
@@ -228,7 +226,7 @@ class Node:
             self.ready.deadline(),
             self.coordinator.deadline(),
             self.hints.deadline(),
-            self.survey.deadline(),
+            self._surveys.deadline(),
             self._flushes.deadline(),
             self._expiry.deadline(),
             self._shutdown.deadline(),
@@ -260,11 +258,10 @@ class Node:
 
     def _poll_data(self, now: Instant) -> list[Effect]:
         links = self._control.links
+        self._surveys.poll(now)
         effects = self.coordinator.poll(now) + self._repair.poll(self.ring, links.living, now)
-        self.coordinator.is_all_in_sync = self.catch_up.is_done
         self.swim.is_copying = self._repair.is_copying
         effects += self.hints.poll(self.ring, links.routable, now)
-        effects += self.survey.poll(now)
         self._expiry.poll(now)
         return effects
 
@@ -273,31 +270,14 @@ class Node:
             self.comparisons.hurry([event.member.id], now)
         return self._control.on_peer_connected(event, now)
 
-    def _phi_of(self, node_id: NodeId, now: Instant) -> float:
-        return self.swim.phi(node_id, now)
-
-    def _on_peer_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
-        if event.call_id >= HINTS_CALL_ID_MIN:
-            self.hints.on_answered(event, self.ring, now)
-        elif event.call_id >= SURVEY_CALL_ID_MIN:
-            return self.survey.on_answered(event, now)
-        elif event.call_id >= TRANSFER_CALL_ID_MIN:  # Each of them ignores the calls of the other.
-            self.comparisons.on_answered(event, now)
-            self.catch_up.on_answered(event, now)
-        elif event.call_id >= FLUSH_CALL_ID_MIN:
-            self._flushes.on_answered(event, now)
-        else:
-            return self._control.on_answered(event, now)
-        return []
-
     # --- the ring -------------------------------------------------------------------------------------
 
     def _follow_newer_rings(self, now: Instant) -> list[Effect]:
         """Ask for the current record, if peers used a newer ring in their requests or responses."""
         coordinator = self.coordinator
-        for node_id in coordinator.newer_rings:
+        for node_id in coordinator.context.newer_rings:
             self.exchange.ask(node_id)
-        coordinator.newer_rings.clear()
+        coordinator.context.newer_rings.clear()
         pings = self._control.ask_all_for_rings(now) if coordinator.replica.is_behind else None
         if pings is None:
             return []
@@ -330,7 +310,9 @@ class Node:
         effects: list[Effect] = []
         if new.has_new_owners:
             effects.append(note(now, "ring-changed", "", f"owners: {', '.join(self.view.owners)}", source="ring"))
-        return effects + self._confirm(now) + self.coordinator.restart(now)
+        effects += self._confirm(now)
+        self.coordinator.restart(now)
+        return effects
 
     def _confirm(self, now: Instant) -> list[Effect]:
         """Update the time until which this node is confirmed as an owner, and start the requests that waited for it."""
@@ -340,7 +322,8 @@ class Node:
             self.ownership.refetched()
             self.ready.restart()
             effects += self.ownership.update(self.cluster.record, now)
-        return effects + self.coordinator.confirm(self.ownership.until_s, now)
+        self.coordinator.confirm(self.ownership.until_s, now)
+        return effects
 
     def _order_flushes(self, now: Instant) -> list[Effect]:
         """Pass the flushes that have their final version on to the ring record."""
@@ -356,66 +339,59 @@ class Node:
 
     # --- data plane ---------------------------------------------------------------------------------
 
-    begin_read: Callable[[ReadRequest, Instant], Outcome | Pending]
-    """Read a key for a client. Return the outcome at once, or the calls to send first."""
-    begin_write: Callable[[WriteRequest, Instant], Outcome | Pending]
-    """Write or delete a key for a client."""
-    begin_update: Callable[[UpdateRequest, Instant], Outcome | Pending]
-    """Make a change for a client that depends on the current record."""
-    begin_all: Callable[[Sequence[ReadRequest | WriteRequest], Instant], tuple[list[Outcome | Pending], list[Effect]]]
-    """Start many requests together. Return the outcome or the state of each, and the calls for all."""
+    def submit(self, request: AnyRequest, now: Instant) -> Outcome | int:
+        """Start a client's request. Return its outcome, or the id in a later `CompleteRequest` or `CompleteSurvey`."""
+        if isinstance(request, _KEY_REQUESTS):
+            return self.coordinator.submit(request, now)
+        context, links = self.coordinator.context, self._control.links
+        context.requests.wake_by(now.monotonic_s)
+        match request:
+            case FlushRequest():
+                return self.flush_objection(request.prefix, now) or self._flushes.begin(request, now)
+            case ScanRequest():
+                survey = scan(context, request, lambda node_id: node_id in links.routable, now)
+            case ExplainRequest():
+                survey = explain(context, request, lambda node_id: node_id in links.living, now)
+        return self._surveys.begin(survey, now)
 
-    def begin_scan(self, request: ScanRequest, now: Instant) -> Pending:
-        """List a page of keys for a client. The result is a `CompleteSurvey`."""
-        return self.survey.begin_scan(request, lambda node_id: node_id in self._control.links.routable, now)
+    def serve_peer(self, operation: int, arguments: Fields, version: RingVersion, now: Instant) -> Answer | Later[Any]:
+        """Answer a peer's request, at once or in a later `AnswerPeer`. `version` is that of the peer's ring."""
+        answer = self.services.serve(operation, arguments, version, now)
+        if operation not in _KEY_OPERATIONS and type(answer) is not Later:
+            self.coordinator.requests.wake_by(now.monotonic_s)  # It may have brought a newer ring, or a hint.
+        return answer
 
-    def begin_explain(self, key: bytes, now: Instant) -> Pending:
-        """Ask all members for their state of a key. The result is a `CompleteSurvey`."""
-        return self.survey.begin_explain(key, lambda node_id: node_id in self._control.links.living, now)
+    def peer_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
+        """Handle the end of a `SendPeer`, and return the effects that need not wait for the end of the turn."""
+        calls, requests = self._control.calls, self.coordinator.requests
+        if not calls.is_control(event.call_id):
+            return calls.on_answered(event, now) + requests.take_effects()
+        effects = self.handle(event, now)
+        requests.wake_by(now.monotonic_s)
+        return effects
 
-    def begin_flush(self, request: FlushRequest, now: Instant) -> Outcome | Pending:
-        """Remove all keys with a prefix. The request ends when no owner can answer with one of them."""
-        return self.flush_objection(request.prefix, now) or Pending(self._flushes.begin(request, now), [])
+    def has_output(self) -> bool:
+        """Return whether `end_turn` has anything new."""
+        requests = self.coordinator.requests
+        return requests.is_turn_open or len(requests.effects) > 0
 
-    def serve_peer(
-        self, operation: int, arguments: tuple[Any, ...], version: RingVersion, now: Instant
-    ) -> tuple[int, tuple[Any, ...]] | Pending:
-        """Answer a peer's request with (status, payload), or later with a `CompleteRequest` (`encode_outcome`)."""
-        serve = self._services.get(operation)
-        if serve is None:
-            return self.coordinator.replica.serve(operation, arguments, version, now)
-        try:
-            return serve(arguments, version, now)
-        except ValidationError as error:
-            return Status.BAD_REQUEST, (str(error),)
+    def end_turn(self, now: Instant) -> tuple[list[Effect], float]:
+        """Return the effects of the data plane, and the monotonic second by which to look at `deadline` again."""
+        return self.coordinator.end_turn(now), self.coordinator.requests.due_s
 
-    def _serve_update(
-        self, arguments: tuple[Any, ...], version: RingVersion, now: Instant
-    ) -> tuple[int, tuple[Any, ...]] | Pending:
-        result = self.coordinator.begin_forwarded(arguments, version, now)
-        return (Status.OK, encode_outcome(result)) if isinstance(result, Outcome) else result
+    @property
+    def calls(self) -> Calls:
+        """The table of open calls."""
+        return self._control.calls
 
-    def _table_of_services(self) -> dict[int, Service]:
-        """Return the operations that are not on a single key of the replica."""
-        services: dict[int, Service] = {
-            Operation.PULL: lambda arguments, _version, _now: self.catch_up.serve(arguments),
-            Operation.FETCH: lambda keys, _version, _now: self.catch_up.transfers.serve_fetch(keys),
-            Operation.COMPARE: lambda arguments, _version, now: self.comparisons.serve(arguments, now),
-            Operation.LIST: self.survey.serve_list,
-            Operation.EXPLAIN: self.survey.serve_explain,
-            Operation.KEEP: lambda arguments, _version, now: self.coordinator.replica.serve_keep(arguments, now),
-            Operation.UPDATE: self._serve_update,
-            Operation.RING: self._control.serve_ring,
-        }
+    def _table_of_services(self) -> Services:
+        services = Services()
+        self.coordinator.offer(services)
+        self._repair.offer(services)
+        services.add(ListKeys, partial(serve_list, self.coordinator.context))
+        services.add(Explain, partial(serve_explain, self.coordinator.context))
+        services.add(RingText, self._control.serve_ring)
         return services
-
-    def peer_replied(self, call_id: int, status: int, payload: tuple[Any, ...], now: Instant) -> list[Effect]:
-        """Handle the answer to a `SendPeer`."""
-        return self.coordinator.replied(call_id, status, payload, now)
-
-    def peer_failed(self, call_id: int, reason: str, now: Instant, *, sent: bool) -> list[Effect]:
-        """Handle a `SendPeer` without an answer. `sent` says that the peer may have received it."""
-        return self.coordinator.failed(call_id, reason, now, sent=sent)
 
     # --- the parts, for checkers and tests; the runtime and the API do not use them -------------------
 
@@ -462,7 +438,7 @@ class Node:
     @property
     def hints(self) -> Hints:
         """Hinted handoff."""
-        return self.coordinator.hints
+        return self.coordinator.replica.hints
 
     @property
     def clock(self) -> HybridLogicalClock:

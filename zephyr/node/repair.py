@@ -5,6 +5,7 @@ from __future__ import annotations
 from zephyr.config import Settings
 from zephyr.node.ring_installer import Installed
 from zephyr.node.timeline import note
+from zephyr.protocol.calls import Services
 from zephyr.protocol.events import (
     Effect,
 )
@@ -12,24 +13,29 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
+from zephyr.protocol.operations import Compare, Fetch, Pull
 from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring
 from zephyr.ring.transition import SurvivingRing
-from zephyr.store.record import HybridLogicalClock
-from zephyr.store.store import Store
 
 
 class Repair:
     """Keeps the store in step with the ring, and with the other owners."""
 
-    def __init__(self, settings: Settings, ring: Ring, store: Store, clock: HybridLogicalClock, now: Instant) -> None:
+    def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
-        self.catch_up = CatchUp(settings.id, ring, TransferContext(store, clock), value_max=settings.value_max)
+        self.catch_up = CatchUp(settings.id, ring, transfers, value_max=settings.value_max)
         self.comparisons = Comparisons(settings.id, self.catch_up, now)
-        self.departed = DepartedSlots(settings.id, store)
+        self.departed = DepartedSlots(settings.id, transfers.store)
+
+    def offer(self, services: Services) -> None:
+        """Register the operations that copy and compare slots."""
+        services.add(Pull, lambda request, _version, _now: self.catch_up.serve(request))
+        services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.serve_fetch(request))
+        services.add(Compare, lambda request, _version, now: self.comparisons.serve(request, now))
 
     @property
     def is_copying(self) -> bool:

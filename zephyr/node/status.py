@@ -71,14 +71,14 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
     """Take a snapshot of the request path's counts."""
     return RequestsStatus(
         in_flight=coordinator.requests.unanswered_count,
-        hedged_reads=coordinator.latencies.hedged_reads,
-        read_repairs=coordinator.repaired_count,
+        hedged_reads=coordinator.routes.latencies.hedged_reads,
+        read_repairs=coordinator.context.repaired_count,
         unconfirmed=coordinator.replica.unconfirmed_count,
         other_ring=coordinator.replica.other_ring_count,
         refused_stamps=coordinator.replica.refused_stamp_count,
         clock_skew_ms=coordinator.skew.ms,
-        peer_latencies=coordinator.latencies.totals(),
-        peer_unanswered=dict(coordinator.latencies.unanswered),
+        peer_latencies=coordinator.routes.latencies.totals(),
+        peer_unanswered=dict(coordinator.routes.latencies.unanswered),
     )
 
 

@@ -25,26 +25,25 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterable
-from itertools import count
 from typing import Any
 
-from msgspec import ValidationError
 from msgspec.structs import replace
 
 from zephyr.config import Settings, format_address
 from zephyr.peer.connection import (
     SERVED_CONNECTIONS_MAX,
-    Answer,
     Connection,
     PeerHost,
     ServedConnection,
     Shared,
 )
 from zephyr.peer.link import Link
-from zephyr.protocol.events import CONTROL_CALL_ID_MIN, SendPeer
+from zephyr.protocol.calls import Later
+from zephyr.protocol.events import SendPeer
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Address, Member, NodeId
-from zephyr.protocol.peer import Operation, Reply, Status, checked
+from zephyr.protocol.operations import Answer, Refusal, Relay
+from zephyr.protocol.peer import Operation, Reply, Status
 from zephyr.store.record import node_tag
 from zephyr.system.addresses import open_listener
 from zephyr.system.clock import monotonic_s
@@ -67,10 +66,7 @@ HELPERS_MAX = 3
 """Limit of members that are asked to pass a request on. The core repeats it, and then asks others."""
 RELAY_TIMEOUT_S = 2.0
 """Timeout of a call that this node makes for another member, without the time for a large value."""
-DETOUR_CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61) + (1 << 60) + (1 << 59)
-"""The calls of the transport itself have ids from here on. The core uses lower ids."""
-_RELAY_ARGUMENTS = tuple[NodeId, int, tuple[Any, ...]]
-_NO_WAY: Answer = Status.UNREACHABLE, ("there is no way to that member",)
+_NO_WAY = Refusal(Status.UNREACHABLE, ("there is no way to that member",))
 
 
 class PeerTransport(Shared):
@@ -82,7 +78,6 @@ class PeerTransport(Shared):
         self._links: dict[NodeId, Link] = {}
         self._server: asyncio.Server | None = None
         self._sweep_timer: asyncio.TimerHandle | None = None
-        self._detour_ids = count(DETOUR_CALL_ID_MIN)
 
     def queue_share(self) -> float:
         """Return how full the fullest queue of requests to a peer is, from 0 to 1.
@@ -171,7 +166,7 @@ class PeerTransport(Shared):
     async def _try_all_ways(self, effect: SendPeer) -> None:
         request = replace(effect, ring_version=effect.ring_version or self.host.ring_version())
         answer = await self._ask(self.callers.get(effect.node_id), request)
-        relayed = (effect.node_id, effect.operation, effect.arguments)
+        relayed = Relay(effect.node_id, effect.operation, effect.arguments).encode()
         request = replace(request, operation=Operation.RELAY, arguments=relayed)
         helpers = [link.connection for link in self._links.values() if link.connection and link.connection.greeted]
         for helper in self.rng.sample(helpers, min(HELPERS_MAX, len(helpers))):
@@ -186,7 +181,7 @@ class PeerTransport(Shared):
         """Send a request with an id of its own, and return the answer. Without one, the status is UNREACHABLE."""
         if way is None:
             return _NO_WAY
-        call_id = next(self._detour_ids)
+        call_id = self.host.next_call_id()
         self.detours[call_id] = self.loop.create_future()
         way.ask(replace(request, call_id=call_id))
         try:
@@ -196,18 +191,16 @@ class PeerTransport(Shared):
             self.detours.pop(call_id, None)
             return _NO_WAY
 
-    def serve_relay(self, arguments: tuple[Any, ...], ring_version: bytes) -> Answer | asyncio.Future[Answer]:
+    def serve_relay(self, request: Relay, ring_version: bytes) -> Refusal | Later[asyncio.Future[Answer]]:
         """Pass on a request of a peer, and return the answer."""
-        try:
-            node_id, operation, inner = checked(arguments, _RELAY_ARGUMENTS)
-        except ValidationError as error:
-            return Status.BAD_REQUEST, (str(error),)
+        node_id, operation = request.node_id, request.operation
         link = self._links.get(node_id)
         way = (link.wake() if link is not None else None) or self.callers.get(node_id)
         if way is None or operation not in COPYING:
             return _NO_WAY
         until_s = monotonic_s() + RELAY_TIMEOUT_S + transfer_s(self.settings.value_max)
-        return self.loop.create_task(self._ask(way, SendPeer(node_id, 0, operation, inner, until_s, ring_version)))
+        call = SendPeer(node_id, 0, operation, request.arguments, until_s, ring_version)
+        return Later(self.loop.create_task(self._ask(way, call)))
 
     async def close(self) -> None:
         """Say goodbye to all peers and close all connections. This takes little longer than `LINGER_S`.

@@ -19,22 +19,16 @@ from msgspec import Struct
 
 from zephyr.protocol.gossip import Packet
 from zephyr.protocol.model import (
+    UNANSWERED,
     Address,
     ClusterView,
-    Explanation,
     Member,
     NodeId,
     Outcome,
     RingVersion,
-    ScanPage,
+    SurveyResult,
     TimelineEntry,
 )
-
-CONTROL_CALL_ID_MIN = 1 << 62
-"""Calls of the control plane have ids from here on. Their answers are events. Answers to calls of client requests go
-through typed methods."""
-NO_ANSWER = -1
-"""In place of the status of an answer that will not come."""
 
 # --- events: the shell ------------------------------------------------------------------------------
 
@@ -198,10 +192,10 @@ class PeerRefused(Struct, frozen=True):
 
 
 class PeerAnswered(Struct, frozen=True):
-    """A `SendPeer` of the control plane (`CONTROL_CALL_ID_MIN`) has ended: the peer answered, or will not answer."""
+    """A `SendPeer` has ended: the peer answered, or will not answer."""
 
     call_id: int
-    status: int = NO_ANSWER
+    status: int = UNANSWERED
     payload: tuple[Any, ...] = ()
 
 
@@ -328,7 +322,7 @@ class SetPeers(Struct, frozen=True):
 
 
 class SendPeer(Struct, gc=False):
-    """Send one request to a peer. Its answer arrives through `Node.peer_replied` or `Node.peer_failed`."""
+    """Send one request to a peer. Its answer arrives through `Node.peer_answered`."""
 
     node_id: NodeId
     call_id: int
@@ -342,6 +336,14 @@ class SendPeer(Struct, gc=False):
     """Version of the ring by which this peer was chosen. Empty: the ring in use when the call leaves."""
 
 
+class AnswerPeer(Struct, gc=False):
+    """Answer the peer's request for which `Node.serve_peer` returned `Later(ticket)`."""
+
+    ticket: int
+    status: int
+    payload: tuple[Any, ...]
+
+
 class CompleteRequest(Struct, gc=False):
     """Answer the client request with this id."""
 
@@ -353,7 +355,7 @@ class CompleteSurvey(Struct):
     """Answer the listing or the explanation with this id."""
 
     request_id: int
-    result: ScanPage | Explanation
+    result: SurveyResult
 
 
 # --- effects: gossip --------------------------------------------------------------------------------
@@ -419,7 +421,7 @@ class Stop(Struct, frozen=True):
     reason: str
 
 
-PeerEffect: TypeAlias = SetPeers | SendPeer
+PeerEffect: TypeAlias = SetPeers | SendPeer | AnswerPeer
 GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
 Effect: TypeAlias = (
     EtcdEffect | PeerEffect | GossipEffect | CompleteRequest | CompleteSurvey | PublishView | Note | Stop

@@ -36,6 +36,10 @@ RING_VERSION_BYTES = 16
 NO_RING: RingVersion = bytes(RING_VERSION_BYTES)
 """Version of a node without a ring. It is lower than any other version."""
 
+UNANSWERED, UNSENT = -(1 << 65), -(1 << 64)
+"""Values in place of a status, for a call without an answer. `UNANSWERED`: the peer may have received the call.
+`UNSENT`: it has not. The payload is (reason,). No peer can send these numbers, because msgpack has 64 bits."""
+
 PROTOCOL_MIN = 3
 """Oldest peer protocol that this program supports."""
 CLUSTER_VERSION_MAX = 2
@@ -348,6 +352,12 @@ class ScanPage(Struct):
     """None if all slots were listed."""
 
 
+class ExplainRequest(Struct):
+    """An operator's question about the state of a key at each member."""
+
+    key: bytes
+
+
 class ReplicaState(NamedTuple):
     """The state of a key at one node, as the node reports it."""
 
@@ -373,3 +383,7 @@ class Explanation(Struct):
     replicas: tuple[ReplicaState, ...]
     failure: Failure | None = None
     detail: str = ""
+
+
+AnyRequest: TypeAlias = Request | FlushRequest | ScanRequest | ExplainRequest
+SurveyResult: TypeAlias = ScanPage | Explanation

@@ -15,16 +15,15 @@ the reason instead.
 
 The hello, the member in it and the goodbye have the same form in every version of the protocol. The reason is that both
 sides read them before they agree on a version. Newer programs may only append elements, and a decoder skips these.
-Requests and replies have exactly the elements above.
+Requests and replies may grow in the same way from cluster version 2 on.
 
 Invariants:
 
 - A decoder checks the length of a frame before it keeps any byte of it, so it holds at most one frame.
 - All values that a decoder returns have the types and ranges of the classes below. For anything else, it raises
   WireError, and returns nothing of that batch.
-- Arguments and payloads are arrays of any msgpack values except extensions. The modules that use them check their
-  shapes, and refuse operations and statuses that they do not know. A wrong call therefore fails alone (BAD_REQUEST),
-  and the connection remains.
+- Arguments and payloads are arrays of any msgpack values except extensions. `zephyr.protocol.calls` checks their
+  shapes, and refuses unknown operations. A wrong call therefore fails alone (BAD_REQUEST), and the connection remains.
 """
 
 from __future__ import annotations
@@ -67,48 +66,25 @@ STRING_BYTES_MAX = 512
 
 
 class Operation(enum.IntEnum):
-    """The operation of a request: (arguments) -> (payload of a reply with status OK).
-
-    A *mark* is the highest version that a replica without an entry may have had for the key (`zephyr.store.store`).
-    `unix_ms` is the replica's wall clock.
-    """
+    """The numbers of the operations. `zephyr.protocol.operations` declares their messages."""
 
     READ = 1
-    """(key,) -> (record or None, whether the replica is in sync for the slot, mark). With a version after the key, the
-    replica also promises to accept no older write of the key (`zephyr.replication.promises`)."""
     WRITE = 2
-    """(key, record) -> (applied, existed, newest_version, unix_ms)."""
     BROADCASTS = 3
-    """(sealed gossip packet,) -> (). The call id is TOLD_CALL_ID, so the sender ignores the reply."""
     RING = 4
-    """The record of the ring, if the peer has a newer one (`zephyr.membership.exchange`)."""
     PULL = 5
-    """A page of slots (`zephyr.replication.repair.transfer`)."""
     DIGEST = 6
-    """Like READ, but with the version of the record in place of the record, or empty bytes."""
     REPAIR = 7
-    """(key, record) -> (applied,). Like WRITE, but the record enters the cold end of the eviction order, and evicts
-    nothing. Promises do not count, because another owner has accepted the record."""
     DROP = 8
-    """(key, mark) -> (dropped,). Another replica has a mark above the version that this replica has."""
     KEEP = 9
-    """(target, key, record) -> (). The receiver keeps the record for the target (`zephyr.replication.repair.hints`)."""
     UPDATE = 10
-    """A change that depends on the current record (`zephyr.replication.updates`)."""
     MANY = 11
-    """((operation, arguments), ...) -> ((status, payload), ...). Several of the operations above on single keys, in one
-    frame."""
     LIST = 12
-    """A page of keys (`zephyr.replication.survey`)."""
     EXPLAIN = 13
-    """A node's entry of a key (`zephyr.replication.survey`)."""
     FETCH = 14
-    """The records of some keys (`zephyr.replication.repair.transfer`)."""
     COMPARE = 15
-    """The slots that differ between two replicas (`zephyr.replication.repair.anti_entropy`)."""
     RELAY = 16
-    """(id of a member, operation, arguments) -> that member's reply. The caller cannot reach that member
-    (`zephyr.peer.tcp`)."""
+    CLOCK = 17
 
 
 class Status(enum.IntEnum):
@@ -122,7 +98,7 @@ class Status(enum.IntEnum):
     """(version,) of the receiver's ring. That ring is newer than the caller's, or gives the slot to other nodes."""
     CLOCK_SKEW = 2
     """(unix_ms,) of the receiver's clock. The record's stamp is too far ahead of that clock. A promise of
-    `VERSION_MAX` is always refused, with the hybrid logical clock (`zephyr.replication.flush_versions`)."""
+    `VERSION_MAX` is always refused, with the hybrid logical clock (`zephyr.replication.clock_probe`)."""
     TOO_LARGE = 3
     OVERLOADED = 4
     BAD_REQUEST = 5
@@ -161,7 +137,7 @@ class Hello(Struct, array_like=True, tag=1):
             self.member = decode_member(self.member)
 
 
-class Request(Struct, array_like=True, tag=2, forbid_unknown_fields=True, gc=False):
+class Request(Struct, array_like=True, tag=2, gc=False):
     """One call."""
 
     call_id: CallId
@@ -173,7 +149,7 @@ class Request(Struct, array_like=True, tag=2, forbid_unknown_fields=True, gc=Fal
     arguments: tuple[Any, ...]
 
 
-class Reply(Struct, array_like=True, tag=3, forbid_unknown_fields=True, gc=False):
+class Reply(Struct, array_like=True, tag=3, gc=False):
     """The answer to one call."""
 
     call_id: CallId
@@ -195,14 +171,6 @@ class Goodbye(Struct, array_like=True, tag=4):
 Frame: TypeAlias = Hello | Request | Reply | Goodbye
 
 _FRAMES: dict[int, type[Frame]] = {1: Hello, 2: Request, 3: Reply, 4: Goodbye}
-
-
-def checked(value: Any, form: Any) -> Any:
-    """Return a value from a frame as the type `form`. Raises ValidationError.
-
-    Without `builtin_types`, msgspec would take a text for bytes in base64.
-    """
-    return convert(value, form, builtin_types=(bytes,))
 
 
 # --- encoding ---------------------------------------------------------------------------------------

@@ -4,9 +4,6 @@ One node's clock is not enough, because a node whose clock is ahead stamps highe
 logical clock is never below a version that it has accepted. So a flush asks all owners for their clocks, which takes
 one round trip, and uses a version above the highest.
 
-    DIGEST request   (any key that the member owns, `VERSION_MAX`): a promise that no replica can give
-    reply            CLOCK_SKEW, (the member's clock in unix ms,)
-
 A member whose process has exited holds no data, and is not asked. If another one is silent, or its clock is too far
 ahead, the flush waits `CLOCK_DRIFT_MAX_MS` and adds as much to its version: no correct clock was further ahead.
 """
@@ -15,23 +12,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from itertools import count
 from math import inf
 
-from zephyr.protocol.events import CONTROL_CALL_ID_MIN, CompleteRequest, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant, NodeId, Outcome
-from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.replication.replica import Replica
-from zephyr.ring.slots import key_slot
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_after, version_unix_ms
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
 
-CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 60)
-"""Flushes and their calls have ids from this number on."""
 WAIT_MAX_S = CLOCK_DRIFT_MAX_MS / 1000
 ASK_AGAIN_S = 0.02
 """Pause before a member that refused is asked again. It refuses while its ring record differs from this node's."""
-KEYS_TRIED_MAX = 4096
-"""Limit of the search for a key that each member owns. A member for which none is found counts as silent."""
 
 
 @dataclass
@@ -49,11 +41,11 @@ class _Round:
 class FlushVersions:
     """The flushes of this node whose versions are not final yet."""
 
-    def __init__(self, node_id: NodeId, replica: Replica, has_exited: Callable[[NodeId], bool]) -> None:
+    def __init__(self, node_id: NodeId, replica: Replica, calls: Calls, has_exited: Callable[[NodeId], bool]) -> None:
         self._id = node_id
         self._replica = replica
         self._has_exited = has_exited
-        self._ids = count(CALL_ID_MIN)
+        self._calls = calls
         self._rounds: dict[int, _Round] = {}
 
     def __len__(self) -> int:
@@ -66,18 +58,17 @@ class FlushVersions:
 
     def begin(self, request: FlushRequest, now: Instant) -> int:
         """Take a flush whose version this node has stamped, and return its request id."""
-        request_id = next(self._ids)
+        request_id = self._calls.next_id()
         self._rounds[request_id] = _Round(request, now.monotonic_s, now.monotonic_s)
         return request_id
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
         """Note a member's clock, unless it is so far ahead that the flush would remove later writes."""
+        clock_ms = clock_in(event)
         for item in self._rounds.values():
             node_id = item.calls.pop(event.call_id, None)
-            if node_id is not None and event.status == Status.CLOCK_SKEW and len(event.payload) == 1:
-                (clock_ms,) = event.payload
-                if type(clock_ms) is int and 0 <= clock_ms < now.unix_ms + CLOCK_DRIFT_MAX_MS:
-                    item.clocks_ms[node_id] = clock_ms
+            if node_id is not None and clock_ms is not None and 0 <= clock_ms < now.unix_ms + CLOCK_DRIFT_MAX_MS:
+                item.clocks_ms[node_id] = clock_ms
 
     def poll(self, now: Instant) -> tuple[dict[int, FlushRequest], list[Effect]]:
         """Return the flushes that have their final version, by id, and the effects of the others."""
@@ -113,19 +104,9 @@ class FlushVersions:
             return []
         item.ask_s = now.monotonic_s + ASK_AGAIN_S
         effects: list[Effect] = []
-        for node_id, key in self._keys_of(set(missing).difference(item.calls.values())).items():
-            call_id = next(self._ids)
-            item.calls[call_id] = node_id
-            effects.append(SendPeer(node_id, call_id, Operation.DIGEST, (key, VERSION_MAX), item.began_s + WAIT_MAX_S))
+        unasked = [node_id for node_id in missing if node_id not in item.calls.values()]
+        for node_id, question in clock_questions(self._calls, unasked, self._replica.rings()).items():
+            call = self._calls.open(node_id, question, item.began_s + WAIT_MAX_S, self.on_answered)
+            item.calls[call.call_id] = node_id
+            effects.append(call)
         return effects
-
-    def _keys_of(self, node_ids: set[NodeId]) -> dict[NodeId, bytes]:
-        """Return a key for each member, because a replica answers only for keys that it owns."""
-        keys: dict[NodeId, bytes] = {}
-        for number in range(KEYS_TRIED_MAX):
-            if len(keys) == len(node_ids):
-                break
-            key = b"%d" % number
-            for ring in self._replica.rings():
-                keys.update({owner: key for owner in ring.owners(key_slot(key)) if owner in node_ids})
-        return keys

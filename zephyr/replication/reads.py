@@ -18,270 +18,304 @@ arrives after all.
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import ClassVar
 
-from zephyr.protocol.events import Effect, SendPeer
-from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, Version
-from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.replica import Answer
-from zephyr.replication.requests import HEDGE, OK, Machine, Running, described
-from zephyr.store.record import VERSION_BYTES, record_is_valid
+from msgspec import Struct, field
+
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, Version
+from zephyr.protocol.operations import (
+    MALFORMED,
+    DropRecord,
+    Found,
+    Message,
+    ReadRecord,
+    ReadVersion,
+    Refusal,
+    RepairRecord,
+    call_of,
+)
+from zephyr.protocol.peer import Status
+from zephyr.replication.jobs import UNCONFIRMED, Job, refused
+from zephyr.replication.placement import Placement
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
 
 NO_VERSION: Version = b""
 """Version of a replica without an entry. It is lower than any other version."""
 
 
-class _Seen(NamedTuple):
-    """The answer of one replica."""
+class _Repair(Struct):
+    """The state of a read whose owners have disagreed or failed. Most reads never have one."""
 
-    version: Version
-    """Version of its value or tombstone; `NO_VERSION` without an entry."""
-    mark: Version
-    """Without an entry, the highest version that the replica may have had. `NO_VERSION` if it does not know."""
-    is_in_sync: bool
+    repairing: dict[NodeId, Version] = field(default_factory=dict)
+    """Owner that is being repaired -> the version that it receives."""
+    fetching: NodeId = ""
+    """The owner that reported a newer version, and was asked for its record."""
+    background: list[tuple[NodeId, RepairRecord | DropRecord]] = field(default_factory=list)
+    """Repairs to send when the read is decided. It does not wait for them."""
+    reason: str = ""
+    """Why the last owner did not count."""
+    unconfirmed: Refusal | None = None
+    """The answer of an owner that is not confirmed. It does not count, but is better than no answer at all."""
 
-    def is_behind(self, version: Version) -> bool:
-        """Return whether the replica lacks that version, and would accept it."""
-        return self.version < version and self.mark < version
 
+class Read(Job[ReadRequest]):
+    """A read of one key from `need` of its owners."""
 
-@dataclass(slots=True, eq=False)
-class Read(Machine):
-    """A read of one key from `need` of its `owners`, in the given order.
-
-    `calls` decides how the read continues after each answer, in whatever order the answers arrive. `proceed` sends
-    these calls, and reads this node's own replica.
-    """
-
-    owners: tuple[NodeId, ...]
-    need: int
     promised: Version = NO_VERSION
     """Version of an update. All replicas that answer promise to accept no older write."""
     best: bytes = b""
-    """The newest record received."""
-    answered: int = 0
-    """Number of replicas in sync that have the version of the answer or a newer one."""
-    asked: int = 0
-    """Number of owners asked. They are the first ones."""
-    waiting: int = 0
-    """Number of replies in flight, both to questions and to repairs."""
-    outcome: Outcome | None = None
-    background: list[tuple[NodeId, Operation, bytes]] = field(default_factory=list)
-    """Repairs to send after the read is decided, with the record or mark of each. The read does not wait for them."""
-    _seen: dict[NodeId, _Seen] = field(default_factory=dict)
-    _repairing: dict[NodeId, Version] = field(default_factory=dict)
-    """Owner that is being repaired -> the version that it receives."""
-    _record_source: NodeId = ""
+    """The newest record received. It may be a tombstone."""
+    mark: Version = NO_VERSION
+    """The highest mark of a replica in sync."""
+    _order: tuple[NodeId, ...] = ()
+    _asked: int = 0
+    """Number of owners asked. They are the first ones of `_order`."""
+    _answered: int = 0
+    """Number of replicas in sync that have answered, and are not being repaired."""
+    _extra: int = 0
+    """Number of owners to ask beyond `need`, because another one is slow or is being repaired."""
+    _source: NodeId = ""
     """The owner that was asked for the full record."""
-    _fetching: NodeId = ""
-    """The owner that reported a newer version, and was asked for its record."""
-    _hedges: int = 0
-    """Number of owners asked beyond `need`, because another one is slow or is being repaired."""
-    _reason: str = ""
-    _unconfirmed: tuple[bytes | None, ...] = ()
-    """The answer of an owner that is not confirmed."""
+    _seen: dict[NodeId, Found] = field(default_factory=dict)
+    _version: Version = NO_VERSION
+    """The version in the last answer. Without `_repair`, all answers had it."""
+    _asked_s: float = 0.0
+    _repair: _Repair | None = None
 
-    # --- decisions ------------------------------------------------------------------------------------
+    waits_for_new_members: ClassVar[bool] = False
 
-    def calls(self) -> list[tuple[NodeId, Operation]]:
-        """Return the calls to send now: questions to owners, or repairs of owners that answered.
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Refuse a read with too few reachable owners."""
+        self.need = placement.read_need(self.request.quorum)
+        return self.context.refusal(placement, self.need, is_write=False)
 
-        If there are none, the read waits for answers, or `outcome` is known.
-        """
-        calls: list[tuple[NodeId, Operation]] = []
-        if self.outcome is not None:
-            return calls
-        wanted = self.need + self._hedges if self.answered < self.need else 0
-        while self.answered + self.waiting < wanted and self.asked < len(self.owners):
-            node_id = self.owners[self.asked]
-            self.asked += 1
-            self.waiting += 1
-            calls.append((node_id, Operation.DIGEST if self._record_source else Operation.READ))
-            self._record_source = self._record_source or node_id
-        if self.answered < self.need:
-            if not self.waiting:
-                self.outcome = self._failed()
-        elif not self._fetching:
-            if holder := self._holder_of_newest():
-                self.answered -= self._seen.pop(holder).is_in_sync
-                self.waiting += 1
-                self._record_source = self._fetching = holder
-                calls.append((holder, Operation.READ))
-            elif not calls:
-                return self._repairs()
-        return calls
+    def begin(self, now: Instant) -> None:
+        """Ask the preferred owners."""
+        if self._asked:  # Answers by an earlier ring do not count.
+            self.best = self.mark = self._version = NO_VERSION
+            self._asked = self._answered = self._extra = 0
+            self._source, self._seen, self._repair = "", {}, None
+        self._order = self.context.routes.read_order(self.placement, now)
+        self.advance(now)
+
+    def advance(self, now: Instant) -> None:
+        """Ask and repair, until the read waits for answers or is decided."""
+        while True:
+            if self._answered >= self.need:
+                version = self._version
+                is_agreed = self._repair is None and (not version or (self.best and self.mark <= version))
+                if is_agreed or self._reconcile(now):
+                    record = self.best if self.best and not record_is_tombstone(self.best) else None
+                    self.end(Outcome(None, "", record, b"", False, self._answered, self._asked), now)
+                    return
+                if self._repair_state().fetching and self._answered >= self.need:
+                    break
+            elif self._answered + len(self.waiting) < self.need + self._extra and self._asked < len(self._order):
+                self._asked += 1
+                self._read(self._order[self._asked - 1], now)
+            elif self.waiting:
+                break
+            else:
+                self.conclude(self._failed(), now)
+                return
+        if self.due_s > self.deadline_s:
+            self._asked_s = now.monotonic_s
+            self.wake_at(now.monotonic_s + self.context.routes.latencies.hedge_delay_s(self.waiting))
+
+    def _read(self, node_id: NodeId, now: Instant) -> None:
+        """Ask an owner for the record, or only for its version if another owner sends the record."""
+        context, key = self.context, self.request.key
+        question = (ReadVersion if self._source else ReadRecord)(key, self.promised)
+        self._source = self._source or node_id
+        if node_id == context.id:
+            self.take(node_id, context.replica.serve_read(question, context.replica.version, now), now)
+        else:
+            self.ask(node_id, call_of(question), len(key), now)
+
+    # --- answers --------------------------------------------------------------------------------------
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record an owner's answer to a question or a repair."""
+        if type(reply) is not Found:
+            self._take_other(node_id, reply)
+            return
+        if self.state == "tail":
+            if _is_behind(reply, self.best[:VERSION_BYTES]):
+                self._send_repair(node_id, RepairRecord(self.request.key, self.best), now)
+            return
+        entry = reply.entry or b""
+        version, is_record = entry[:VERSION_BYTES], len(entry) not in (0, VERSION_BYTES)
+        if is_record and not record_is_valid(entry):
+            self._take_failure(node_id, MALFORMED.describe(node_id))
+            return
+        if version != self._version:
+            if version and not self.context.clock.observe(version, now.unix_ms):
+                self._take_failure(node_id, f"the value at {node_id} is from a clock that is far ahead")
+                return
+            if self._seen:
+                self._repair_state()
+            self._version = version
+        if is_record and version > self.best[:VERSION_BYTES]:
+            self.best = entry
+        self._count(node_id, reply)
+
+    def _count(self, node_id: NodeId, reply: Found) -> None:
+        """Count an owner, unless it is still catching up and may lack records of the others."""
+        self._seen[node_id] = reply
+        if self._repair is not None and node_id == self._repair.fetching:
+            self._repair.fetching = ""
+        if reply.is_in_sync:
+            self._answered += 1
+            if reply.mark > self.mark:  # noqa: PLR1730  # `max` takes three times as long
+                self.mark = reply.mark
+        else:
+            self._repair_state().reason = f"{node_id} is still catching up"
+            self.waits().has_unready_owner = True
+            if node_id == self._source and not reply.entry:
+                self._source = ""
+
+    def _take_other(self, node_id: NodeId, reply: Message | Refusal) -> None:
+        repair = self._repair_state()
+        if not isinstance(reply, Refusal):
+            # The owner now has its repair or a newer record, or has no room for it, which is an eviction.
+            self._count(node_id, Found(repair.repairing.pop(node_id), is_in_sync=True, mark=NO_VERSION))
+        elif reply.status == Status.UNCONFIRMED and _has_record_or_none(reply):
+            repair.unconfirmed = reply
+            self._take_failure(node_id, f"{node_id} is not confirmed as an owner of the key")
+        else:
+            self._take_failure(node_id, reply.describe(node_id))
+
+    def _take_failure(self, node_id: NodeId, reason: str) -> None:
+        repair = self._repair_state()
+        repair.reason = reason
+        repair.repairing.pop(node_id, None)
+        self._seen.pop(node_id, None)
+        if node_id == repair.fetching:
+            repair.fetching = ""
+        if node_id == self._source:
+            self._source = ""
+
+    # --- read repair ----------------------------------------------------------------------------------
+
+    def _repair_state(self) -> _Repair:
+        if self._repair is None:
+            self._repair = _Repair()
+        return self._repair
+
+    def _reconcile(self, now: Instant) -> bool:
+        """Take the next step towards a quorum with the newest record. Return whether there is one already."""
+        repair, seen = self._repair_state(), self._seen
+        if repair.fetching:
+            return False
+        if holder := self._holder_of_newest():
+            self._answered -= seen.pop(holder).is_in_sync
+            self._source, repair.fetching = "", holder
+            self._read(holder, now)
+            return False
+        if self.best[:VERSION_BYTES] < self.mark:
+            holders = [node_id for node_id, found in seen.items() if found.entry or node_id in repair.repairing]
+            repair.background = [(node_id, DropRecord(self.request.key, self.mark)) for node_id in holders]
+            self.best = b""
+        elif self._repair_owners(repair, now):
+            return False
+        for node_id, request in repair.background:
+            self._send_repair(node_id, request, now)
+        return True
 
     def _holder_of_newest(self) -> NodeId:
         """Return the owner with the newest version, if its record has not arrived; else an empty string."""
-        newest, holder = self.best[:VERSION_BYTES], ""
-        for node_id, item in self._seen.items():
-            if item.version > newest:
-                newest, holder = item.version, node_id
-        return holder
+        holder = max(self._seen, key=lambda node_id: _version_in(self._seen[node_id]))
+        return holder if _version_in(self._seen[holder]) > self.best[:VERSION_BYTES] else ""
 
-    def _repairs(self) -> list[tuple[NodeId, Operation]]:
-        """Return the owners that must receive `best` now, so that enough of them have it. Without any, decide the read.
+    def _repair_owners(self, repair: _Repair, now: Instant) -> bool:
+        """Send `best` to the owners that lack it. Return whether the quorum depends on any of them.
 
         An owner does not count while it is being repaired. The read also asks the next owner, because the repair may
         never arrive.
         """
-        newest, seen = self.best[:VERSION_BYTES], self._seen
-        floor = max([item.mark for item in seen.values() if item.is_in_sync])
-        if newest < floor:
-            holders = [node_id for node_id, item in seen.items() if item.version or node_id in self._repairing]
-            self.background = [(node_id, Operation.DROP, floor) for node_id in holders]
-            self.best = newest = NO_VERSION
-        behind = [id_ for id_, item in seen.items() if item.is_behind(newest) and id_ not in self._repairing]
-        awaited = [node_id for node_id in behind if self.need > 1 and seen[node_id].is_in_sync]
+        context, newest, seen = self.context, self.best[:VERSION_BYTES], self._seen
+        request = RepairRecord(self.request.key, self.best)
+        behind = [owner for owner, found in seen.items() if _is_behind(found, newest) and owner not in repair.repairing]
+        awaited = [owner for owner in behind if self.need > 1 and seen[owner].is_in_sync]
         if behind:
-            others = (*self.owners[self.asked :], *[node_id for node_id in behind if node_id not in awaited])
-            self.background = [(node_id, Operation.REPAIR, self.best) for node_id in others]
-            self._repairing |= dict.fromkeys(awaited, newest)
-            self.waiting += len(awaited)
-            self.answered -= len(awaited)
-        if awaited:
-            self._hedges = 1
+            others = (*self._order[self._asked :], *[owner for owner in behind if owner not in awaited])
+            repair.background = [(owner, request) for owner in others]
+        for owner in awaited:
+            repair.repairing[owner], self._extra = newest, 1
+            self._answered -= 1
+            context.repaired_count += 1
+            if owner == context.id:
+                self.take(owner, context.replica.serve_repair(request, context.replica.version, now), now)
+            else:
+                self.ask(owner, call_of(request), len(request.key) + len(request.record), now)
+        return bool(awaited)
+
+    def _send_repair(self, node_id: NodeId, request: RepairRecord | DropRecord, now: Instant) -> None:
+        """Send a repair or a drop without waiting for the answer."""
+        context, replica = self.context, self.context.replica
+        if node_id in context.routes.unreachable:
+            return
+        context.repaired_count += 1
+        if node_id != context.id:
+            deadline_s = now.monotonic_s + context.settings.request_timeout
+            context.requests.emit(context.calls.open(node_id, request, deadline_s))
+        elif isinstance(request, RepairRecord):
+            replica.serve_repair(request, replica.version, now)
         else:
-            self.outcome = Outcome(record=self.best or None, answered=self.answered, asked=self.asked)
-        return [(node_id, Operation.REPAIR) for node_id in awaited]
+            replica.serve_drop(request, replica.version, now)
+
+    # --- slow and missing owners ----------------------------------------------------------------------
+
+    def wake(self, now: Instant) -> None:
+        """Ask one more owner if one is slow, within the budget of hedged reads."""
+        if self.state != "asking" or now.monotonic_s >= self.deadline_s:
+            super().wake(now)
+            return
+        latencies = self.context.routes.latencies
+        self.wake_at(self.deadline_s)
+        for node_id in self.waiting:
+            latencies.waited(node_id, now.monotonic_s - self._asked_s)
+        if not self._extra and self._asked < len(self._order) and latencies.spend():
+            self._extra = 1
+            if self._source not in self._seen:
+                self._source = ""  # The owner of the full record may be the slow one.
+            self.advance(now)
 
     def _failed(self) -> Outcome:
         """Return the outcome of a read that has no more owners to ask."""
-        if self.need == 1 and self._unconfirmed:
-            return Outcome(record=self._unconfirmed[0], asked=self.asked, is_unconfirmed=True)
-        detail = f"{self.answered} of the {self.need} replicas needed answered; {self._reason}"
-        return Outcome(Failure.UNAVAILABLE, detail, answered=self.answered, asked=self.asked)
+        repair = self._repair_state()
+        if self.need == 1 and repair.unconfirmed is not None:
+            return self.unconfirmed(repair.unconfirmed.detail(bytes))
+        detail = f"{self._answered} of the {self.need} replicas needed answered; {repair.reason}"
+        return Outcome(Failure.UNAVAILABLE, detail, answered=self._answered, asked=self._asked)
+
+    def unconfirmed(self, record: bytes | None) -> Outcome:
+        """Answer only a client that asks for one replica. A quorum of which one owner is left does not count."""
+        settings = self.context.settings
+        wanted = settings.quorum(self.request.quorum or settings.read_quorum, self.context.replica.ring.replicas)
+        if wanted != 1 or self.promised:
+            return refused(UNCONFIRMED)
+        live = record if record and not record_is_tombstone(record) else None
+        return Outcome(record=live, asked=self._asked or 1, is_unconfirmed=True)
 
     def timed_out(self) -> Outcome:
-        """Return the outcome of a read after its deadline."""
-        detail = f"{self.answered} of the {self.need} replicas needed answered in time"
-        return Outcome(Failure.UNKNOWN, detail, answered=self.answered, asked=self.asked)
+        """Say how many replicas answered."""
+        detail = f"{self._answered} of the {self.need} replicas needed answered in time"
+        return Outcome(Failure.UNKNOWN, detail, answered=self._answered, asked=self._asked)
 
-    @property
-    def is_choice_left(self) -> bool:
-        """Whether the read may still ask one more owner because of a slow one."""
-        return self.outcome is None and not self._hedges and self.asked < len(self.owners)
-
-    def hedge(self) -> None:
-        """Let `calls` return one more owner, because one is slow. Requires `is_choice_left`."""
-        self._hedges = 1
-        if self._record_source not in self._seen:
-            self._record_source = ""  # The owner of the full record may be the slow one.
-
-    # --- answers --------------------------------------------------------------------------------------
-
-    def on_found(self, node_id: NodeId, found: bytes, mark: Version = NO_VERSION, *, is_in_sync: bool = True) -> None:
-        """Handle an owner's record, or only its version. Both are empty without an entry, and then there is a mark.
-
-        An owner that is not in sync may lack records of the others, so its answer does not count towards the quorum.
-        """
-        version = found[:VERSION_BYTES]
-        if len(found) > VERSION_BYTES and version > self.best[:VERSION_BYTES]:
-            self.best = found
-        self._seen[node_id] = _Seen(version, mark, is_in_sync)
-        self.waiting -= 1
-        if node_id == self._fetching:
-            self._fetching = ""
-        if is_in_sync:
-            self.answered += 1
-        else:
-            self._reason = f"{node_id} is still catching up"
-            if node_id == self._record_source and not version:
-                self._record_source = ""
-
-    def on_repaired(self, node_id: NodeId) -> None:
-        """Count an owner that now has its repair or a newer record, or has no room for it, which is an eviction."""
-        self.on_found(node_id, self._repairing.pop(node_id))
-
-    def on_failure(self, node_id: NodeId, reason: str) -> None:
-        """Handle an owner without an answer. `calls` returns another owner, if there is one."""
-        self.waiting -= 1
-        self._reason = reason
-        self._seen.pop(node_id, None)
-        self._repairing.pop(node_id, None)
-        if node_id == self._fetching:
-            self._fetching = ""
-        if node_id == self._record_source:
-            self._record_source = ""
-
-    # --- calls to replicas ----------------------------------------------------------------------------
-
-    def proceed(self, running: Running, now: Instant) -> tuple[list[Effect], Outcome | None]:
-        """Ask and repair, until the read waits for answers or is decided."""
-        effects: list[Effect] = []
-        shared, key = running.shared, running.request.key
-        question = (key, self.promised) if self.promised else (key,)
-        hedge_delay_s = 0.0
-        while calls := self.calls():
-            for node_id, operation in calls:
-                is_repair = operation is Operation.REPAIR
-                shared.repaired_count += is_repair
-                arguments = (key, self.best) if is_repair else question
-                if node_id == shared.id:
-                    answer = shared.replica.serve(operation, arguments, shared.replica.version, now)
-                    self.take_answer(running, node_id, answer, now)
-                else:
-                    effects.append(shared.requests.call(running, node_id, operation, arguments, now))
-                    hedge_delay_s = max(hedge_delay_s, shared.routes.latencies.hedge_delay_s(node_id))
-        if hedge_delay_s and self.is_choice_left:
-            shared.requests.set_timer(running, HEDGE, now.monotonic_s + hedge_delay_s)
-        for node_id, operation, argument in self.background if self.outcome is not None else ():
-            effects += _send_repair(running, node_id, operation, argument, now)
-        return effects, self.outcome
-
-    def take_answer(self, running: Running, node_id: NodeId, answer: Answer, now: Instant) -> list[Effect]:
-        """Handle the answer of an owner to a question or a repair."""
-        status, payload = answer
-        if status == OK and node_id in self._repairing:
-            self.on_repaired(node_id)
-        elif status == OK and _is_read(payload):
-            found, is_in_sync, mark = payload[0] or b"", payload[1], payload[2]
-            if running.state == "tail":
-                is_behind = _Seen(found[:VERSION_BYTES], mark, is_in_sync).is_behind(self.best[:VERSION_BYTES])
-                return _send_repair(running, node_id, Operation.REPAIR, self.best, now) if is_behind else []
-            if found and not running.shared.replica.clock.observe(found[:VERSION_BYTES], now.unix_ms):
-                self.on_failure(node_id, f"the value at {node_id} is from a clock that is far ahead")
-            else:
-                running.has_unready_owner = running.has_unready_owner or not is_in_sync
-                self.on_found(node_id, found, mark, is_in_sync=is_in_sync)
-        elif status == Status.UNCONFIRMED and len(payload) == 1 and _is_record(payload[0]):
-            # This answer does not count, but is better than no answer at all.
-            self._unconfirmed = payload
-            self.on_failure(node_id, f"{node_id} is not confirmed as an owner of the key")
-        else:
-            self.on_failure(node_id, described(node_id, status, payload))
-        return []
+    def held_bytes(self) -> int:
+        """Count the record with which a slow owner may be repaired."""
+        return len(self.best)
 
 
-def _send_repair(
-    running: Running, node_id: NodeId, operation: Operation, argument: bytes, now: Instant
-) -> list[Effect]:
-    """Send a replica a repair or a drop, without a request that waits for the answer."""
-    shared, arguments = running.shared, (running.request.key, argument)
-    if node_id in shared.routes.unreachable:
-        return []
-    shared.repaired_count += 1
-    if node_id == shared.id:
-        shared.replica.serve(operation, arguments, shared.replica.version, now)
-        return []
-    deadline_s = now.monotonic_s + shared.settings.request_timeout
-    return [SendPeer(node_id, shared.requests.next_id(), operation, arguments, deadline_s)]
+def _version_in(found: Found) -> Version:
+    return (found.entry or NO_VERSION)[:VERSION_BYTES]
 
 
-def _is_read(payload: tuple[Any, ...]) -> bool:
-    """Return whether the payload of a read has the form (record or version or None, is_in_sync, mark)."""
-    if len(payload) != 3:
-        return False
-    found, is_in_sync, mark = payload
-    return (_is_version(found) or _is_record(found)) and type(is_in_sync) is bool and _is_version(mark)
+def _is_behind(found: Found, version: Version) -> bool:
+    """Return whether a replica lacks that version, and would accept it."""
+    return _version_in(found) < version and found.mark < version
 
 
-def _is_record(found: Any) -> bool:
-    """Return whether a value from a peer is a record, or None because there is none."""
-    return found is None or (type(found) is bytes and record_is_valid(found))
-
-
-def _is_version(found: Any) -> bool:
-    """Return whether a value from a peer is a version, or empty because there is none."""
-    return type(found) is bytes and len(found) in (0, VERSION_BYTES)
+def _has_record_or_none(refusal: Refusal) -> bool:
+    return refusal.payload[:1] == (None,) or record_is_valid(refusal.detail(bytes) or b"")

@@ -18,15 +18,30 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from math import inf
-from typing import Any, TypeAlias
 
-from zephyr.config import KEY_BYTES_MAX, Settings
-from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
+from zephyr.config import Settings
+from zephyr.protocol.calls import Calls, Services
 from zephyr.protocol.model import NO_RING, Applied, Instant, NodeId, RingVersion, Version
-from zephyr.protocol.peer import Key, Operation, Status, checked
+from zephyr.protocol.operations import (
+    ClockReading,
+    Done,
+    DropRecord,
+    Found,
+    KeepHint,
+    ReadClock,
+    ReadRecord,
+    ReadVersion,
+    Refusal,
+    Repaired,
+    RepairRecord,
+    WriteRecord,
+    Written,
+    bad_request,
+)
+from zephyr.protocol.peer import Status
 from zephyr.replication.promises import Promises
 from zephyr.replication.repair.hints import Hints
-from zephyr.ring.ring import Owners, Ring
+from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import (
@@ -35,16 +50,8 @@ from zephyr.store.record import (
     HybridLogicalClock,
     record_is_tombstone,
     record_is_valid,
-    record_version,
 )
 from zephyr.store.store import Store
-
-Answer: TypeAlias = tuple[int, tuple[Any, ...]]
-"""(status, payload)."""
-
-# These are plain numbers, because a comparison with a member of an enumeration costs half as much as a whole read.
-_READ, _WRITE, _DIGEST, _REPAIR = map(int, (Operation.READ, Operation.WRITE, Operation.DIGEST, Operation.REPAIR))
-_MANY, _OK = int(Operation.MANY), int(Status.OK)
 
 
 class Replica:
@@ -57,6 +64,8 @@ class Replica:
         store: Store,
         clock: HybridLogicalClock,
         is_in_sync: Callable[[int], bool],
+        *,
+        calls: Calls,
     ) -> None:
         """Create the replica. `is_in_sync` returns whether this node holds all that it should of a slot."""
         self.store = store
@@ -65,7 +74,7 @@ class Replica:
         self.second: AnyRing | None = None
         """While the ring changes, the other ring whose owners must receive each write, too. Otherwise None."""
         self.is_in_sync = is_in_sync
-        self.hints = Hints(settings, self.repair, store.lend)
+        self.hints = Hints(settings, calls, self.repair, store.lend)
         self._promises = Promises()
         self.version = NO_RING
         """Version of the ring in use."""
@@ -81,10 +90,21 @@ class Replica:
         """Number of requests from peers that were refused, because the peer has another ring."""
         self.unconfirmed_count = 0
         """Number of requests for this node's slots while its ring was not confirmed."""
-        self._settings = settings
         self._id = settings.id
 
     # --- this node's own ------------------------------------------------------------------------------
+
+    def is_current(self, slot: int, now: Instant) -> bool:
+        """Return whether this node's records of a slot that it owns count: it is confirmed, and has copied them."""
+        return now.monotonic_s < self.confirmed_until_s and self.is_in_sync(slot)
+
+    def get(self, slot: int, key: bytes, now: Instant) -> bytes | None:
+        """Return the live value of a key, and count it as used."""
+        return self.store.get(slot, key, self.clock.now_unix_ms(now.unix_ms))
+
+    def peek(self, slot: int, key: bytes, now: Instant) -> bytes | None:
+        """Return the record of a key for an answer that is marked as unconfirmed."""
+        return self.store.peek(slot, key, self.clock.now_unix_ms(now.unix_ms))
 
     def write(self, slot: int, key: bytes, record: bytes, now: Instant) -> Applied:
         """Apply a record if it is newer than the version that stands for the key, and than any promise."""
@@ -109,30 +129,9 @@ class Replica:
             return b""
         return promised
 
-    # --- for peers ------------------------------------------------------------------------------------
+    # --- ownership ------------------------------------------------------------------------------------
 
-    def serve(self, operation: int, arguments: tuple[Any, ...], version: RingVersion, now: Instant) -> Answer:
-        """Carry out an operation for a coordinating peer. `version` is that of the peer's ring."""
-        if operation == _MANY:
-            return self._serve_many(arguments, version, now)
-        key = arguments[0] if arguments else None
-        if type(key) is not bytes or not 0 < len(key) <= KEY_BYTES_MAX:
-            return Status.BAD_REQUEST, ("no key",)
-        slot = key_slot(key)
-        objection = self.objection(slot, version, now)
-        if objection is not None:
-            if objection[0] == Status.UNCONFIRMED and operation == _READ:
-                return Status.UNCONFIRMED, (self.store.peek(slot, key, self.clock.now_unix_ms(now.unix_ms)),)
-            return objection
-        if operation in (_WRITE, _REPAIR):
-            return self._serve_write(operation, slot, key, arguments, now)
-        if operation in (_READ, _DIGEST):
-            return self._serve_read(operation, slot, key, arguments, now)
-        if operation == Operation.DROP:
-            return self._serve_drop(slot, key, arguments, now)
-        return Status.BAD_REQUEST, (f"unknown operation {operation}",)
-
-    def objection(self, slot: int, version: RingVersion, now: Instant) -> Answer | None:
+    def objection(self, slot: int, version: RingVersion, now: Instant) -> Refusal | None:
         """Return the reason why this node does not answer for a slot, or None.
 
         `version` is that of the caller's ring.
@@ -141,7 +140,7 @@ class Replica:
             return self.other_ring(version)
         if now.monotonic_s >= self.confirmed_until_s:
             self.unconfirmed_count += 1
-            return Status.UNCONFIRMED, ()
+            return Refusal(Status.UNCONFIRMED)
         return None
 
     def owns(self, slot: int) -> bool:
@@ -156,96 +155,87 @@ class Replica:
         """Return the members of `rings`."""
         return sorted({member.id for ring in self.rings() for member in ring.members})
 
-    def read_need(self, text: str, owners: Owners) -> int:
-        """Return how many of a slot's owners must answer a read. `text` is that of `Settings.quorum`.
-
-        A write may have reached owners that have died since. So a quorum counts them too, if enough others are left.
-        """
-        count = len(owners)
-        if text != "quorum":
-            return self._settings.quorum(text, count)
-        need = self.ring.owners_per_slot // 2 + 1
-        return need if need < count else count  # noqa: FURB136  # `min` is slow
-
-    def other_ring(self, version: RingVersion) -> Answer:
+    def other_ring(self, version: RingVersion) -> Refusal:
         """Return the answer to a caller with another ring. `version` is that of the caller's ring."""
         self.other_ring_count += 1
         self.is_behind = self.is_behind or version > self.version
-        return Status.OTHER_RING, (self.version,)
+        return Refusal(Status.OTHER_RING, (self.version,))
 
-    def _serve_read(self, operation: int, slot: int, key: bytes, arguments: tuple[Any, ...], now: Instant) -> Answer:
-        if len(arguments) != 1:
-            version = arguments[1]
-            if len(arguments) != 2 or type(version) is not bytes or len(version) != VERSION_BYTES:
-                return Status.BAD_REQUEST, ("not a version",)
-            if version == VERSION_MAX:  # A flush asks for the clock (`zephyr.replication.flush_versions`).
-                return Status.CLOCK_SKEW, (self.clock.now_unix_ms(now.unix_ms),)
-            if not self.clock.observe(version, now.unix_ms):
-                return Status.CLOCK_SKEW, (now.unix_ms,)
-            self._promised(key, now)
-            self._promises.add(key, version)
-        is_read = operation == _READ
-        found, mark = self.store.standing(slot, key, self.clock.now_unix_ms(now.unix_ms), is_use=is_read)
-        if not is_read:
-            found = b"" if found is None else found[:VERSION_BYTES]
-        return _OK, (found, self.is_in_sync(slot), mark)
+    # --- operations; `version` is that of the caller's ring -------------------------------------------
 
-    def _serve_write(self, operation: int, slot: int, key: bytes, arguments: tuple[Any, ...], now: Instant) -> Answer:
-        record = arguments[1] if len(arguments) == 2 else None
-        if type(record) is not bytes or not record_is_valid(record):
-            return Status.BAD_REQUEST, ("not a record",)
-        if not self.clock.observe(record_version(record), now.unix_ms):
-            self.refused_stamp_count += 1
-            return Status.CLOCK_SKEW, (now.unix_ms,)
-        if operation == _REPAIR:
-            return _OK, (self.repair(key, record, now),)
-        applied = self.write(slot, key, record, now)
+    def offer(self, services: Services) -> None:
+        """Register the operations below."""
+        services.add(ReadRecord, self.serve_read)
+        services.add(ReadVersion, self.serve_read)
+        services.add(WriteRecord, self.serve_write)
+        services.add(RepairRecord, self.serve_repair)
+        services.add(DropRecord, self.serve_drop)
+        services.add(KeepHint, self.serve_keep)
+        services.add(ReadClock, lambda _request, _version, now: ClockReading(self.clock.now_unix_ms(now.unix_ms)))
+
+    def serve_read(self, request: ReadRecord, version: RingVersion, now: Instant) -> Found | Refusal:
+        """Return the record of a key, or only its version."""
+        key, wants_record = request.key, type(request) is ReadRecord
+        slot = key_slot(key)
+        refusal = self.objection(slot, version, now)
+        if refusal is None and request.promised:
+            refusal = self._promise(key, request.promised, now)
+        if refusal is not None:
+            has_record = wants_record and refusal.status == Status.UNCONFIRMED
+            return Refusal(refusal.status, (self.peek(slot, key, now),)) if has_record else refusal
+        entry, mark = self.store.standing(slot, key, self.clock.now_unix_ms(now.unix_ms), is_use=wants_record)
+        if not wants_record:
+            entry = b"" if entry is None else entry[:VERSION_BYTES]
+        return Found(entry, self.is_in_sync(slot), mark)
+
+    def _promise(self, key: bytes, version: Version, now: Instant) -> Refusal | None:
+        if len(version) != VERSION_BYTES:
+            return bad_request("not a version")
+        if not self.clock.observe(version, now.unix_ms):
+            is_probe = version == VERSION_MAX  # `zephyr.replication.clock_probe`
+            return Refusal(Status.CLOCK_SKEW, (self.clock.now_unix_ms(now.unix_ms) if is_probe else now.unix_ms,))
+        self._promised(key, now)
+        self._promises.add(key, version)
+        return None
+
+    def serve_write(self, request: WriteRecord, version: RingVersion, now: Instant) -> Written | Refusal:
+        """Apply a client's write."""
+        slot = key_slot(request.key)
+        refusal = self.objection(slot, version, now) or self._check(request.record, now)
+        if refusal is not None:
+            return refusal
+        applied = self.write(slot, request.key, request.record, now)
         if applied.too_large:
-            return Status.TOO_LARGE, ()
-        return _OK, (applied.applied, applied.existed, applied.newest, now.unix_ms)
+            return Refusal(Status.TOO_LARGE)
+        return Written(applied.applied, applied.existed, applied.newest, now.unix_ms)
 
-    def _serve_drop(self, slot: int, key: bytes, arguments: tuple[Any, ...], now: Instant) -> Answer:
-        match arguments:
-            case (_, bytes(mark)) if len(mark) == VERSION_BYTES and self.clock.observe(mark, now.unix_ms):
-                return _OK, (self.store.drop_outdated(slot, key, mark),)
-            case _:
-                return Status.BAD_REQUEST, ("not a mark",)
+    def serve_repair(self, request: RepairRecord, version: RingVersion, now: Instant) -> Repaired | Refusal:
+        """Apply a copy from read repair or hinted handoff."""
+        refusal = self.objection(key_slot(request.key), version, now) or self._check(request.record, now)
+        return refusal or Repaired(self.repair(request.key, request.record, now))
 
-    def serve_keep(self, arguments: tuple[Any, ...], now: Instant) -> Answer:
-        """Keep a record for a member that missed it. Raises `ValidationError` for malformed arguments."""
-        target, key, record = checked(arguments, tuple[NodeId, Key, bytes])
+    def serve_drop(self, request: DropRecord, version: RingVersion, now: Instant) -> Repaired | Refusal:
+        """Drop a record that another replica knows to be outdated."""
+        slot = key_slot(request.key)
+        refusal = self.objection(slot, version, now)
+        if refusal is None and not self.clock.observe(request.mark, now.unix_ms):
+            return bad_request("not a mark")
+        return refusal or Repaired(self.store.drop_outdated(slot, request.key, request.mark))
+
+    def serve_keep(self, request: KeepHint, _version: RingVersion, now: Instant) -> Done | Refusal:
+        """Keep a record for a member that missed it."""
+        if request.target == self._id or request.target not in self.member_ids():
+            return bad_request("no other member of the ring")
+        refusal = self._check(request.record, now)
+        if refusal is None and not self.hints.keep(request.target, request.key, request.record, now.monotonic_s):
+            return Refusal(Status.OVERLOADED)
+        return refusal or Done()
+
+    def _check(self, record: bytes, now: Instant) -> Refusal | None:
+        """Refuse a record that is malformed, or whose version is too far ahead of this node's clock."""
         if not record_is_valid(record):
-            return Status.BAD_REQUEST, ("not a record",)
-        if target == self._id or target not in self.member_ids():
-            return Status.BAD_REQUEST, ("no other member of the ring",)
-        if not self.clock.observe(record_version(record), now.unix_ms):
+            return bad_request("not a record")
+        if not self.clock.observe(record[:VERSION_BYTES], now.unix_ms):
             self.refused_stamp_count += 1
-            return Status.CLOCK_SKEW, (now.unix_ms,)
-        return (Status.OK, ()) if self.hints.keep(target, key, record, now.monotonic_s) else (Status.OVERLOADED, ())
-
-    def _serve_many(self, calls: tuple[Any, ...], version: RingVersion, now: Instant) -> Answer:
-        if not 0 < len(calls) <= BATCH_CALLS_MAX:
-            return Status.BAD_REQUEST, (f"1 to {BATCH_CALLS_MAX} calls",)
-        answers: list[Answer] = []
-        size_bytes = 0
-        for call in calls:
-            if is_pair(call) and call[0] != _MANY:
-                answer = self.serve(call[0], call[1], version, now)
-            else:
-                answer = Status.BAD_REQUEST, ("an operation and its arguments",)
-            record = answer[1][0] if answer[1] else None
-            if type(record) is bytes:
-                size_bytes += len(record)
-                if answers and size_bytes > BATCH_BYTES_MAX:
-                    size_bytes -= len(record)
-                    answer = Status.ALONE, ()
-            answers.append((int(answer[0]), answer[1]))
-        return _OK, tuple(answers)
-
-
-def is_pair(value: Any) -> bool:
-    """Return whether a value from a peer is (number, tuple), like the calls and answers in a frame.
-
-    A match statement takes 1 us longer.
-    """
-    return type(value) is tuple and len(value) == 2 and type(value[0]) is int and type(value[1]) is tuple
+            return Refusal(Status.CLOCK_SKEW, (now.unix_ms,))
+        return None

@@ -12,11 +12,12 @@ Source: Dean and Barroso, "The Tail at Scale" (2013), on hedged requests.
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from math import inf
 
 from zephyr.protocol.model import ClusterView, Instant, NodeId
+from zephyr.replication.placement import Placement, Placements
 
 PHI_SUSPICIOUS = 1.0
 """Replicas with at least this phi are asked after the others. One in ten such silences is a death."""
@@ -96,9 +97,14 @@ class Latencies:
         """Return a peer's latency in steps of `STEP_S`. Unknown peers have rank 0, so that reads measure them."""
         return int(self._peers.get(node_id, _UNKNOWN).average_s / STEP_S)
 
-    def hedge_delay_s(self, node_id: NodeId) -> float:
-        """Return the time to wait for this peer before a read asks another one, too."""
-        return self._peers.get(node_id, _UNKNOWN).hedge_delay_s
+    def hedge_delay_s(self, node_ids: Iterable[NodeId]) -> float:
+        """Return the time to wait for these peers before a read asks another one, too."""
+        longest_s = 0.0
+        for node_id in node_ids:
+            delay_s = self._peers.get(node_id, _UNKNOWN).hedge_delay_s
+            if delay_s > longest_s:  # noqa: PLR1730  # `max` takes three times as long
+                longest_s = delay_s
+        return longest_s
 
     def earn(self) -> None:
         """Add the share of one new read to the budget."""
@@ -117,8 +123,9 @@ class Latencies:
 class Routes:
     """The members that this node can reach, and their order for reads."""
 
-    def __init__(self, node_id: NodeId, phi: Callable[[NodeId, Instant], float]) -> None:
+    def __init__(self, node_id: NodeId, placements: Placements, phi: Callable[[NodeId, Instant], float]) -> None:
         """Start without members. `phi` returns the suspicion level of a member's silence (`zephyr.gossip.phi`)."""
+        self.placements = placements
         self.latencies = Latencies()
         self.unreachable: dict[NodeId, bool] = {}
         self.phi = phi
@@ -128,22 +135,23 @@ class Routes:
         """Reachable members of the ring, without this node."""
         self._ranks: dict[NodeId, tuple[bool, bool, int]] = {}
         """Member -> (is suspected, is silent, latency). Reads ask the lowest rank first."""
-        self._orders: dict[tuple[NodeId, ...], tuple[NodeId, ...]] = {}
-        """Owners -> the same owners in the order of these ranks."""
+        self._orders: dict[Placement, tuple[NodeId, ...]] = {}
+        """Placement -> its reachable owners in the order of these ranks."""
         self._ranks_until_s = -inf
 
     def update(self, view: ClusterView) -> None:
         """Read the reachable and suspected members from a view. A node always reaches itself, even while it leaves."""
         others = [row for row in view.members if row.member.id != self._id]
         self.unreachable = {row.member.id: True for row in others if not row.routable}
+        self.placements.set_unreachable(frozenset(self.unreachable))
         self._suspects = {row.member.id: True for row in view.members if row.gossip == "suspect"}
         self._others = tuple(row.member.id for row in others if row.routable and row.in_ring)
         self._ranks_until_s = -inf
         self.latencies.keep_only({row.member.id: True for row in others})
 
-    def first_of(self, owners: tuple[NodeId, ...]) -> NodeId:
-        """Return the owner that makes the updates of a key."""
-        return next((owner for owner in owners if owner not in self.unreachable), owners[0])
+    def first_of(self, placement: Placement) -> NodeId:
+        """Return the owner that runs the updates of a key."""
+        return placement.reachable[0]
 
     def keepers(self, owners: tuple[NodeId, ...], slot: int) -> list[NodeId]:
         """Return the live members that may keep a record for a missed owner, in order of preference.
@@ -154,25 +162,22 @@ class Routes:
         start = slot % len(others) if others else 0
         return others[start:] + others[:start]
 
-    def preferred(self, owners: tuple[NodeId, ...], need: int, now: Instant) -> tuple[NodeId, ...]:
+    def read_order(self, placement: Placement, now: Instant) -> tuple[NodeId, ...]:
         """Return the reachable owners in the order in which a read asks them.
 
         This node comes first. Replicas that gossip suspects come last, and before them those with a high phi. Replicas
         with the same state are ordered by latency.
         """
-        unreachable = self.unreachable
-        if need == len(owners) and not unreachable:
-            return owners
+        self.latencies.earn()
         if now.monotonic_s >= self._ranks_until_s:
             self._ranks, self._orders, self._ranks_until_s = {}, {}, now.monotonic_s + RANKS_KEPT_S
-        order = self._orders.get(owners)
+        order = self._orders.get(placement)
         if order is None:
             ranks = self._ranks
-            for owner in owners:
+            for owner in placement.reachable:
                 if owner not in ranks:
                     ranks[owner] = self._rank(owner, now)
-            reachable = [owner for owner in owners if owner not in unreachable]
-            order = self._orders[owners] = tuple(sorted(reachable, key=ranks.__getitem__))
+            order = self._orders[placement] = tuple(sorted(placement.reachable, key=ranks.__getitem__))
         return order
 
     def _rank(self, owner: NodeId, now: Instant) -> tuple[bool, bool, int]:

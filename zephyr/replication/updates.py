@@ -19,36 +19,48 @@ The next read shows which one of three things happened:
 - The record of a newer update stands. It may include the attempt or not, so the result of this update is unknown.
 
 The step from one ring to the next also interrupts an update, and this update continues in the same way.
-
-    UPDATE request   (key, kind, conditions, value, content type, ttl ms or None, step, quorum or None, ms left)
-    conditions       pairs of (is_match, versions); no versions: any
-    reply            (failure or "", detail, record or None, version, existed, answered, asked, hinted)
 """
 
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Literal, TypeAlias
-
-from msgspec import Meta
-from msgspec.structs import astuple
+from collections import deque
+from typing import NamedTuple
 
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.events import Effect
+from zephyr.protocol.calls import Later
 from zephyr.protocol.limits import FRAME_OVERHEAD_BYTES
-from zephyr.protocol.model import Condition, Failure, Instant, NodeId, Outcome, UpdateRequest
-from zephyr.protocol.peer import Operation, checked
-from zephyr.replication.reads import NO_VERSION, Read
-from zephyr.replication.replica import Answer
-from zephyr.replication.requests import FAILURES, OK, UPDATES_IN_LINE_MAX, Machine, Running, described, refused
-from zephyr.replication.writes import Change, Write, new_version, pack_write, second_group
+from zephyr.protocol.model import (
+    Condition,
+    Failure,
+    Instant,
+    NodeId,
+    Outcome,
+    ReadRequest,
+    RingVersion,
+    UpdateRequest,
+    WriteRequest,
+)
+from zephyr.protocol.operations import (
+    CONDITIONS_MAX,
+    MALFORMED,
+    VERSIONS_MAX,
+    ForwardUpdate,
+    Message,
+    Refusal,
+    UpdateOutcome,
+)
+from zephyr.replication.jobs import FAILURES, OTHER_RING_PAUSE_S, Context, Job, refused
+from zephyr.replication.placement import Placement
+from zephyr.replication.reads import Read
+from zephyr.replication.writes import Write, new_version
+from zephyr.ring.slots import key_slot
 from zephyr.store.record import (
-    CONTENT_TYPE_BYTES_MAX,
     DEFAULT_CONTENT_TYPE,
     VERSION_BYTES,
+    pack_record,
     record_content_type,
     record_expires_unix_ms,
-    record_is_tombstone,
     record_is_valid,
     record_value,
     record_version,
@@ -63,27 +75,20 @@ UPDATE_ROUNDS_MAX = 8
 CONFLICT_PAUSE_S = 0.01
 """Longest pause after the first conflict of an update. It depends on the node, so that two nodes do not refuse each
 other again and again."""
-CONDITIONS_MAX = 8
-VERSIONS_MAX = 256
-"""Limit of versions in one condition. A header block has room for fewer."""
+UPDATES_IN_LINE_MAX = 1000
+"""Limit of updates of one key that wait for each other."""
 assert CONDITIONS_MAX * VERSIONS_MAX * (VERSION_BYTES + 2) + 2 * KEY_BYTES_MAX <= FRAME_OVERHEAD_BYTES
-TIMEOUT_MS_MAX = 600_000
-_Version = Annotated[bytes, Meta(max_length=VERSION_BYTES)]
-_Condition = tuple[bool, Annotated[tuple[_Version, ...], Meta(max_length=VERSIONS_MAX)]]
-_Arguments: TypeAlias = tuple[
-    Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)],
-    Literal["put", "delete", "increment", "expire"],
-    Annotated[tuple[_Condition, ...], Meta(max_length=CONDITIONS_MAX)],
-    bytes,
-    Annotated[bytes, Meta(max_length=CONTENT_TYPE_BYTES_MAX)],
-    Annotated[int, Meta(ge=1)] | None,
-    Annotated[int, Meta(ge=COUNTER_MIN, le=COUNTER_MAX)],
-    Annotated[str, Meta(pattern=r"^(quorum|all|[0-9]{1,3})\Z")] | None,
-    Annotated[int, Meta(ge=1, le=TIMEOUT_MS_MAX)],
-]
-"""The arguments of an UPDATE call, as in the table above."""
-_Reply: TypeAlias = tuple[str, str, bytes | None, bytes, bool, int, int, tuple[NodeId, ...]]
 _COUNTER = re.compile(rb"-?[0-9]{1,20}")
+
+
+class Change(NamedTuple):
+    """The record that an update decided to write."""
+
+    value: bytes | None
+    """None for a tombstone."""
+    content_type: bytes
+    expires_unix_ms: int
+    """0 for no expiry."""
 
 
 def decide(request: UpdateRequest, record: bytes | None, now_unix_ms: int) -> Change | Outcome:
@@ -124,150 +129,213 @@ def _incremented(request: UpdateRequest, record: bytes | None, expires_unix_ms: 
     return Change(b"%d" % number, record_content_type(record), record_expires_unix_ms(record))
 
 
-def start_update(running: Running, owners: tuple[NodeId, ...], now: Instant) -> Machine | Outcome | None:
-    """Let the first live owner of the key make an update. None if earlier updates of the key must end first."""
-    shared, request, request_id = running.shared, running.request, running.request_id
-    machine = running.machine
-    if type(machine) is UpdateWrite and machine.may_be_applied:
-        running.attempts += (machine,)
-    first = shared.routes.first_of(owners)
-    if first != shared.id and not running.attempts:
-        shared.update_queues.leave(request.key, request_id)
-        return Forward(first)
-    if not shared.update_queues.join(request.key, request_id):
-        return refused(f"{UPDATES_IN_LINE_MAX} updates of this key are already waiting", Failure.OVERLOADED)
-    if not shared.update_queues.is_first(request.key, request_id):
-        running.state = "line"
-        running.fallback = refused("other updates of this key took all of the time")
-        return None
-    running.rounds += 1
-    if running.rounds > UPDATE_ROUNDS_MAX:
-        return refused("other writes of this key came in between, again and again", Failure.CONFLICT)
-    need = shared.replica.read_need(shared.settings.read_quorum, owners)
-    version = new_version(running, owners, now, is_update=True)
-    return UpdateRead(shared.routes.preferred(owners, need, now), need, version)
+class Updates:
+    """The order of updates of the same key. Each key has a line, and only the first update in it runs."""
 
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._lines: dict[bytes, dict[Update, None]] = {}
+        self._freed: deque[Update] = deque()
+        """Updates that have become the first of their line, and are being started."""
 
-class UpdateRead(Read):
-    """The first step of an update: a read of the current record."""
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two calls."""
+        assert all(self._lines.values())
+        assert all(update.outcome is None for line in self._lines.values() for update in line)
 
-    __slots__ = ()
+    def job(self, request: UpdateRequest, slot: int, deadline_s: float) -> Update:
+        """Return an update that has not started."""
+        return Update(self._context, request, slot, deadline_s, lines=self)
 
-    def next_step(self, running: Running, read: Outcome, now: Instant) -> Machine | Outcome | None:
-        """Decide by the current record: write, read again, or end."""
-        if read.failure is not None or read.is_unconfirmed:
-            return read
-        shared, request = running.shared, running.request
-        assert type(request) is UpdateRequest
-        shared.requests.release_calls(running)
-        version = (read.record or NO_VERSION)[:VERSION_BYTES]
-        # The promises count only for a write by the same ring, and only above the current record.
-        if running.ring_version != shared.replica.version or version >= self.promised:
-            shared.requests.wait(running, now, 0.0)
+    def serve(self, message: ForwardUpdate, version: RingVersion, now: Instant) -> Message | Refusal | Later[int]:
+        """Run an update for a peer, or pass it on to an earlier owner that only the peer cannot reach."""
+        slot, requests = key_slot(message.key), self._context.requests
+        objection = self._context.replica.objection(slot, version, now)
+        if objection is not None:
+            return objection
+        update = self.job(decode_update(message), slot, now.monotonic_s + message.left_ms / 1000)
+        update.start(now)
+        if update.outcome is not None:
+            return encode_outcome(update.outcome)
+        update.done = lambda job, outcome, _now: requests.answer_later(job.request_id, encode_outcome(outcome))
+        return Later(update.request_id)
+
+    def join(self, update: Update) -> Update | None:
+        """Put an update into the line of its key, and return the first of that line. None if the line is full."""
+        line = self._lines.setdefault(update.request.key, {})
+        if update not in line and len(line) >= UPDATES_IN_LINE_MAX:
             return None
-        attempt: UpdateWrite | None = next((item for item in running.attempts if item.version == version), None)
-        if attempt is None and any(item.version < version for item in running.attempts):
-            if version_is_of_update(version):
-                return Outcome(Failure.UNKNOWN, "another write came in between, which may include this one")
-            running.attempts = tuple(item for item in running.attempts if item.version > version)
-        if attempt is not None:
-            change: Any = attempt.content
-            existed = attempt.existed
+        line[update] = None
+        return next(iter(line))
+
+    def leave(self, update: Update, now: Instant) -> None:
+        """Remove an update from its line, if it is there. If it was the first, start the next."""
+        line = self._lines.get(update.request.key, {})
+        was_first = next(iter(line), None) is update
+        line.pop(update, None)
+        if was_first and not line:
+            del self._lines[update.request.key]
+        elif was_first:
+            is_nested = bool(self._freed)
+            self._freed.append(next(iter(line)))
+            while self._freed and not is_nested:
+                self._freed[0].start(now)
+                self._freed.popleft()
+
+
+class Update(Job[UpdateRequest], kw_only=True):
+    """One update: forwarded to the first live owner, or run here as a `Read` and a `Write`."""
+
+    lines: Updates
+    _step: Read | Write | None = None
+    _rounds: int = 0
+    _attempts: tuple[tuple[bytes, Change, bool], ...] = ()
+    """(version, change, whether the key existed) of the writes that some owner may have applied."""
+    _forwarded: Outcome | None = None
+
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Refuse an update whose read or write cannot succeed."""
+        self.need = max(placement.write_need(self.request.quorum), placement.read_need())
+        return self.context.refusal(placement, self.need, is_write=True)
+
+    def begin(self, now: Instant) -> None:
+        """Forward the update, wait for earlier ones, or read the key."""
+        context, request, owner = self.context, self.request, self.context.routes.first_of(self.placement)
+        self.wake_at(self.deadline_s)
+        if owner != context.id and not self._attempts:
+            self.ask_alone(owner, encode_update(request, max(1, int((self.deadline_s - now.monotonic_s) * 1000))), now)
+            self.lines.leave(self, now)
+            return
+        self.state, first = "idle", self.lines.join(self)
+        if first is None:
+            self.fail(
+                refused(f"{UPDATES_IN_LINE_MAX} updates of this key are already waiting", Failure.OVERLOADED), now
+            )
+        elif first is not self:
+            self.waits().fallback = refused("other updates of this key took all of the time")
+        elif self._rounds == UPDATE_ROUNDS_MAX:
+            self.fail(refused("other writes of this key came in between, again and again", Failure.CONFLICT), now)
         else:
-            standing = read.record if read.record is not None and not record_is_tombstone(read.record) else None
-            change = decide(request, standing, shared.replica.clock.now_unix_ms(now.unix_ms))
-            existed = standing is not None
-        if type(change) is Outcome:
-            change.answered, change.asked = read.answered, read.asked
-            return change
-        assert type(change) is Change
-        owners = shared.replica.ring.owners(running.slot)
-        need = shared.settings.quorum(request.quorum or shared.settings.write_quorum, len(owners))
-        machine = UpdateWrite(change)
-        machine.use(owners, need, second_group(running))
-        machine.existed, machine.was_absent = existed, not existed
-        machine.record = pack_write(shared, change, self.promised, now)
-        return machine
+            self._rounds += 1
+            version = new_version(context, self.placement, now, is_update=True)
+            question = ReadRequest(request.key, trace=request.trace)
+            self._step = Read(context, question, self.slot, self.deadline_s, self._on_read, promised=version)
+            self._step.start(now)
 
+    def _on_read(self, read: Read, outcome: Outcome, now: Instant) -> None:
+        """Decide by the current record: write, read again, or end."""
+        self._step, version = None, read.best[:VERSION_BYTES]
+        if outcome.failure is not None:
+            self.fail(outcome, now)
+            return
+        # The promises count only for a write by the same ring, and only above the current record.
+        if read.placement.version != self.context.replica.version or version >= read.promised:
+            self.wait(now, None, 0.0)
+            return
+        for attempted, earlier, existed in self._attempts:
+            if attempted == version:
+                self._write(read.promised, earlier, now, existed=existed)
+                return
+        if any(attempt[0] < version for attempt in self._attempts) and version_is_of_update(version):
+            self.fail(Outcome(Failure.UNKNOWN, "another write came in between, which may include this one"), now)
+            return
+        self._attempts = tuple(attempt for attempt in self._attempts if attempt[0] > version)
+        change = decide(self.request, outcome.record, self.context.clock.now_unix_ms(now.unix_ms))
+        if isinstance(change, Outcome):
+            change.answered, change.asked = outcome.answered, outcome.asked
+            self.fail(change, now)
+        else:
+            self._write(read.promised, change, now, existed=outcome.record is not None)
 
-class UpdateWrite(Write):
-    """The second step of an update: a write that fails if a newer record or update has appeared meanwhile."""
+    def _write(self, version: bytes, change: Change, now: Instant, *, existed: bool) -> None:
+        self._attempts += ((version, change, existed),)
+        value, content_type, expires_unix_ms = change
+        record = pack_record(version, value or b"", expires_unix_ms, content_type, tombstone=value is None)
+        request = WriteRequest(self.request.key, value, quorum=self.request.quorum, trace=self.request.trace)
+        context, deadline_s = self.context, self.deadline_s
+        self._step = Write(context, request, self.slot, deadline_s, self._on_written, record=record, is_update=True)
+        self._step.start(now)
 
-    __slots__ = ()
-    is_update = True
+    def _on_written(self, write: Write, outcome: Outcome, now: Instant) -> None:
+        self._step = None
+        if not write.may_be_applied:
+            self._attempts = self._attempts[:-1]
+        if outcome.failure is Failure.CONFLICT:
+            pause_s = CONFLICT_PAUSE_S * self._rounds * write.version[-1] / 255  # the last byte depends on the node
+            is_same_ring = write.placement.version == self.context.replica.version
+            self.wait(now, None, OTHER_RING_PAUSE_S if write.awaits_ring and is_same_ring else pause_s)
+        elif outcome.failure is not None:
+            self.fail(outcome, now)
+        else:
+            outcome.existed = self._attempts[-1][2]
+            outcome.record = write.record if self.request.kind == "increment" else None
+            self.end(outcome, now)
 
-    def next_step(self, running: Running, written: Outcome, now: Instant) -> Machine | Outcome | None:
-        """End the update, or start it again after a pause, because another write came in between."""
-        if written.failure is Failure.CONFLICT:
-            pause_s = CONFLICT_PAUSE_S * running.rounds * self.version[-1] / 255  # the last byte depends on the node
-            running.shared.requests.wait(running, now, pause_s)
-            return None
-        if written.failure is None and running.request.kind == "increment":  # type: ignore[union-attr]
-            written.record = self.record
-        return written
-
-
-class Forward(Machine):
-    """An update that another node makes."""
-
-    __slots__ = ("_end", "_node_id")
-    is_measured = False
-
-    def __init__(self, node_id: NodeId) -> None:
-        self._node_id = node_id
-        self._end: Outcome | None = None
-
-    def proceed(self, running: Running, now: Instant) -> tuple[list[Effect], Outcome | None]:
-        """Send the update, once."""
-        if self._end is not None:
-            return [], self._end
-        assert type(running.request) is UpdateRequest
-        left_ms = max(1, int((running.deadline_s - now.monotonic_s) * 1000))
-        arguments = encode_update(running.request, left_ms)
-        return [running.shared.requests.call(running, self._node_id, Operation.UPDATE, arguments, now)], None
-
-    def take_answer(self, _running: Running, node_id: NodeId, answer: Answer, _now: Instant) -> list[Effect]:
+    def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
         """Take the outcome from the other node's answer."""
-        status, payload = answer
-        self._end = decode_outcome(payload) if status == OK else None
-        if self._end is None:
-            failure = FAILURES.get(status, Failure.UNAVAILABLE)
-            self._end = Outcome(failure, described(node_id, status, payload), answered=0)
-        return []
+        self._forwarded = decode_outcome(reply) if isinstance(reply, UpdateOutcome) else None
+        if self._forwarded is None:
+            refusal = reply if isinstance(reply, Refusal) else MALFORMED
+            failure = FAILURES.get(refusal.status, Failure.UNAVAILABLE)
+            self._forwarded = Outcome(failure, refusal.describe(node_id), answered=0)
+
+    def advance(self, now: Instant) -> None:
+        """End a forwarded update."""
+        assert self._forwarded is not None
+        self.conclude(self._forwarded, now)
+
+    def is_timed(self) -> bool:
+        """Do not count a forwarded update, which takes several round trips."""
+        return False
+
+    def wake(self, now: Instant) -> None:
+        """Leave the deadline to the current step, if there is one."""
+        if self._step is None:
+            super().wake(now)
 
     def timed_out(self) -> Outcome:
-        """Return the outcome of an update after its deadline."""
+        """Return the outcome of a forwarded update after its deadline."""
         return Outcome(Failure.UNKNOWN, "the key's first owner did not answer in time", answered=0)
+
+    def end(self, outcome: Outcome, now: Instant) -> None:
+        """Report the outcome, and let the next update of the key run."""
+        if outcome.failure is not None and self._attempts:
+            outcome.failure = Failure.UNKNOWN
+        super().end(outcome, now)
+        self.lines.leave(self, now)
 
 
 # --- the wire format --------------------------------------------------------------------------------
 
 
-def encode_update(request: UpdateRequest, left_ms: int) -> tuple[Any, ...]:
-    """Return the arguments of an UPDATE call."""
-    *fields, _timeout_s, _trace = astuple(request)
-    return (*fields, left_ms)
+def encode_update(request: UpdateRequest, left_ms: int) -> ForwardUpdate:
+    """Return the message that forwards an update."""
+    content = request.value, request.content_type, request.ttl_ms, request.step
+    return ForwardUpdate(request.key, request.kind, request.conditions, *content, request.quorum, left_ms)
 
 
-def decode_update(arguments: tuple[Any, ...]) -> UpdateRequest:
-    """Decode the arguments of `encode_update`. Raises `ValidationError` if they are malformed."""
-    key, kind, pairs, value, content_type, ttl_ms, step, quorum, left_ms = checked(arguments, _Arguments)
-    conditions = tuple([Condition(*pair) for pair in pairs])
-    return UpdateRequest(key, kind, conditions, value, content_type, ttl_ms, step, quorum, left_ms / 1000)
+def decode_update(message: ForwardUpdate) -> UpdateRequest:
+    """Return the update in a message."""
+    conditions = tuple([Condition(*pair) for pair in message.conditions])
+    content = message.value, message.content_type, message.ttl_ms, message.step
+    return UpdateRequest(message.key, message.kind, conditions, *content, message.quorum, message.left_ms / 1000)
 
 
-def encode_outcome(outcome: Outcome) -> tuple[Any, ...]:
-    """Return the payload of an UPDATE reply."""
-    failure, *fields, _is_unconfirmed, hinted = astuple(outcome)
-    return (failure.value if failure is not None else "", *fields, hinted)
+def encode_outcome(outcome: Outcome) -> UpdateOutcome:
+    """Return the reply to a forwarded update."""
+    fields = outcome.detail, outcome.record, outcome.version, outcome.existed, outcome.answered, outcome.asked
+    return UpdateOutcome("" if outcome.failure is None else outcome.failure.value, *fields, outcome.hinted)
 
 
-def decode_outcome(payload: tuple[Any, ...]) -> Outcome | None:
-    """Decode the payload of `encode_outcome`. None if it is malformed."""
+def decode_outcome(reply: UpdateOutcome) -> Outcome | None:
+    """Return the outcome in a reply. None if it is malformed."""
     try:
-        name, detail, record, version, existed, answered, asked, hinted = checked(payload, _Reply)
-        failure = Failure(name) if name else None
-    except ValueError:  # A `ValidationError` is one, too.
+        failure = Failure(reply.failure) if reply.failure else None
+    except ValueError:
         return None
-    is_valid = record is None or record_is_valid(record)
-    return Outcome(failure, detail, record, version, existed, answered, asked, hinted=hinted) if is_valid else None
+    fields = reply.detail, reply.record, reply.version, reply.existed, reply.answered, reply.asked
+    return (
+        Outcome(failure, *fields, hinted=reply.hinted)
+        if reply.record is None or record_is_valid(reply.record)
+        else None
+    )

@@ -19,104 +19,61 @@ write could replace the copy here.
 
 from __future__ import annotations
 
-from collections.abc import Container
-from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from collections.abc import Collection
 
-from zephyr.protocol.events import Effect
-from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, Version, WriteRequest
-from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.replica import Answer
-from zephyr.replication.requests import FAILURES, OK, UNSENT, Machine, Running, Shared, described, refused
-from zephyr.store.record import VERSION_BYTES, pack_record, record_version
+from msgspec import Struct, field
+
+from zephyr.protocol.model import UNSENT, Applied, Failure, Instant, NodeId, Outcome, Version, WriteRequest
+from zephyr.protocol.operations import KeepHint, Message, Refusal, WriteRecord, Written, call_of
+from zephyr.protocol.peer import Status
+from zephyr.replication.jobs import FAILURES, OTHER_RING_PAUSE_S, Context, Job, refused
+from zephyr.replication.placement import Placement
+from zephyr.store.record import VERSION_BYTES, pack_record
 
 RESTAMPS_MAX = 3
 """Limit of repetitions after newer records. A write beyond it has succeeded: it was written, and then overwritten."""
 _FINAL = (Status.TOO_LARGE, Status.BAD_REQUEST)
 """Refusals that are final for a record. The coordinator does not send the record again."""
+_TOO_LARGE = "the item is larger than the memory bound"
 
 
-class Change(NamedTuple):
-    """The record that an update decided to write."""
+class _Setbacks(Struct):
+    """The state of a write that some owner has not simply applied. Most writes never have one."""
 
-    value: bytes | None
-    """None for a tombstone."""
-    content_type: bytes
-    expires_unix_ms: int
-    """0 for no deadline."""
+    written: set[NodeId] = field(default_factory=set)
+    """Owners that may have the record from an earlier round, or although their answers are missing."""
+    was_absent: bool = False
+    """Whether an earlier round found no value. A value at another owner is then a copy of what that round wrote."""
+    restamps: int = 0
+    # The other fields are about the current round.
+    missed: list[NodeId] = field(default_factory=list)
+    """Owners that lack the record, and should receive it as a hint."""
+    keepers: list[NodeId] | None = None
+    """Live nodes that have not been asked to keep the record of a sloppy write, in order of preference."""
+    keeping: dict[NodeId, NodeId] = field(default_factory=dict)
+    """Node that was chosen to keep the record -> owner that missed it."""
+    overtaken_by: Version = b""
+    failure: Failure = Failure.UNAVAILABLE
+    reason: str = ""
 
 
-@dataclass(slots=True, eq=False)
-class Write(Machine):
-    """A write of one record to all `owners`, which succeeds after `need` acknowledgements.
-
-    While the ring changes, there is a second group of owners, and the write needs a quorum of each group. Reads ask one
-    group, which may differ from node to node. So they find the write in any case, and it keeps W copies when the change
-    is settled.
+class Write(Job[WriteRequest]):
+    """A write of one record to all owners, which succeeds with a quorum of each group (`Placement`).
 
     The record is sent in *rounds*. Another round follows if the ring changes, or if an owner has a newer record.
     """
 
-    content: WriteRequest | Change
     record: bytes = b""
     """The record to send. Empty if it still needs a version."""
-    groups: tuple[tuple[tuple[NodeId, ...], int], ...] = ()
-    """Each group of owners, with the number of acknowledgements that it needs."""
-    owners: tuple[NodeId, ...] = ()
+    is_update: bool = False
+    """Whether the record depends on the earlier one. Such a write ends as `CONFLICT` instead of a second round."""
+    awaits_ring: bool = False
+    """Whether the cause of that conflict was the ring, and not another write."""
     existed: bool = False
-    was_absent: bool = False
-    """Whether an earlier round found no value. A value at another owner is then a copy of what that round wrote."""
-    is_sent: bool = False
-    """Whether the present round has started."""
-    _written: set[NodeId] = field(default_factory=set)
-    """Owners that may have the record from an earlier round, or although their answers are missing."""
-    _applied: set[NodeId] = field(default_factory=set)
-    """Owners that have applied the record with the present version."""
-    _acknowledged: set[NodeId] = field(default_factory=set)
-    _open: dict[NodeId, None] = field(default_factory=dict)
-    """Owners that have not answered."""
-    missed: list[NodeId] = field(default_factory=list)
-    """Owners that lack the record, and should receive it as a hint."""
-    keepers: list[NodeId] = field(default_factory=list)
-    """Live nodes that may keep the record for a missed owner, in order of preference. Only sloppy writes have them."""
-    _keeping: dict[NodeId, NodeId] = field(default_factory=dict)
-    """Node that was asked to keep the record -> owner that missed it."""
-    _overtaken_by: Version = b""
-    _restamps: int = 0
-    _failure: Failure = Failure.UNAVAILABLE
-    _reason: str = ""
-
-    def use(self, owners: tuple[NodeId, ...], need: int, second: tuple[tuple[NodeId, ...], int] | None = None) -> None:
-        """Let the next round ask the owners of the present ring.
-
-        `second` is the second group, with the number of acknowledgements that it needs.
-        """
-        assert 1 <= need <= len(owners)
-        if self.is_sent:
-            self._end_round()
-        self.groups = ((owners, need),) if second is None else ((owners, need), second)
-        self.owners = owners if second is None else tuple(dict.fromkeys(owners + second[0]))
-        self._restamps = 0
-
-    def _end_round(self) -> None:
-        """Forget the answers, except for what they say about the key before this write."""
-        self.was_absent = self.was_absent or (self.answered > 0 and not self.existed)
-        self._written |= self._hoped()
-        self.is_sent = False
-        self._keeping, self.missed = {}, []
-        self._overtaken_by = b""
-        self._failure, self._reason = Failure.UNAVAILABLE, ""
-
-    def begin(self, record: bytes, unreachable: Container[NodeId] = ()) -> list[NodeId]:
-        """Start a round with this record, and return the owners that lack it."""
-        self.is_sent, self.record = True, record
-        self._acknowledged = self._applied.intersection(self.owners)
-        targets = [node_id for node_id in self.owners if node_id not in self._applied]
-        self._open = dict.fromkeys(targets)
-        for node_id in targets:
-            if node_id in unreachable:
-                self.on_failure(node_id, UNSENT, f"{node_id} cannot be reached")
-        return targets
+    _acknowledged: list[NodeId] = field(default_factory=list)
+    _is_due_here: bool = False
+    """Whether this node is an owner that has not had its turn in this round."""
+    _setbacks: _Setbacks | None = None
 
     @property
     def version(self) -> Version:
@@ -124,291 +81,314 @@ class Write(Machine):
         return self.record[:VERSION_BYTES]
 
     @property
-    def answered(self) -> int:
-        """Number of acknowledgements in the first group."""
-        return len(self._acknowledged.intersection(self.groups[0][0]))
-
-    @property
     def may_be_applied(self) -> bool:
         """Whether any owner may have the record."""
-        return bool(self._written or self._acknowledged or self._open or self._keeping)
+        return bool(self._acknowledged or self.waiting or (self._setbacks is not None and self._setbacks.written))
 
-    # --- answers --------------------------------------------------------------------------------------
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Refuse a write with too few reachable owners, or from a wrong clock."""
+        self.need = placement.write_need(self.request.quorum)
+        keepers = len(self.context.routes.keepers(placement.owners, 0)) if self.request.is_sloppy else 0
+        return self.context.refusal(placement, self.need, is_write=True, keepers=keepers)
 
-    def on_reply(self, node_id: NodeId, *, applied: bool, existed: bool, newest: Version) -> None:
-        """Handle an acknowledgement: the owner has the record, or a newer one.
+    # --- rounds ---------------------------------------------------------------------------------------
 
-        A newer record is no acknowledgement for an update. `existed` is ignored for an owner that received an earlier
-        round, because its entry may come from that round.
-        """
-        del self._open[node_id]
-        if applied:
-            self._applied.add(node_id)
-        elif newest > self.version:
-            self._overtaken_by = max(self._overtaken_by, newest)
-            self.missed.append(node_id)  # Perhaps it has no newer record, but only a promise to an update.
-        if applied or not self.is_update:
-            self._acknowledged.add(node_id)
-        self.existed = self.existed or (existed and not self.was_absent and node_id not in self._written)
+    def begin(self, now: Instant) -> None:
+        """Send the record to the owners that lack it. If too few new owners live, wait for the next ring."""
+        placement, before = self.placement, self._setbacks
+        if before is not None:
+            applied = [owner for owner in self._acknowledged if owner not in before.missed]
+            self._acknowledged = [owner for owner in applied if owner in placement.writers]
+            self._setbacks = _Setbacks(before.written, before.was_absent)
+        if (
+            placement.second
+            and not self.request.is_sloppy
+            and not self._has_second((self.context.id, *placement.peers))
+        ):
+            self._setback().missed += [owner for owner in placement.writers if owner not in self._acknowledged]
+            self.wait(now)
+        else:
+            self._send(now)
 
-    def on_failure(self, node_id: NodeId, status: int, reason: str) -> None:
-        """Handle an owner that did not acknowledge. Unless it refused, it may have applied the record all the same."""
-        del self._open[node_id]
-        self._failure, self._reason = FAILURES.get(status, Failure.UNAVAILABLE), reason
-        if self._failure is Failure.UNKNOWN:
-            self._written.add(node_id)
-        if status not in _FINAL:
-            self.missed.append(node_id)
-            self._choose_keeper(node_id)
+    def _send(self, now: Instant) -> None:
+        context, placement = self.context, self.placement
+        if now.monotonic_s >= self.deadline_s:
+            self.fail(refused("the deadline passed before the write was sent"), now)
+            return
+        is_fresh = not self.record
+        if is_fresh:
+            self.record = self._pack(new_version(context, placement, now), now)
+        if context.id in placement.writers and context.id not in self._acknowledged:
+            if placement.is_alone or (is_fresh and context.skew.is_trusted(now)):
+                self._write_here(now)
+            else:
+                self._is_due_here = True
+            if (self._is_due_here or self._setbacks is not None) and self._ends_here(now):
+                return
+        if not placement.is_alone:
+            self._call_peers(now)
+        self.advance(now)
 
-    def _choose_keeper(self, owner: NodeId) -> None:
-        """Let the next live node, if there is one, keep the record for an owner that missed it."""
-        if self.keepers:
-            self._keeping[self.keepers.pop(0)] = owner
+    def _call_peers(self, now: Instant) -> None:
+        placement, key = self.placement, self.request.key
+        if placement.peers:
+            call, size_bytes = call_of(WriteRecord(key, self.record)), len(key) + len(self.record)
+            for node_id in placement.peers:
+                if node_id not in self._acknowledged:
+                    self.ask(node_id, call, size_bytes, now)
+        for node_id in placement.unreachable:
+            if node_id not in self._acknowledged:
+                self._take_failure(node_id, UNSENT, f"{node_id} cannot be reached")
 
-    def overtaken(self) -> Version | None:
-        """Return the version of an owner's newer record, to repeat the write above it. None if there is no need.
+    def _ends_here(self, now: Instant) -> bool:
+        """End a round before any peer is called, if this node's replica refuses the record. Return whether it ended."""
+        if self.request.value is not None and self.context.replica.store.is_too_large(self.request.key, self.record):
+            self.fail(refused(_TOO_LARGE, Failure.TOO_LARGE), now)
+            return True
+        return self._setbacks is not None and self._restamp(self._setbacks, now)
+
+    def _pack(self, version: Version, now: Instant) -> bytes:
+        request = self.request
+        if request.value is None:
+            return pack_record(version, b"", tombstone=True)
+        expires_unix_ms = 0 if request.ttl_ms is None else self.context.clock.now_unix_ms(now.unix_ms) + request.ttl_ms
+        return pack_record(version, request.value, expires_unix_ms, request.content_type)
+
+    def _restamp(self, setbacks: _Setbacks, now: Instant) -> bool:
+        """Repeat the write above an owner's newer record, and return whether that was necessary.
 
         If most owners have applied this record, then the newer one came later.
         """
-        if not self._overtaken_by or self.is_update or self._restamps >= RESTAMPS_MAX:
-            return None
-        group = self.groups[0][0]
-        if 2 * len(self._applied.intersection(group)) > len(group):
-            return None
-        overtaken_by = self._overtaken_by
+        if not setbacks.overtaken_by or self.is_update or setbacks.restamps >= RESTAMPS_MAX:
+            return False
+        applied = [owner for owner in self._acknowledged if owner not in setbacks.missed]
+        if 2 * self.placement.count(applied) > len(self.placement.owners):
+            return False
         self._end_round()
-        self._restamps += 1
-        self._applied, self.record = set(), b""
-        return overtaken_by
+        self._setbacks = _Setbacks(setbacks.written, setbacks.was_absent, setbacks.restamps + 1)
+        self._acknowledged, self.record = [], b""
+        self._send(now)
+        return True
+
+    def _end_round(self) -> None:
+        """Stop waiting for answers. A silent owner may have applied the record, or may have missed it."""
+        setbacks = self._setback()
+        self._is_due_here = False
+        setbacks.was_absent = setbacks.was_absent or (not self.existed and self.placement.count(self._acknowledged) > 0)
+        setbacks.written |= self._hoped()
+        setbacks.missed += [node_id for node_id in self.waiting if node_id not in setbacks.keeping]
+        self.waiting.clear()
+
+    def wait(self, now: Instant, fallback: Outcome | None = None, pause_s: float = OTHER_RING_PAUSE_S) -> None:
+        """End the round, and begin the next one with the next ring."""
+        self._end_round()
+        if self.is_update:
+            self.awaits_ring = True
+            detail = "the key's owners are changing" if fallback is None else fallback.detail
+            self.end(self._failed(Failure.CONFLICT, detail), now)
+        else:
+            super().wait(now, fallback, pause_s)
+
+    # --- this node's replica --------------------------------------------------------------------------
+
+    def _take_own_turn(self, now: Instant) -> None:
+        """Write here once another owner has accepted the version. If all of them refuse it, it had no effect."""
+        context = self.context
+        is_last = not self.waiting and not (self._setbacks is not None and self._setbacks.keeping)
+        is_enough = is_last and self.need == 1 and not context.skew.is_refuted(now)
+        if self._acknowledged or is_enough or (not self.is_update and context.skew.is_trusted(now)):
+            self._is_due_here = False
+            context.clock.settle(now.unix_ms)
+            if context.clock.observe(self.version, now.unix_ms):
+                self._write_here(now)
+            else:
+                self._setback().failure = Failure.CLOCK_SKEW
+                self._setback().reason = "this node's clock was set back after it had stamped the write"
+        elif is_last:
+            self._is_due_here = False
+
+    def _write_here(self, now: Instant) -> None:
+        replica, node_id = self.context.replica, self.context.id
+        is_owner = self.placement.version == replica.version or replica.owns(self.slot)
+        if now.monotonic_s >= replica.confirmed_until_s or not is_owner:
+            self._take_failure(node_id, Status.UNCONFIRMED, "this node is not confirmed as an owner of the key")
+            return
+        applied = replica.write(self.slot, self.request.key, self.record, now)
+        if applied.too_large:
+            self._take_failure(node_id, Status.TOO_LARGE, _TOO_LARGE)
+        else:
+            self._take_written(node_id, applied, now)
+
+    # --- answers --------------------------------------------------------------------------------------
+
+    def _setback(self) -> _Setbacks:
+        if self._setbacks is None:
+            self._setbacks = _Setbacks()
+        return self._setbacks
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record the answer of an owner, or of a node that was asked to keep the record for an owner."""
+        if type(reply) is Written:
+            self._take_written(node_id, reply, now)
+            return
+        setbacks = self._setback()
+        if not isinstance(reply, Refusal):
+            self._acknowledged.append(setbacks.keeping.pop(node_id))
+        elif node_id in setbacks.keeping:
+            setbacks.reason, owner = reply.describe(node_id), setbacks.keeping.pop(node_id)
+            if FAILURES.get(reply.status) is Failure.UNKNOWN:
+                setbacks.written.add(owner)
+            self._choose_keeper(owner)
+        else:
+            self._take_failure(node_id, reply.status, reply.describe(node_id))
+
+    def _take_written(self, node_id: NodeId, reply: Written | Applied, now: Instant) -> None:
+        """Count an owner that has the record, or a newer one. A newer record is no acknowledgement for an update."""
+        is_overtaken = not reply.applied and reply.newest > self.version
+        if is_overtaken:
+            if not self.context.clock.observe(reply.newest, now.unix_ms):
+                reason = f"{node_id} has a newer version, from a clock that is far ahead"
+                self._take_failure(node_id, Status.CLOCK_SKEW, reason)
+                return
+            overtaken = self._setback()
+            overtaken.overtaken_by = max(overtaken.overtaken_by, reply.newest)
+            overtaken.missed.append(node_id)  # Perhaps it has no newer record, but only a promise to an update.
+        if not (is_overtaken and self.is_update):
+            self._acknowledged.append(node_id)
+        setbacks = self._setbacks
+        # The entry of an owner that received an earlier round may come from that round.
+        if reply.existed and (setbacks is None or not (setbacks.was_absent or node_id in setbacks.written)):
+            self.existed = True
+
+    def _take_failure(self, node_id: NodeId, status: int, reason: str) -> None:
+        """Record an owner that did not acknowledge. Unless it refused, it may have applied the record all the same."""
+        setbacks = self._setback()
+        setbacks.failure, setbacks.reason = FAILURES.get(status, Failure.UNAVAILABLE), reason
+        if setbacks.failure is Failure.UNKNOWN:
+            setbacks.written.add(node_id)
+        if status not in _FINAL:
+            setbacks.missed.append(node_id)
+            if self.request.is_sloppy:
+                self._choose_keeper(node_id)
+
+    def _choose_keeper(self, owner: NodeId) -> None:
+        """Let the next live node, if there is one, keep the record for an owner that missed it."""
+        setbacks = self._setback()
+        if setbacks.keepers is None:
+            setbacks.keepers = self.context.routes.keepers(self.placement.writers, self.slot)
+        if setbacks.keepers:
+            setbacks.keeping[setbacks.keepers.pop(0)] = owner
 
     # --- the outcome ----------------------------------------------------------------------------------
 
-    def _lacking(self, owners: set[NodeId]) -> int | None:
-        """Return the number of the first group in which these owners are no quorum. None if they are one in each."""
-        for number, (group, need) in enumerate(self.groups):
-            if len(owners.intersection(group)) < need:
-                return number
-        return None
+    def advance(self, now: Instant) -> None:
+        """End the write when it has its quorum, or can no longer get it."""
+        if self._is_due_here:
+            self._take_own_turn(now)
+        setbacks, placement = self._setbacks, self.placement
+        if setbacks is not None and self._recover(setbacks, now):
+            return
+        answered = placement.count(self._acknowledged)
+        if answered >= self.need and (not placement.second or self._has_second(self._acknowledged)):
+            version, hinted = self.record[:VERSION_BYTES], () if setbacks is None else tuple(setbacks.missed)
+            asked = len(placement.writers)
+            self.end(Outcome(None, "", None, version, self.existed, answered, asked, False, hinted), now)
+        elif (setbacks is None or not self._give_up(setbacks, now)) and self.due_s > self.deadline_s:
+            self.context.requests.schedule(self, self.deadline_s)
+
+    def _recover(self, setbacks: _Setbacks, now: Instant) -> bool:
+        """React to a newer record, and ask the keepers. Return whether the round is over."""
+        if setbacks.overtaken_by and now.monotonic_s >= self.deadline_s:
+            self.fail(self.timed_out(), now)
+            return True
+        if self._restamp(setbacks, now):
+            return True
+        for keeper, owner in setbacks.keeping.items():
+            if keeper not in self.waiting:
+                self.ask_alone(keeper, KeepHint(owner, self.request.key, self.record), now)
+        return False
+
+    def _give_up(self, setbacks: _Setbacks, now: Instant) -> bool:
+        """End a round that can no longer get its quorum. Return whether it has ended."""
+        if self.is_update and setbacks.overtaken_by:
+            # The update does not wait for other answers, because one may come late. It reads the key again instead.
+            self.end(self._failed(Failure.CONFLICT, "another write came in between"), now)
+            return True
+        hoped = self._hoped()
+        has_first = self.placement.count(hoped) >= self.need
+        if has_first and self._has_second(hoped):
+            return False
+        outcome = self._failed(setbacks.failure, f"{self._progress()}; {setbacks.reason}")
+        # If new members have died, the ring soon changes without them. No ring change makes room at a full owner.
+        if has_first and setbacks.failure in (Failure.UNAVAILABLE, Failure.UNKNOWN):
+            self.wait(now, outcome)
+        else:
+            self.conclude(outcome, now)
+        return True
+
+    def _has_second(self, writers: Collection[NodeId]) -> bool:
+        """Return whether these owners are a quorum of the second group, or there is no such group."""
+        return self.placement.count_second(writers) >= self.placement.second_need(self.request.quorum)
 
     def _hoped(self) -> set[NodeId]:
         """Return the owners whose acknowledgements have arrived or may still arrive."""
-        return self._acknowledged.union(self._open, self._keeping.values())
-
-    @property
-    def awaits_ring(self) -> bool:
-        """Whether the write failed only because of the second group.
-
-        If new members have died, the ring soon changes without them. No change of the ring makes room at a full owner.
-        """
-        return self._failure in (Failure.UNAVAILABLE, Failure.UNKNOWN) and self._lacking(self._hoped()) == 1
-
-    def outcome(self) -> Outcome | None:
-        """Return the outcome, or None while the write is open."""
-        if self._lacking(self._acknowledged) is None:
-            version, asked, hinted = self.version, len(self.owners), tuple(self.missed)
-            return Outcome(None, "", None, version, self.existed, self.answered, asked, hinted=hinted)
-        if not self._reason and not self._overtaken_by:
-            return None  # No owner has failed yet, which is the usual case.
-        if self.is_update and self._overtaken_by:
-            # The update does not wait for other answers, because one may come late. It reads the key again instead.
-            failure, detail = Failure.CONFLICT, "another write came in between"
-        elif self._lacking(self._hoped()) is None:
-            return None
-        else:
-            failure = Failure.UNKNOWN if self.may_be_applied else self._failure
-            detail = f"{self._progress()}; {self._reason}"
-        return Outcome(failure, detail, answered=self.answered, asked=len(self.owners))
+        keeping = self._setback().keeping
+        hoped = {*self._acknowledged, *[keeping.get(node_id, node_id) for node_id in self.waiting]}
+        return hoped | {self.context.id} if self._is_due_here else hoped
 
     def _progress(self) -> str:
         """Describe the quorum that is not complete."""
-        number = self._lacking(self._acknowledged) or 0
-        group, need = self.groups[number]
-        text = f"{len(self._acknowledged.intersection(group))} of the {need} acknowledgements needed"
-        return f"{text} while the ring changes" if number else text
+        placement, acknowledged = self.placement, self._acknowledged
+        if placement.count(acknowledged) < self.need or not placement.second:
+            return f"{placement.count(acknowledged)} of the {self.need} acknowledgements needed"
+        need = placement.second_need(self.request.quorum)
+        return f"{placement.count_second(acknowledged)} of the {need} acknowledgements needed while the ring changes"
+
+    def _failed(self, failure: Failure, detail: str) -> Outcome:
+        placement = self.placement
+        return Outcome(failure, detail, answered=placement.count(self._acknowledged), asked=len(placement.writers))
 
     def timed_out(self) -> Outcome:
-        """Return the outcome of a write after its deadline."""
-        detail = f"{self._progress()} arrived in time"
-        return Outcome(Failure.UNKNOWN, detail, answered=self.answered, asked=len(self.owners))
+        """Say which quorum is incomplete."""
+        return self._failed(Failure.UNKNOWN, f"{self._progress()} arrived in time")
 
-    # --- calls to replicas ----------------------------------------------------------------------------
+    def fail(self, outcome: Outcome, now: Instant) -> None:
+        """Report an unknown outcome, whatever the cause, unless it is certain that no owner has the record."""
+        if self.may_be_applied:
+            outcome.failure = Failure.UNKNOWN
+        self.end(outcome, now)
 
-    def proceed(self, running: Running, now: Instant) -> tuple[list[Effect], Outcome | None]:
-        """Send the record to its owners, once in each round, and write it here when this node's turn has come."""
-        shared, key = running.shared, running.request.key
-        is_overdue = now.monotonic_s >= running.deadline_s
-        while True:
-            if not self.is_sent:
-                if is_overdue:
-                    return [], refused("the deadline passed before the write was sent")
-                record = self.record or pack_write(shared, self.content, new_version(running, self.owners, now), now)
-                is_value_here = self.content.value is not None and shared.id in self.owners
-                if is_value_here and shared.replica.store.is_too_large(key, record):
-                    return [], refused("the item is larger than the memory bound", Failure.TOO_LARGE)
-                self.begin(record, shared.routes.unreachable)
-            if shared.id in self._open:
-                self._write_here(running, now)
-            if is_overdue and self._overtaken_by:
-                return [], self.timed_out()
-            overtaken_by = self.overtaken()
-            if overtaken_by is None:
-                break
-            shared.replica.clock.observe(overtaken_by, now.unix_ms)
-            shared.requests.release_calls(running)
-        call, called = shared.requests.call, running.calls.values()
-        targets = () if called else self._open  # Without calls in flight, the round has just started.
-        effects: list[Effect] = [
-            call(running, node_id, Operation.WRITE, (key, self.record), now)
-            for node_id in targets
-            if node_id != shared.id
-        ]
-        for keeper, owner in self._keeping.items():
-            if keeper not in called:
-                effects.append(call(running, keeper, Operation.KEEP, (owner, key, self.record), now))
-        return effects, self.outcome()
+    def held_bytes(self) -> int:
+        """Count the record, which becomes a hint if an owner stays silent."""
+        return len(self.record)
 
-    def _write_here(self, running: Running, now: Instant) -> None:
-        """Write to this node's own replica, unless another owner must accept the version first.
+    def is_timed(self) -> bool:
+        """Count late answers, too. They tell when an owner that reads avoid has become quick again."""
+        return self.state != "idle"
 
-        Another owner is also the first to accept an update. If all of them refuse it, then it had no effect.
-        """
-        shared, replica, node_id = running.shared, running.shared.replica, running.shared.id
-        if len(self.owners) > 1:
-            replica.clock.settle(now.unix_ms)  # The wall clock may have been set back since the write was stamped.
-        is_last = len(self._open) == 1 and not self._keeping
-        is_trusted = len(self.owners) == 1 or (not self.is_update and shared.skew.is_trusted(now))
-        is_enough = is_last and self.groups[0][1] == 1 and not shared.skew.is_refuted(now)
-        if not (self._acknowledged or is_trusted or is_enough):
-            if is_last:
-                del self._open[node_id]
-        elif now.monotonic_s >= replica.confirmed_until_s or not replica.owns(running.slot):
-            self.on_failure(node_id, Status.UNCONFIRMED, "this node is not confirmed as an owner of the key")
-        elif replica.clock.observe(self.version, now.unix_ms):
-            applied = replica.write(running.slot, running.request.key, self.record, now)
-            self.on_reply(node_id, applied=applied.applied, existed=applied.existed, newest=applied.newest)
-        else:
-            del self._open[node_id]
-            self._failure = Failure.CLOCK_SKEW
-            self._reason = "this node's clock was set back after it had stamped the write"
+    def retire(self, now: Instant) -> None:
+        """Keep hints for the owners that missed a record that another owner has accepted."""
+        if self.waiting or self._setbacks is not None:
+            self._end_round()
+            assert self.outcome is not None
+            if self.outcome.failure in (None, Failure.UNKNOWN) and self.placement.count(self._acknowledged):
+                self._hint(now)
+        Job.retire(self, now)
 
-    def take_answer(self, running: Running, node_id: NodeId, answer: Answer, now: Instant) -> list[Effect]:
-        """Handle the answer of an owner, or of a node that was asked to keep the record for an owner."""
-        status, payload = answer
-        shared = running.shared
-        if node_id in self._keeping:
-            owner = self._keeping.pop(node_id)
-            if status == OK:
-                self._acknowledged.add(owner)
-            else:
-                self._reason = described(node_id, status, payload)
-                self._choose_keeper(owner)
-            return []
-        if status == OK and is_acknowledgement(payload):
-            applied, existed, newest, unix_ms = payload
-            shared.skew.heard(node_id, unix_ms, now, running.asked_s)
-            if applied or shared.replica.clock.observe(newest, now.unix_ms):
-                self.on_reply(node_id, applied=applied, existed=existed, newest=newest)
-                return []
-            status = Status.CLOCK_SKEW  # The record at that owner is from a clock far ahead.
-        self.on_failure(node_id, status, described(node_id, status, payload))
-        return []
-
-    def hint(self, running: Running, now: Instant) -> None:
-        """Keep hints for the owners that missed the record. Silence is a miss, too."""
-        shared = running.shared
-        for node_id in (*self.missed, *self._open):
-            if node_id != shared.id:
-                shared.replica.hints.keep(node_id, running.request.key, self.record, running.deadline_s)
-                shared.requests.due_s = min(shared.requests.due_s, shared.replica.hints.deadline())
-            elif shared.replica.owns(running.slot):  # This node was not confirmed as an owner when its turn came.
-                shared.replica.repair(running.request.key, self.record, now)
+    def _hint(self, now: Instant) -> None:
+        context, replica, key = self.context, self.context.replica, self.request.key
+        for node_id in self._setback().missed:
+            if node_id != context.id:
+                replica.hints.keep(node_id, key, self.record, self.deadline_s)
+                context.requests.wake_by(replica.hints.deadline())
+            elif replica.owns(self.slot):  # This node was not confirmed as an owner when its turn came.
+                replica.repair(key, self.record, now)
 
 
-def start_write(
-    running: Running, request: WriteRequest, owners: tuple[NodeId, ...], need: int, now: Instant
-) -> Write | None:
-    """Return the machine of a write. After a change of the ring, it is the same one, with the new owners.
-
-    While the ring changes, the second group may have too few live owners. The write then waits for the next ring.
-    """
-    shared, second = running.shared, second_group(running)
-    if second is not None and not request.is_sloppy:
-        reachable = [node_id for node_id in second[0] if node_id not in shared.routes.unreachable]
-        if len(reachable) < second[1]:
-            shared.requests.wait(running, now)
-            return None
-    machine = running.machine if isinstance(running.machine, Write) else Write(request)
-    machine.use(owners, need, second)
-    if request.is_sloppy:
-        machine.keepers = shared.routes.keepers(machine.owners, running.slot)
-    return machine
-
-
-def second_group(running: Running) -> tuple[tuple[NodeId, ...], int] | None:
-    """Return the second group of owners, and how many of them must acknowledge. None if the ring does not change."""
-    settings, second = running.shared.settings, running.shared.replica.second
-    if second is None:
-        return None
-    owners = second.owners(running.slot)
-    need = settings.quorum(running.request.quorum or settings.write_quorum, len(owners))
-    return owners, min(need, len(owners))
-
-
-def write_alone(shared: Shared, request: WriteRequest, slot: int, now: Instant) -> Outcome:
-    """Write as the only owner of the key."""
-    replica = shared.replica
-    clock = replica.clock
-    unix_ms = settled_unix_ms(shared, now, is_alone=True)
-    for _ in ("first", "above what stands"):
-        version = clock.stamp(unix_ms)
-        applied = replica.write(slot, request.key, pack_write(shared, request, version, now), now)
-        if applied.applied:
-            return Outcome(None, "", None, version, applied.existed)  # keyword arguments take twice as long
-        if applied.too_large:
-            return Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
-        clock.observe(applied.newest, now.unix_ms)
-    return Outcome(Failure.CLOCK_SKEW, "the key has a newer version, from a clock that is far ahead")
-
-
-def new_version(running: Running, owners: tuple[NodeId, ...], now: Instant, *, is_update: bool = False) -> Version:
-    """Return a version for a record, above that of the record that this node holds."""
-    shared, clock = running.shared, running.shared.replica.clock
-    unix_ms = settled_unix_ms(shared, now, is_alone=len(owners) == 1)
-    if shared.id in owners:
-        here, _ = shared.replica.store.standing(running.slot, running.request.key, now.unix_ms)
-        if here is not None:
-            clock.observe(record_version(here), now.unix_ms)
+def new_version(context: Context, placement: Placement, now: Instant, *, is_update: bool = False) -> Version:
+    """Return a version for a record. The clock first forgets versions so far ahead that other owners refuse them."""
+    clock, is_single = context.clock, len(placement.writers) == 1
+    unix_ms = context.skew.steady_unix_ms(now) if is_single else now.unix_ms
+    if not is_single or unix_ms != now.unix_ms:
+        clock.settle(unix_ms)
     return clock.stamp_update(unix_ms) if is_update else clock.stamp(unix_ms)
-
-
-def settled_unix_ms(shared: Shared, now: Instant, *, is_alone: bool) -> int:
-    """Return the time for a new version. Also forget versions far ahead of it, because other nodes refused them."""
-    unix_ms = shared.skew.steady_unix_ms(now) if is_alone else now.unix_ms
-    if not is_alone or unix_ms != now.unix_ms:
-        shared.replica.clock.settle(unix_ms)
-    return unix_ms
-
-
-def pack_write(shared: Shared, content: WriteRequest | Change, version: Version, now: Instant) -> bytes:
-    """Build the record of a write."""
-    if content.value is None:
-        return pack_record(version, b"", tombstone=True)
-    expires_unix_ms = 0
-    if isinstance(content, Change):
-        expires_unix_ms = content.expires_unix_ms
-    elif content.ttl_ms is not None:
-        expires_unix_ms = shared.replica.clock.now_unix_ms(now.unix_ms) + content.ttl_ms
-    return pack_record(version, content.value, expires_unix_ms, content.content_type)
-
-
-def is_acknowledgement(payload: tuple[Any, ...]) -> bool:
-    """Return whether the payload of a write has the form (applied, existed, newest, unix_ms).
-
-    This code is faster than a match statement, which takes 2 us.
-    """
-    if len(payload) != 4:
-        return False
-    applied, existed, newest, unix_ms = payload
-    is_version = type(newest) is bytes and len(newest) == VERSION_BYTES
-    return is_version and type(applied) is bool and type(existed) is bool and type(unix_ms) is int

@@ -10,17 +10,22 @@ A *record* is one `bytes` object for each entry, so that the garbage collector n
 entries. Fields that most values do not need take no room:
 
     0..16   version
-    16      flags, bit 0: tombstone, bit 1: has a deadline, bit 2: has a content type
+    16      flags, bit 0: tombstone, bit 1: has a deadline, bit 2: has a content type, bits 3-7: extensions
     17..    with bit 1: the deadline, unix ms, 6 bytes, not 0
             with bit 2: length of the content type, then it; without: application/octet-stream. Header lines that are
             sent again with the value may stand behind it, each after a CR LF (`zephyr.api.http.headers.parse_content`)
+            for each of bits 3 to 7, in this order: a length of one byte, then the field. Bit 3: the `ValueType`
             the value
+
+Extensions need cluster version 2. Each states its length, so a node can read a record with flags that it does not know.
+It stores and copies the record unchanged, and an update that keeps the value keeps them too (`record_extensions`).
 
 Source: Kulkarni et al., "Logical Physical Clocks" (2014), for the clock.
 """
 
 from __future__ import annotations
 
+import enum
 import struct
 from typing import Final
 
@@ -37,7 +42,8 @@ DEFAULT_CONTENT_TYPE: Final = b"application/octet-stream"
 FLAG_TOMBSTONE: Final = 1
 FLAG_DEADLINE: Final = 2
 FLAG_CONTENT_TYPE: Final = 4
-FLAGS_MAX: Final = FLAG_TOMBSTONE | FLAG_DEADLINE | FLAG_CONTENT_TYPE
+FLAG_VALUE_TYPE: Final = 8
+EXTENSION_FLAGS: Final = 0xF8
 FLAGS_AT: Final = VERSION_BYTES
 """Position of the flags."""
 DEADLINE_END: Final = HEADER_BYTES + 6
@@ -54,6 +60,15 @@ _CLOCK: Final = struct.Struct(">Q")
 _DEADLINE: Final = struct.Struct(">15xQ")
 """A number whose lower 48 bits are the deadline. `int.from_bytes` takes twice as long."""
 _DEADLINE_MASK: Final = (1 << 48) - 1
+
+
+class ValueType(enum.IntEnum):
+    """How to read the bytes of a value. The names are those of Redis's `TYPE`."""
+
+    STRING = 0
+    HASH = 1
+    UNKNOWN = 255
+    """Any type of a later release."""
 
 
 def node_tag(node_id: NodeId) -> bytes:
@@ -84,10 +99,12 @@ def pack_record(
     content_type: bytes = DEFAULT_CONTENT_TYPE,
     *,
     tombstone: bool = False,
+    extensions: bytes = b"",
 ) -> bytes:
     """Pack an entry.
 
-    `content_type` has at most 255 bytes. `expires_unix_ms` fits into 48 bits; 0 means never.
+    `content_type` has at most 255 bytes. `expires_unix_ms` fits into 48 bits; 0 means never. `extensions` is a result
+    of `type_extension` or `record_extensions`.
     """
     assert len(version) == VERSION_BYTES
     flags, parts = (FLAG_TOMBSTONE if tombstone else 0), b""
@@ -98,7 +115,45 @@ def pack_record(
         assert len(content_type) <= CONTENT_TYPE_BYTES_MAX
         flags |= FLAG_CONTENT_TYPE
         parts += len(content_type).to_bytes(1, "big") + content_type
+    if extensions:
+        flags |= extensions[0]
+        parts += extensions[1:]
     return version + _FLAGS[flags] + parts + value
+
+
+def type_extension(value_type: int) -> bytes:
+    """Return the extensions of a new record with this `ValueType`."""
+    return bytes([FLAG_VALUE_TYPE, 1, value_type]) if value_type else b""
+
+
+def record_extensions(record: bytes) -> bytes:
+    """Return the extensions of a record, known or not, as their flags and their fields. Empty without any."""
+    flags = record[FLAGS_AT] & EXTENSION_FLAGS
+    if not flags:
+        return b""
+    start = _extensions_at(record)
+    return _FLAGS[flags] + record[start : _skip_extensions(record, start)]
+
+
+def record_type(record: bytes) -> ValueType:
+    """Return the type of a record's value."""
+    if not record[FLAGS_AT] & FLAG_VALUE_TYPE:
+        return _STRING
+    start = _extensions_at(record)
+    return _VALUE_TYPES.get(record[start : start + 2], ValueType.UNKNOWN)
+
+
+def _extensions_at(record: bytes) -> int:
+    flags = record[FLAGS_AT]
+    start = DEADLINE_END if flags & FLAG_DEADLINE else HEADER_BYTES
+    return start + 1 + record[start] if flags & FLAG_CONTENT_TYPE else start
+
+
+def _skip_extensions(record: bytes, start: int) -> int:
+    """Return the position of the value. It is beyond the end of a record that is cut short."""
+    for _ in range((record[FLAGS_AT] & EXTENSION_FLAGS).bit_count()):
+        start += 1 + (record[start] if start < len(record) else 0)
+    return start
 
 
 def record_version(record: bytes) -> Version:
@@ -127,9 +182,8 @@ def record_content_type(record: bytes) -> bytes:
 
 def record_value(record: bytes) -> bytes:
     """Return the value of a packed record."""
-    flags = record[FLAGS_AT]
-    start = DEADLINE_END if flags & FLAG_DEADLINE else HEADER_BYTES
-    return record[start + 1 + record[start] :] if flags & FLAG_CONTENT_TYPE else record[start:]
+    start = _extensions_at(record)
+    return record[_skip_extensions(record, start) if record[FLAGS_AT] & EXTENSION_FLAGS else start :]
 
 
 def unpack_record(record: bytes) -> tuple[int, bytes, bytes]:
@@ -140,12 +194,14 @@ def unpack_record(record: bytes) -> tuple[int, bytes, bytes]:
     if flags & FLAG_CONTENT_TYPE:
         end = start + 1 + record[start]
         start, content_type = end, record[start + 1 : end]
+    if flags & EXTENSION_FLAGS:
+        start = _skip_extensions(record, start)
     return expires_unix_ms, content_type, record[start:]
 
 
 def record_is_valid(record: bytes) -> bool:
-    """Return whether bytes from a peer have the form of a record: length, known flags, and a deadline that is not 0."""
-    if len(record) < HEADER_BYTES or record[FLAGS_AT] > FLAGS_MAX:
+    """Return whether bytes from a peer have the form of a record: complete fields, and a deadline that is not 0."""
+    if len(record) < HEADER_BYTES:
         return False
     flags, start = record[FLAGS_AT], HEADER_BYTES
     if flags & FLAG_DEADLINE:
@@ -153,11 +209,15 @@ def record_is_valid(record: bytes) -> bool:
         if len(record) < start or not record_expires_unix_ms(record):
             return False
     if flags & FLAG_CONTENT_TYPE:
-        return len(record) > start and record[start] > 0 and len(record) > start + record[start]
-    return True
+        if len(record) <= start or not record[start]:
+            return False
+        start += 1 + record[start]
+    return len(record) >= (_skip_extensions(record, start) if flags & EXTENSION_FLAGS else start)
 
 
-_FLAGS: Final = [bytes([flags]) for flags in range(FLAGS_MAX + 1)]
+_FLAGS: Final = [bytes([flags]) for flags in range(256)]
+_STRING: Final = ValueType.STRING
+_VALUE_TYPES: Final = {bytes([1, value_type]): value_type for value_type in ValueType}
 
 
 class HybridLogicalClock:

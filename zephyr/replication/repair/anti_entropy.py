@@ -15,10 +15,6 @@ A change of the ring waits for one kind of comparison: if slots get fewer owners
 compare with all former ones. Otherwise, a write that only one of them has would be lost with that owner, although the
 change was complete.
 
-    COMPARE request   (id of the caller, first slot, end slot, then for each slot with entries at the caller: the slot,
-                      2 bytes, and its digest, 8 bytes)
-    reply             (slots that both own and that differ, 2 bytes each)
-
 A slot with more than `LARGE_KEYS` entries always counts as different, because its digest would block the node for too
 long. Its versions are listed page by page instead.
 """
@@ -28,14 +24,14 @@ from __future__ import annotations
 import struct
 from collections.abc import Container, Iterable
 from math import inf
-from typing import Annotated, Any
 
-from msgspec import Meta, ValidationError
+from msgspec import ValidationError
 
 from zephyr.config import SLOTS
-from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
-from zephyr.protocol.peer import Operation, Slot, Status, checked
+from zephyr.protocol.operations import Compare, Differences, Refusal
+from zephyr.protocol.peer import Status
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, pack_slots, unpack_slots
 
@@ -57,8 +53,6 @@ STRETCH_KEYS = 2000
 LARGE_KEYS = 2000
 
 _SLOT = struct.Struct(">HQ")
-_ARGUMENTS = tuple[NodeId, Slot, Slot, bytes]
-_REPLY = tuple[Annotated[bytes, Meta(max_length=2 * STRETCH_SLOTS)]]
 
 
 class Comparisons:
@@ -150,15 +144,13 @@ class Comparisons:
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the slots known to differ. Without any, compare the next stretch of slots."""
-        if self._transfer.slots:
-            operation, arguments = self._transfer.request()
-        else:
-            operation, arguments = Operation.COMPARE, self._next_stretch(node_id, now)
-        self._call_id, self._due_s = next(self._catch_up.transfers.call_ids), now.monotonic_s + CALL_TIMEOUT_S
-        return [SendPeer(node_id, self._call_id, operation, arguments, self._due_s)]
+        request = self._transfer.request() if self._transfer.slots else self._next_stretch(node_id, now)
+        call = self._catch_up.transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
+        self._call_id, self._due_s = call.call_id, call.deadline_s
+        return [call]
 
-    def _next_stretch(self, node_id: NodeId, now: Instant) -> tuple[Any, ...]:
-        """Return the arguments for the next stretch of slots, with the digests of this node."""
+    def _next_stretch(self, node_id: NodeId, now: Instant) -> Compare:
+        """Return the request for the next stretch of slots, with the digests of this node."""
         first, keys, digests = self._cursor, 0, []
         unix_ms = self._catch_up.transfers.clock.now_unix_ms(now.unix_ms)
         self._cursor = min(first + STRETCH_SLOTS, SLOTS)
@@ -172,7 +164,7 @@ class Comparisons:
                 keys += 0 if is_large else size
                 digests.append(_SLOT.pack(slot, 0 if is_large else self._store.digest(slot, unix_ms)))
         self._asked_count = len(digests)
-        return self._id, first, self._cursor, b"".join(digests)
+        return Compare(self._id, first, self._cursor, b"".join(digests))
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
         """Record the slots that differ, or store the records that this node lacked."""
@@ -186,7 +178,7 @@ class Comparisons:
                 if self._transfer.take(event, now):
                     self._transfer.complete()
             else:
-                differing = unpack_slots(*checked(event.payload, _REPLY))
+                differing = unpack_slots(Differences.decode(event.payload).slots)
                 self._transfer.slots.update(dict.fromkeys(differing))
                 self.counts["different"] += len(differing)
                 self.counts["same"] += max(0, self._asked_count - len(differing))
@@ -200,13 +192,13 @@ class Comparisons:
 
     # --- answers to peers -----------------------------------------------------------------------------
 
-    def serve(self, arguments: tuple[Any, ...], now: Instant) -> tuple[int, tuple[Any, ...]]:
-        """Answer a peer with the slots that differ, as (status, payload). Raises ValidationError."""
-        caller, first, end, packed = checked(arguments, _ARGUMENTS)
+    def serve(self, request: Compare, now: Instant) -> Differences | Refusal:
+        """Answer a peer with the slots that differ. Raises ValidationError."""
+        caller, first, end, packed = request.caller, request.first, request.end, request.digests
         if not first < end <= first + STRETCH_SLOTS or len(packed) % _SLOT.size:
             raise ValidationError("slots and digests")
         if not self._catch_up.is_done:
-            return Status.UNCONFIRMED, ("still catching up",)
+            return Refusal(Status.UNCONFIRMED, ("still catching up",))
         theirs = dict(_SLOT.iter_unpack(packed))
         unix_ms = self._catch_up.transfers.clock.now_unix_ms(now.unix_ms)
         differing, keys = [], 0
@@ -218,4 +210,4 @@ class Comparisons:
             keys += size if is_looked_at else 0
             if not is_looked_at or self._store.digest(slot, unix_ms) != theirs.get(slot, 0):
                 differing.append(slot)
-        return Status.OK, (pack_slots(differing),)
+        return Differences(pack_slots(differing))

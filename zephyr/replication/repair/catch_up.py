@@ -33,7 +33,6 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable
 from math import inf
-from typing import Any
 
 from msgspec import ValidationError
 
@@ -41,6 +40,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
+from zephyr.protocol.operations import Pull, PullPage
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, TransferContext
 from zephyr.ring.ring import Ring
 from zephyr.ring.transition import AnyRing
@@ -233,10 +233,10 @@ class CatchUp:
         return effects
 
     def _ask(self, node_id: NodeId, source: _Source, now: Instant) -> SendPeer:
-        source.call_id, source.due_s = next(self.transfers.call_ids), now.monotonic_s + self._call_timeout_s
-        source.asked_s = now.monotonic_s
-        operation, arguments = source.request()
-        return SendPeer(node_id, source.call_id, operation, arguments, source.due_s)
+        source.asked_s, source.due_s = now.monotonic_s, now.monotonic_s + self._call_timeout_s
+        call = self.transfers.calls.open(node_id, source.request(), source.due_s, self.on_answered)
+        source.call_id = call.call_id
+        return call
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
         """Store a page of records. Ask a source without a valid answer again later."""
@@ -257,6 +257,6 @@ class CatchUp:
 
     # --- answers to peers -----------------------------------------------------------------------------
 
-    def serve(self, arguments: tuple[Any, ...]) -> tuple[int, tuple[Any, ...]]:
-        """Answer a peer's request for a page with (status, payload)."""
-        return self.transfers.serve_pull(arguments, self._version, self.owns)
+    def serve(self, request: Pull) -> PullPage:
+        """Answer a peer's request for a page."""
+        return self.transfers.serve_pull(request, self._version, self.owns)

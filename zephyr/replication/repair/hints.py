@@ -24,21 +24,21 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Container
-from itertools import count, islice
+from itertools import islice
 from math import inf
 from typing import NamedTuple
 
 from zephyr.config import Settings
-from zephyr.protocol.events import CONTROL_CALL_ID_MIN, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares, transfer_s
 from zephyr.protocol.model import Instant, NodeId
-from zephyr.protocol.peer import Operation, Status
+from zephyr.protocol.operations import Batch, RepairRecord, call_of
+from zephyr.protocol.peer import Status
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_expires_unix_ms, record_version
 
-CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61) + (1 << 60)
-"""The calls of this machine have ids above this number."""
 HINT_OVERHEAD_BYTES = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
 PAUSE_S = 0.002
@@ -81,7 +81,11 @@ class Hints:
     """The hints of one node."""
 
     def __init__(
-        self, settings: Settings, take: Callable[[bytes, bytes, Instant], object], lend: Callable[[int], None]
+        self,
+        settings: Settings,
+        calls: Calls,
+        take: Callable[[bytes, bytes, Instant], object],
+        lend: Callable[[int], None],
     ) -> None:
         """Create an empty set of hints.
 
@@ -100,7 +104,7 @@ class Hints:
         self._targets: dict[NodeId, _Target] = {}
         self.pending_bytes = 0
         """Memory of all hints."""
-        self._call_ids = count(CALL_ID_MIN + 1)
+        self._calls = calls
 
     @property
     def pending(self) -> int:
@@ -182,7 +186,7 @@ class Hints:
                 if target.is_unreachable:
                     target.due_s = now.monotonic_s + LOOK_PERIOD_S
                 else:
-                    effects.append(self._send(node_id, target, now))
+                    effects.append(self._send(node_id, target, ring, now))
         return effects
 
     def _expire(self, node_id: NodeId, target: _Target, now: Instant) -> None:
@@ -193,7 +197,7 @@ class Hints:
                 self.counts["expired"] += 1
                 self._remove(node_id, key)
 
-    def _send(self, node_id: NodeId, target: _Target, now: Instant) -> SendPeer:
+    def _send(self, node_id: NodeId, target: _Target, ring: Ring, now: Instant) -> SendPeer:
         page: list[tuple[bytes, _Hint]] = []
         size = 0
         for key, hint in islice(target.hints.items(), HINT_PAGE_CALLS_MAX):
@@ -202,9 +206,10 @@ class Hints:
                 break
             page.append((key, hint))
         due_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(sum(len(hint.record) for _, hint in page))
-        target.call_id, target.sent, target.due_s = next(self._call_ids), tuple(page), due_s
-        calls = tuple((int(Operation.REPAIR), (key, hint.record)) for key, hint in page)
-        return SendPeer(node_id, target.call_id, Operation.MANY, calls, due_s)
+        batch = Batch(tuple(call_of(RepairRecord(key, hint.record)) for key, hint in page))
+        call = self._calls.open(node_id, batch, due_s, lambda event, later: self.on_answered(event, ring, later))
+        target.call_id, target.sent, target.due_s = call.call_id, tuple(page), due_s
+        return call
 
     def on_answered(self, event: PeerAnswered, ring: Ring, now: Instant) -> None:
         """Handle the answer for each hint of a page. Without a valid answer, keep the hints and retry later."""

@@ -8,14 +8,6 @@ If the receiver has no entries in a slot, the source sends the records at once. 
 versions, and the receiver then fetches the newer records. The same pages therefore suit a new owner, a member that was
 away, and two owners that differ in one key.
 
-    PULL request   (slots, 2 bytes each; for each of them a byte: 1 if the caller has entries in it;
-                    the mark of the last page, or empty)
-    reply          (pairs of key and record, or key and version; number of slots that are complete; a mark, where the
-                    next slot goes on; the version of the source's ring; ghosts, 26 bytes each: slot, hash of the key,
-                    version)
-    FETCH request  (keys)
-    reply          (pairs of key and record; number of the keys that are complete)
-
 Ghosts are copied, too, because another owner may have missed the value that expired or was evicted, and may have an
 older one. They follow the pairs of their slot, and complete it.
 
@@ -31,22 +23,21 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection
 from itertools import count, groupby, islice
 from operator import itemgetter
-from typing import Annotated, Any
 
-from msgspec import Meta, ValidationError
+from msgspec import ValidationError
 
 from zephyr.config import SLOTS
-from zephyr.protocol.events import CONTROL_CALL_ID_MIN, PeerAnswered
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX
 from zephyr.protocol.model import NO_RING, Instant, RingVersion
-from zephyr.protocol.peer import Key, Operation, Status, checked
+from zephyr.protocol.operations import Fetch, FetchPage, Pairs, Pull, PullPage
+from zephyr.protocol.peer import Status
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.record import VERSION_BYTES, HybridLogicalClock, record_is_valid, record_version
 from zephyr.store.store import Store
 
-CALL_ID_MIN = CONTROL_CALL_ID_MIN + (1 << 61)
-"""The calls of both modules have ids above this number."""
 CALL_TIMEOUT_S = 2.0
 RETRY_S = 0.5
 """Pause after a call that failed."""
@@ -59,14 +50,6 @@ _GHOST = struct.Struct(f">HQ{VERSION_BYTES}s")
 _MARK = struct.Struct(">QI")
 """The mark of a page: the number of the list, and the position in it."""
 assert GHOSTS_OF_SLOT_MAX * _GHOST.size <= PULL_PAGE_BYTES_MAX, "the ghosts of a slot fit into one page"
-
-_Pairs = tuple[tuple[Key, Annotated[bytes, Meta(min_length=VERSION_BYTES)]], ...]
-"""Pairs of key and record, or key and version."""
-_Number = Annotated[int, Meta(ge=0)]
-_PULL_ARGUMENTS = tuple[bytes, bytes, bytes]
-_PULL_REPLY = tuple[_Pairs, _Number, bytes, bytes, Annotated[bytes, Meta(max_length=PULL_PAGE_BYTES_MAX)]]
-_FETCH_ARGUMENTS = Annotated[tuple[Key, ...], Meta(min_length=1, max_length=PULL_PAGE_KEYS_MAX)]
-_FETCH_REPLY = tuple[_Pairs, _Number]
 
 _NOTHING_BEGUN: tuple[tuple[int, ...], bytes, bytes] = (), b"", b""
 
@@ -85,12 +68,12 @@ def unpack_slots(packed: bytes) -> tuple[int, ...]:
 
 
 class TransferContext:
-    """State that all transfers of one node share: the store, counts, ids for calls, and lists for other members."""
+    """State that all transfers of one node share: the store, counts, open calls, and lists for other members."""
 
-    def __init__(self, store: Store, clock: HybridLogicalClock) -> None:
+    def __init__(self, store: Store, clock: HybridLogicalClock, calls: Calls) -> None:
         self.store = store
         self.clock = clock
-        self.call_ids = count(CALL_ID_MIN + 1)
+        self.calls = calls
         self.records_taken = self.bytes_taken = 0
         self._lists: OrderedDict[int, tuple[int, list[bytes]]] = OrderedDict()
         """Number of the list -> (slot, its keys when the first page was filled)."""
@@ -107,21 +90,18 @@ class TransferContext:
 
     # --- answers to peers -----------------------------------------------------------------------------
 
-    def serve_pull(
-        self, arguments: tuple[Any, ...], version: RingVersion, has_ghosts: Callable[[int], bool]
-    ) -> tuple[int, tuple[Any, ...]]:
-        """Answer a peer with a page, as (status, payload). Raises ValidationError.
+    def serve_pull(self, request: Pull, version: RingVersion, has_ghosts: Callable[[int], bool]) -> PullPage:
+        """Answer a peer with a page. Raises ValidationError.
 
         `version` is the version of this node's ring. `has_ghosts` returns whether the ghosts of a slot count, even if
         this node has no entries there.
         """
-        packed, held, mark = checked(arguments, _PULL_ARGUMENTS)
-        slots = unpack_slots(packed)
+        slots, held, mark = unpack_slots(request.slots), request.held, request.cursor
         if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
             raise ValidationError("slots, whether they are empty, and a mark")
         page = _Page()
         done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
-        return Status.OK, (tuple(page.pairs), done, next_mark, version, bytes(page.ghosts))
+        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts))
 
     def _fill(
         self, page: _Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
@@ -156,16 +136,15 @@ class TransferContext:
             self._lists.popitem(last=False)
         return _MARK.pack(number, index)
 
-    def serve_fetch(self, arguments: tuple[Any, ...]) -> tuple[int, tuple[Any, ...]]:
-        """Answer a peer with the records of some keys, as (status, payload). Raises ValidationError."""
-        keys = checked(arguments, _FETCH_ARGUMENTS)
+    def serve_fetch(self, request: Fetch) -> FetchPage:
+        """Answer a peer with the records of some keys."""
         page, done = _Page(), 0
-        for key in keys:
+        for key in request.keys:
             record = self.store.stored(key_slot(key), key)
             if record and not page.takes(key, record):
                 break
             done += 1
-        return Status.OK, (tuple(page.pairs), done)
+        return FetchPage(tuple(page.pairs), done)
 
 
 class Transfer:
@@ -195,17 +174,17 @@ class Transfer:
         self._begun = _NOTHING_BEGUN
         """The slot that continues on the next page, its byte of `_held`, and the mark where the source goes on."""
 
-    def request(self) -> tuple[Operation, tuple[Any, ...]]:
+    def request(self) -> Pull | Fetch:
         """Return the next request."""
         if self.lacking:
-            return Operation.FETCH, tuple(self.lacking[:PULL_PAGE_KEYS_MAX])
+            return Fetch(tuple(self.lacking[:PULL_PAGE_KEYS_MAX]))
         store = self._transfers.store
         self._asked = tuple(islice(self.slots, PULL_PAGE_SLOTS_MAX))
         # The slot may have been removed from the transfer since its last page.
         begun, first, mark = self._begun if self._begun[0] == self._asked[:1] else _NOTHING_BEGUN
         is_full, held = store.is_nearly_full, {*store.occupied_slots()}
         self._held = first + bytes([is_full or slot in held for slot in self._asked[len(begun) :]])
-        return Operation.PULL, (pack_slots(self._asked), self._held, mark)
+        return Pull(pack_slots(self._asked), self._held, mark)
 
     def take(self, event: PeerAnswered, now: Instant) -> bool:
         """Store an answer. Return whether the page is complete; the caller then calls `complete` or `restart`.
@@ -214,30 +193,33 @@ class Transfer:
         """
         if event.status != Status.OK:
             raise ValidationError("not ok")
-        (self._take_records if self.lacking else self._take_page)(event.payload, now)
+        if self.lacking:
+            self._take_records(FetchPage.decode(event.payload), now)
+        else:
+            self._take_page(PullPage.decode(event.payload), now)
         return not self.lacking
 
-    def _take_records(self, payload: tuple[Any, ...], now: Instant) -> None:
-        pairs, done = checked(payload, _FETCH_REPLY)
+    def _take_records(self, page: FetchPage, now: Instant) -> None:
+        done = page.done
         if not 0 < done <= len(self.lacking):
             raise ValidationError("keys")
-        self._take_pairs(pairs, now)
+        self._take_pairs(page.pairs, now)
         del self.lacking[:done]
 
-    def _take_page(self, payload: tuple[Any, ...], now: Instant) -> None:
-        pairs, done, mark, version, packed_ghosts = checked(payload, _PULL_REPLY)
-        if done > len(self._asked) or len(packed_ghosts) % _GHOST.size:
+    def _take_page(self, page: PullPage, now: Instant) -> None:
+        done = page.done
+        if done > len(self._asked) or len(page.ghosts) % _GHOST.size:
             raise ValidationError("slots or ghosts")
-        self._take_pairs(pairs, now)
-        self._done, self.version = done, version
-        self._begun = self._asked[done : done + 1], self._held[done : done + 1], mark
+        self._take_pairs(page.pairs, now)
+        self._done, self.version = done, page.ring_version
+        self._begun = self._asked[done : done + 1], self._held[done : done + 1], page.cursor
         asked, observe = {*self._asked}, self._transfers.clock.observe
-        for slot, ghosts in groupby(_GHOST.iter_unpack(packed_ghosts), itemgetter(0)):
+        for slot, ghosts in groupby(_GHOST.iter_unpack(page.ghosts), itemgetter(0)):
             if slot in asked and self._owns(slot):
                 trusted = {key_hash: found for _, key_hash, found in ghosts if observe(found, now.unix_ms)}
                 self._transfers.store.remember_ghosts(slot, trusted)
 
-    def _take_pairs(self, pairs: _Pairs, now: Instant) -> None:
+    def _take_pairs(self, pairs: Pairs, now: Instant) -> None:
         """Store records, and note the keys of newer versions."""
         if not all(len(found) == VERSION_BYTES or record_is_valid(found) for _, found in pairs):
             raise ValidationError("record")

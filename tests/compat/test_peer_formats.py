@@ -1,0 +1,120 @@
+"""Golden bytes of the peer operations: a request and its reply each. Those of version 1 were made by commit 7668eaa."""
+
+import json
+from pathlib import Path
+
+import msgpack
+import pytest
+
+from zephyr.protocol import operations as op
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.peer import LENGTH_BYTES, Status, decode_frame, encode_reply, encode_request
+from zephyr.replication.clock_probe import clock_in, clock_questions
+from zephyr.ring.ring import RingMember, build_ring
+from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, pack_record
+
+NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
+VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)
+RECORD = pack_record(VERSION, b"value", EXPIRY_MS, b"text/plain")
+KEY, SLOT, PACKED_SLOT = b"key", 12539, b"\x30\xfb"
+RING = bytes.fromhex("fe74301a902000000001c3a0ad7a2f6e")
+FOUND, DIGEST = op.Found(RECORD, True, VERSION_ZERO), op.Found(VERSION, True, VERSION_ZERO)
+
+VERSION_1 = {
+    "read of an absent key": (op.ReadRecord(KEY), op.Found(None, True, VERSION_ZERO)),
+    "write": (op.WriteRecord(KEY, RECORD), op.Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS)),
+    "read": (op.ReadRecord(KEY), FOUND),
+    "digest": (op.ReadVersion(KEY), DIGEST),
+    "promise": (op.ReadVersion(KEY, promised=VERSION), DIGEST),
+    "repair": (op.RepairRecord(KEY, RECORD), op.Repaired(has_changed=True)),
+    "drop": (op.DropRecord(KEY, VERSION), op.Repaired(has_changed=False)),
+    "keep": (op.KeepHint("n3", KEY, RECORD), op.Done()),
+    "batch": (
+        op.Batch((op.call_of(op.ReadRecord(KEY)), op.call_of(op.ReadVersion(KEY)))),
+        op.BatchAnswers(((op.OK, FOUND.encode()), (op.OK, DIGEST.encode()))),
+    ),
+    "pull": (op.Pull(PACKED_SLOT, held=b"\0", cursor=b""), op.PullPage(((KEY, RECORD),), 1, b"", RING, ghosts=b"")),
+    "fetch": (op.Fetch((KEY, b"other")), op.FetchPage(((KEY, RECORD),), 2)),
+    "compare": (op.Compare("n2", SLOT, SLOT + 1, PACKED_SLOT + (1).to_bytes(8)), op.Differences(PACKED_SLOT)),
+    "list": (
+        op.ListKeys(SLOT, b"a", SLOT + 1, prefix=b"k", limit=10),
+        op.KeyList(((KEY, VERSION, False),), SLOT + 1, b"", ()),
+    ),
+    "explain": (op.Explain(KEY), op.KeyState("value", VERSION, EXPIRY_MS, True, True, ("n3",))),
+    "ring": (op.RingText(), op.RingText()),
+    "newer ring": (op.RingText(b"{}"), op.RingText(b"{}")),
+    "update": (
+        op.ForwardUpdate(KEY, "increment", ((True, (VERSION,)),), b"v", b"text/plain", 500, -3, "all", 1500),
+        op.UpdateOutcome("conflict", "why", RECORD, VERSION, True, answered=2, asked=3, hinted=("n3",)),
+    ),
+    "broadcasts": (op.Broadcasts(b"packet"), op.Done()),
+    "relay": (
+        op.Relay("n3", *op.call_of(op.Fetch((KEY,)))),
+        op.Refusal(Status.UNREACHABLE, ("there is no way to that member",)),
+    ),
+    "other ring": (op.ReadRecord(KEY), op.Refusal(Status.OTHER_RING, (RING,))),
+    "clock probe": (op.ReadVersion(KEY, VERSION_MAX), op.Refusal(Status.CLOCK_SKEW, (NOW_MS,))),
+}
+VERSION_2 = {
+    "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
+}
+CASES = VERSION_1 | VERSION_2
+GOLDEN = {
+    name: frames
+    for path in Path(__file__).parent.glob("peer_version_*.json")
+    for name, frames in json.loads(path.read_text()).items()
+}
+
+
+def frames_of(name: str) -> list:
+    return [decode_frame(bytes.fromhex(text)[LENGTH_BYTES:]) for text in GOLDEN[name]]
+
+
+def encoded(request: op.Message, reply: op.Message | op.Refusal) -> list[str]:
+    operation, arguments = op.call_of(request)
+    answer = reply if isinstance(reply, op.Refusal) else (op.OK, reply.encode())
+    return [encode_request(7, operation, bytes(range(16)), 2000, arguments).hex(), encode_reply(7, *answer).hex()]
+
+
+@pytest.mark.parametrize("name", sorted(CASES | GOLDEN))
+def test_golden_bytes_are_read_and_are_what_this_release_sends(name):
+    assert encoded(*CASES[name]) == GOLDEN.get(name)
+    request, reply = frames_of(name)
+    spec = op.OPERATIONS[request.operation]
+    assert spec.request.decode(request.arguments) == CASES[name][0]
+    assert op.decode_answer(reply.status, reply.payload, spec.reply) == CASES[name][1]
+
+
+def test_each_operation_has_golden_bytes_of_its_cluster_version():
+    for spec in op.OPERATIONS.values():
+        cases = VERSION_1 if spec.cluster_version == 1 else VERSION_2
+        assert spec.request in {type(request) for request, _ in cases.values()}
+
+
+def test_fields_of_a_later_release_are_skipped():
+    for message in [message for pair in CASES.values() for message in pair if isinstance(message, op.Message)]:
+        if not isinstance(message, op._List):
+            fields = [getattr(message, name) for name in message.__struct_fields__]
+            grown = decode_frame(encode_reply(7, op.OK, (*fields, b"later", {"also": 1}))[LENGTH_BYTES:])
+            assert type(message).decode(grown.payload) == message
+
+
+def test_frames_may_grow_too():
+    for text, frame in zip(GOLDEN["read"], frames_of("read"), strict=True):
+        fields = msgpack.unpackb(bytes.fromhex(text)[LENGTH_BYTES:])
+        assert decode_frame(msgpack.packb([*fields, "later"])) == frame
+
+
+def test_an_operation_is_never_sent_below_its_cluster_version():
+    with pytest.raises(AssertionError, match="cluster version"):
+        Calls(lambda: 1).open("n2", op.ReadClock(), 1.0)
+
+
+@pytest.mark.parametrize(("version", "name"), [(1, "clock probe"), (2, "clock")])
+def test_a_flush_asks_for_clocks_in_the_form_of_the_cluster_version(version, name):
+    questions = clock_questions(Calls(lambda: version), ["n2"], [build_ring([RingMember("n2")], 3, 16)])
+    request, reply = frames_of(name)
+    operation, arguments = op.call_of(questions["n2"])
+    assert (operation, arguments[1:]) == (request.operation, request.arguments[1:])
+    assert clock_in(PeerAnswered(7, reply.status, reply.payload)) == NOW_MS

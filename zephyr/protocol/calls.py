@@ -1,0 +1,149 @@
+"""Both ends of calls between peers: the table of a node's open calls, and the dispatch of those that it receives."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Generic, TypeAlias, TypeVar
+
+from msgspec import Struct, ValidationError
+
+from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.limits import BATCH_BYTES_MAX
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import (
+    BATCHED,
+    OK,
+    OPERATION_OF,
+    OPERATIONS,
+    Answer,
+    Batch,
+    BatchAnswers,
+    Fields,
+    Message,
+    Refusal,
+    bad_request,
+    is_pair,
+)
+from zephyr.protocol.peer import TOLD_CALL_ID, Status
+
+SWEEP_PERIOD_S = 0.5
+"""Interval at which the table forgets calls that have been overdue for this long."""
+
+M = TypeVar("M", bound=Message)
+T = TypeVar("T")
+OnAnswered: TypeAlias = Callable[[PeerAnswered, Instant], list[Effect] | None]
+
+
+class _OpenCall(Struct):
+    on_answered: OnAnswered
+    deadline_s: float
+    is_control: bool
+
+
+class Calls:
+    """The calls that wait for an answer, by id. A call to a silent peer never ends, so callers keep timers."""
+
+    def __init__(self, cluster_version: Callable[[], int] = lambda: 1) -> None:
+        self.next_id = count(TOLD_CALL_ID + 1).__next__
+        """The only source of ids in a process, for calls and for client requests."""
+        self.cluster_version = cluster_version
+        self._open: dict[int, _OpenCall] = {}
+        self._sweep_s = 0.0
+
+    def supports(self, request: type[Message]) -> bool:
+        """Return whether all members of the cluster understand an operation."""
+        return OPERATIONS[OPERATION_OF[request]].cluster_version <= self.cluster_version()
+
+    def open(
+        self,
+        node_id: NodeId,
+        request: Message,
+        deadline_s: float,
+        on_answered: OnAnswered | None = None,
+        *,
+        ring_version: RingVersion = b"",
+        is_control: bool = True,
+    ) -> SendPeer:
+        """Return the effect that sends a request. Without `on_answered`, its answer is ignored."""
+        assert self.supports(type(request)), f"{type(request).__name__} needs a higher cluster version"
+        call_id = self.next_id() if on_answered is None else self.expect(on_answered, deadline_s, is_control=is_control)
+        return SendPeer(node_id, call_id, OPERATION_OF[type(request)], request.encode(), deadline_s, ring_version)
+
+    def expect(self, on_answered: OnAnswered, deadline_s: float, *, is_control: bool) -> int:
+        """Return the id of a new call.
+
+        After the answer to a control call, the node polls all its state machines. That is too slow for client requests.
+        """
+        call_id = self.next_id()
+        self._open[call_id] = _OpenCall(on_answered, deadline_s, is_control)
+        return call_id
+
+    def is_control(self, call_id: int) -> bool:
+        """Return whether an id belongs to an open control call."""
+        call = self._open.get(call_id)
+        return call is not None and call.is_control
+
+    def on_answered(self, event: PeerAnswered, now: Instant) -> list[Effect]:
+        """Pass an answer to its caller. Answers to unknown calls are ignored."""
+        call = self._open.pop(event.call_id, None)
+        return [] if call is None else call.on_answered(event, now) or []
+
+    def sweep(self, now: Instant) -> None:
+        """Forget the calls that nobody waits for any longer."""
+        if now.monotonic_s >= self._sweep_s:
+            self._sweep_s, overdue_s = now.monotonic_s + SWEEP_PERIOD_S, now.monotonic_s - SWEEP_PERIOD_S
+            self._open = {call_id: call for call_id, call in self._open.items() if call.deadline_s > overdue_s}
+
+
+class Later(Struct, Generic[T]):
+    """The result of a handler whose answer needs other nodes."""
+
+    ticket: T
+    """For handlers of the core, the id in the `AnswerPeer` that follows. For those of the runtime, a future."""
+
+
+Handler: TypeAlias = Callable[[M, RingVersion, Instant], Message | Refusal | Later[Any]]
+"""(request, version of the caller's ring, now) -> answer. It may raise ValidationError for a malformed request."""
+
+
+class Services:
+    """The handler of each operation. Every request from a peer is decoded and dispatched here."""
+
+    def __init__(self) -> None:
+        self._handlers: dict[int, tuple[Callable[[Fields], Message], Handler[Any]]] = {}
+        self.add(Batch, self._serve_batch)
+
+    def add(self, request: type[M], handler: Handler[M]) -> None:
+        """Register the handler of an operation."""
+        self._handlers[OPERATION_OF[request]] = request.decode, handler
+
+    def serve(self, operation: int, arguments: Fields, ring_version: RingVersion, now: Instant) -> Answer | Later[Any]:
+        """Answer a peer's request."""
+        service = self._handlers.get(operation)
+        if service is None:
+            return bad_request(f"unknown operation {operation}")
+        decode, handler = service
+        try:
+            result = handler(decode(arguments), ring_version, now)
+        except ValidationError as error:
+            return bad_request(str(error)[:100])  # The text may quote the request, and strings in frames are limited.
+        return (OK, result.encode()) if isinstance(result, Message) else result
+
+    def _serve_batch(self, batch: Batch, ring_version: RingVersion, now: Instant) -> BatchAnswers:
+        answers: list[Answer] = []
+        size_bytes = 0
+        for call in batch.calls:
+            if is_pair(call) and call[0] in BATCHED:
+                answer = self.serve(call[0], call[1], ring_version, now)
+                assert isinstance(answer, tuple), "batched operations are answered at once"
+            else:
+                answer = bad_request("no call that a batch may contain")
+            payload = answer[1]
+            if payload and type(payload[0]) is bytes:
+                if answers and size_bytes + len(payload[0]) > BATCH_BYTES_MAX:
+                    answer = Refusal(Status.ALONE)
+                else:
+                    size_bytes += len(payload[0])
+            answers.append(answer)
+        return BatchAnswers(tuple(answers))

@@ -1,0 +1,431 @@
+"""The operations that peers call on each other: each request and reply as a type, and the table of all of them.
+
+A message travels as a msgpack array of its fields, inside a frame (`zephyr.protocol.peer`). It may grow at its end:
+
+- A new field has a default. Trailing defaults are not sent, so a message without the new feature keeps its bytes.
+- A reader skips fields that it does not know. Nodes of cluster version 1 do not, so a new field must keep its default
+  there.
+- Whatever a reader must not skip needs a new operation, with the cluster version that introduces it.
+
+A *mark* is the highest version that a replica without an entry may have had for the key (`zephyr.store.store`).
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, NamedTuple, Self, TypeAlias, TypeVar
+
+from msgspec import Meta, Struct, ValidationError, convert
+from msgspec.structs import astuple
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.limits import (
+    BATCH_CALLS_MAX,
+    LIST_PAGE_KEYS_MAX,
+    PULL_PAGE_BYTES_MAX,
+    PULL_PAGE_KEYS_MAX,
+    PULL_PAGE_SLOTS_MAX,
+)
+from zephyr.protocol.model import UNSENT, NodeId, RingVersion
+from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Key, Operation, Slot, Status, status_name
+
+Fields: TypeAlias = tuple[Any, ...]
+"""A message as msgpack values."""
+Call: TypeAlias = tuple[int, Fields]
+"""A request as (operation, arguments)."""
+Answer: TypeAlias = tuple[int, Fields]
+"""A reply or a refusal as (status, payload)."""
+
+OK = int(Status.OK)
+"""A plain number, because looking up a member of an enumeration is slow."""
+
+_Version = Annotated[bytes, Meta(min_length=16, max_length=16)]
+_OptionalVersion = Annotated[bytes, Meta(max_length=16)]
+_Count = Annotated[int, Meta(ge=0)]
+
+
+class Message(Struct, array_like=True, gc=False):
+    """A request or a reply."""
+
+    def encode(self) -> Fields:
+        """Return the fields, without trailing defaults."""
+        fields = astuple(self)
+        defaults = type(self).__struct_defaults__
+        while defaults and fields[-1] == defaults[-1]:
+            fields, defaults = fields[:-1], defaults[:-1]
+        return fields
+
+    @classmethod
+    def decode(cls, fields: Fields) -> Self:
+        """Return the message with these fields. Raises ValidationError."""
+        return convert(fields, cls, builtin_types=(bytes,))  # Otherwise msgspec reads text as bytes in base64.
+
+
+class _Frequent(Message):
+    """A message of every read or write. Without any text in it, the lenient decoder is as strict, and quicker."""
+
+    @classmethod
+    def decode(cls, fields: Fields) -> Self:
+        return super().decode(fields) if str in map(type, fields) else convert(fields, cls)
+
+
+class _List(Message):
+    """A message whose only field is a list, and which travels as that list. It cannot grow."""
+
+    def encode(self) -> Fields:
+        return tuple(astuple(self)[0])
+
+    @classmethod
+    def decode(cls, fields: Fields) -> Self:
+        return super().decode((fields,))
+
+
+class Done(Message):
+    """A reply without content."""
+
+
+# --- one key ----------------------------------------------------------------------------------------
+
+
+class ReadRecord(_Frequent):
+    """Ask a replica for its record."""
+
+    key: Key
+    promised: _OptionalVersion = b""
+    """The replica promises to accept no write below this version (`zephyr.replication.promises`)."""
+
+
+class ReadVersion(ReadRecord):
+    """Ask a replica only for the version of its record."""
+
+
+class Found(_Frequent):
+    """What a replica has for a key."""
+
+    entry: bytes | None
+    """The record or None. For `ReadVersion`, the version or empty bytes."""
+    is_in_sync: bool
+    mark: _OptionalVersion
+
+
+class WriteRecord(_Frequent):
+    """Store a record, unless the replica has a newer one or has promised a higher version."""
+
+    key: Key
+    record: bytes
+
+
+class Written(_Frequent):
+    """A replica's reply to a write."""
+
+    applied: bool
+    existed: bool
+    newest: _Version
+    """The record's own version, or the one that refused it."""
+    unix_ms: int
+    """The replica's wall clock."""
+
+
+class RepairRecord(Message):
+    """Store a copy of a record. Promises do not count, because another owner has accepted it."""
+
+    key: Key
+    record: bytes
+
+
+class DropRecord(Message):
+    """Drop a record that is older than another replica's mark."""
+
+    key: Key
+    mark: _Version
+
+
+class Repaired(Message):
+    """A replica's reply to a repair or a drop."""
+
+    has_changed: bool
+
+
+class KeepHint(Message):
+    """Keep a record for an owner that missed it (`zephyr.replication.repair.hints`)."""
+
+    target: NodeId
+    key: Key
+    record: bytes
+
+
+class Batch(_List):
+    """Several calls in one frame. Each is checked separately, and fails alone."""
+
+    calls: Annotated[tuple[Any, ...], Meta(min_length=1, max_length=BATCH_CALLS_MAX)]
+
+
+class BatchAnswers(_List):
+    """An `Answer` for each call of a batch."""
+
+    answers: tuple[Any, ...]
+
+
+# --- updates (`zephyr.replication.updates`) ---------------------------------------------------------
+
+CONDITIONS_MAX = 8
+VERSIONS_MAX = 256
+"""Limit of versions in one condition. A header block has room for fewer."""
+_Condition = tuple[bool, Annotated[tuple[_OptionalVersion, ...], Meta(max_length=VERSIONS_MAX)]]
+
+
+class ForwardUpdate(Message):
+    """An `UpdateRequest` for the first live owner of its key."""
+
+    key: Key
+    kind: Literal["put", "delete", "increment", "expire"]
+    conditions: Annotated[tuple[_Condition, ...], Meta(max_length=CONDITIONS_MAX)]
+    value: bytes
+    content_type: Annotated[bytes, Meta(max_length=255)]
+    ttl_ms: Annotated[int, Meta(ge=1)] | None
+    step: Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
+    quorum: Annotated[str, Meta(pattern=r"^(quorum|all|[0-9]{1,3})\Z")] | None
+    left_ms: Annotated[int, Meta(ge=1, le=ALLOWANCE_MS_MAX)]
+
+
+class UpdateOutcome(Message):
+    """The `Outcome` of a forwarded update."""
+
+    failure: str
+    """Empty for success."""
+    detail: str
+    record: bytes | None
+    version: bytes
+    existed: bool
+    answered: int
+    asked: int
+    hinted: tuple[NodeId, ...]
+
+
+# --- copying slots (`zephyr.replication.repair`) ----------------------------------------------------
+
+Pairs = tuple[tuple[Key, Annotated[bytes, Meta(min_length=16)]], ...]
+"""Pairs of key and record, or key and version."""
+
+
+class Pull(Message):
+    """Ask for the next page of some slots."""
+
+    slots: bytes
+    """2 bytes each."""
+    held: bytes
+    """A byte for each slot: 1 if the caller has entries in it, and wants versions in place of records."""
+    cursor: bytes
+    """From the last page, or empty."""
+
+
+class PullPage(Message):
+    """A page of slots."""
+
+    pairs: Pairs
+    done: _Count
+    """Number of slots that are complete."""
+    cursor: bytes
+    """Where the next slot continues."""
+    ring_version: RingVersion
+    ghosts: Annotated[bytes, Meta(max_length=PULL_PAGE_BYTES_MAX)]
+    """26 bytes each: slot, hash of the key, version."""
+
+
+class Fetch(_List):
+    """Ask for the records of some keys."""
+
+    keys: Annotated[tuple[Key, ...], Meta(min_length=1, max_length=PULL_PAGE_KEYS_MAX)]
+
+
+class FetchPage(Message):
+    """The records of the first `done` keys."""
+
+    pairs: Pairs
+    done: _Count
+
+
+class Compare(Message):
+    """Ask which slots of a range differ between two owners."""
+
+    caller: NodeId
+    first: Slot
+    end: Slot
+    digests: bytes
+    """For each slot with entries at the caller: the slot in 2 bytes, and its digest in 8."""
+
+
+class Differences(Message):
+    """The slots that both nodes own and that differ."""
+
+    slots: Annotated[bytes, Meta(max_length=2 * PULL_PAGE_SLOTS_MAX)]
+    """2 bytes each."""
+
+
+# --- questions to all members -----------------------------------------------------------------------
+
+
+class ListKeys(Message):
+    """Ask a member for its part of a page of keys (`zephyr.replication.scan`)."""
+
+    first: Slot
+    after_key: bytes
+    """Empty for the start of the first slot."""
+    end: Slot
+    prefix: bytes
+    limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+
+
+class KeyList(Message):
+    """A member's keys, up to a position."""
+
+    entries: tuple[tuple[Key, _Version, bool], ...]
+    """(key, version, whether it is a tombstone)."""
+    slot: Slot
+    after_key: bytes
+    out_of_sync: tuple[Slot, ...]
+
+
+class Explain(Message):
+    """Ask a member what it has of a key (`zephyr.replication.explain`)."""
+
+    key: Key
+
+
+class KeyState(Message):
+    """A member's `ReplicaState`."""
+
+    state: Literal["value", "tombstone", "absent", "ghost"]
+    version: _OptionalVersion
+    expires_unix_ms: int
+    is_in_sync: bool
+    is_owner: bool
+    hinted: tuple[NodeId, ...]
+
+
+class ReadClock(Message):
+    """Ask a member for its hybrid logical clock (`zephyr.replication.flush_versions`)."""
+
+
+class ClockReading(Message):
+    """No version that the member has accepted is later than this millisecond."""
+
+    unix_ms: _Count
+
+
+# --- membership and transport -----------------------------------------------------------------------
+
+
+class RingText(Message):
+    """A ring record, in both directions (`zephyr.membership.exchange`)."""
+
+    text: bytes = b""
+    """In a request, a record that the caller has just made. In a reply, one that is newer than the caller's."""
+
+
+class Broadcasts(Message):
+    """A sealed gossip packet. Its call id is `TOLD_CALL_ID`, so the sender ignores the reply."""
+
+    packet: bytes
+
+
+class Relay(Message):
+    """A call for a member that the caller cannot reach. The answer is that member's (`zephyr.peer.tcp`)."""
+
+    node_id: NodeId
+    operation: int
+    arguments: Fields
+
+
+# --- the table --------------------------------------------------------------------------------------
+
+
+class OperationSpec(NamedTuple):
+    """One row of the table of operations."""
+
+    request: type[Message]
+    reply: type[Message]
+    cluster_version: int = 1
+    """A node calls the operation from this cluster version on. It always serves it, as a peer may be ahead."""
+    is_batched: bool = False
+    """Whether it may be part of a `Batch`."""
+
+
+OPERATIONS: dict[int, OperationSpec] = {
+    Operation.READ: OperationSpec(ReadRecord, Found, is_batched=True),
+    Operation.WRITE: OperationSpec(WriteRecord, Written, is_batched=True),
+    Operation.BROADCASTS: OperationSpec(Broadcasts, Done),
+    Operation.RING: OperationSpec(RingText, RingText),
+    Operation.PULL: OperationSpec(Pull, PullPage),
+    Operation.DIGEST: OperationSpec(ReadVersion, Found, is_batched=True),
+    Operation.REPAIR: OperationSpec(RepairRecord, Repaired, is_batched=True),
+    Operation.DROP: OperationSpec(DropRecord, Repaired, is_batched=True),
+    Operation.KEEP: OperationSpec(KeepHint, Done),
+    Operation.UPDATE: OperationSpec(ForwardUpdate, UpdateOutcome),
+    Operation.MANY: OperationSpec(Batch, BatchAnswers),
+    Operation.LIST: OperationSpec(ListKeys, KeyList),
+    Operation.EXPLAIN: OperationSpec(Explain, KeyState),
+    Operation.FETCH: OperationSpec(Fetch, FetchPage),
+    Operation.COMPARE: OperationSpec(Compare, Differences),
+    Operation.RELAY: OperationSpec(Relay, Message),
+    Operation.CLOCK: OperationSpec(ReadClock, ClockReading, cluster_version=2),
+}
+OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}
+BATCHED = frozenset(int(operation) for operation, spec in OPERATIONS.items() if spec.is_batched)
+assert {*OPERATION_OF.values()} == {*Operation}, "each operation has one row, and a request type of its own"
+
+
+def call_of(request: Message) -> Call:
+    """Encode a request."""
+    return OPERATION_OF[type(request)], request.encode()
+
+
+def is_pair(value: Any) -> bool:
+    """Return whether an item of a batch has the form of a `Call` or an `Answer`."""
+    return type(value) is tuple and len(value) == 2 and type(value[0]) is int and type(value[1]) is tuple
+
+
+# --- refusals ---------------------------------------------------------------------------------------
+
+T = TypeVar("T")
+M = TypeVar("M", bound=Message)
+
+
+class Refusal(NamedTuple):
+    """The answer to a call that did not succeed."""
+
+    status: int
+    """A `Status`, `UNSENT` or `UNANSWERED`. `OK` stands for a malformed reply."""
+    payload: Fields = ()
+
+    def detail(self, kind: type[T]) -> T | None:
+        """Return the value that comes with the status (see `Status`), if it has this type."""
+        return self.payload[0] if self.payload and type(self.payload[0]) is kind else None
+
+    def describe(self, node_id: NodeId) -> str:
+        """Return a text for people."""
+        if self.status <= UNSENT:
+            return f"{node_id}: {self.detail(str) or 'no answer'}"
+        return f"{node_id} answered {'with a malformed reply' if self.status == OK else status_name(self.status)}"
+
+
+MALFORMED = Refusal(OK)
+
+
+def bad_request(reason: str) -> Refusal:
+    """Return the refusal of a malformed request."""
+    return Refusal(Status.BAD_REQUEST, (reason,))
+
+
+def decode_answer(status: int, payload: Fields, reply: type[M]) -> M | Refusal:
+    """Return the reply in an answer, or the reason why there is none."""
+    if status != OK:
+        return Refusal(status, payload)
+    try:
+        return reply.decode(payload)
+    except ValidationError:
+        return MALFORMED
+
+
+def reply_of(event: PeerAnswered, reply: type[M]) -> M | Refusal:
+    """Return the reply to a call, or the reason why there is none."""
+    return decode_answer(event.status, event.payload, reply)

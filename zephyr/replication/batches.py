@@ -1,0 +1,114 @@
+"""Batches: the calls that requests make to one peer in the same turn of the event loop share a frame.
+
+Only the frame has a call id, and latency and clock skew are measured once for all its calls.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from msgspec import Struct
+
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.events import PeerAnswered, SendPeer
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
+from zephyr.protocol.model import UNSENT, Instant, NodeId, RingVersion
+from zephyr.protocol.operations import MALFORMED, OK, OPERATIONS, Call, Refusal, Written, decode_answer, is_pair
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.requests import Requests
+from zephyr.replication.routes import Latencies
+from zephyr.replication.skew import Skew
+
+if TYPE_CHECKING:
+    from zephyr.replication.jobs import Job
+
+SHARED_DEADLINE_S = 0.1
+"""Calls share a frame if their deadlines are within the same period of this length. The owner starts none of them after
+the earliest deadline."""
+
+_MANY = int(Operation.MANY)
+_REPLIES = {int(operation): spec.reply for operation, spec in OPERATIONS.items()}
+
+
+class _Batch(Struct):
+    node_id: NodeId
+    ring_version: RingVersion
+    deadline_s: float
+    size_bytes: int
+    calls: list[Call]
+    jobs: list[Job[Any]]
+    """The job that made each call."""
+
+
+class Batches:
+    """Collects the calls of jobs, and hands each answer to its job."""
+
+    def __init__(self, calls: Calls, requests: Requests, latencies: Latencies, skew: Skew) -> None:
+        self._calls = calls
+        self._requests = requests
+        self._latencies = latencies
+        self._skew = skew
+        self._unsent: list[_Batch] = []
+        self._with_room: dict[tuple[NodeId, RingVersion, float], _Batch] = {}
+
+    def add(self, job: Job[Any], node_id: NodeId, call: Call, size_bytes: int) -> None:
+        """Queue a call until the end of the turn. `size_bytes` counts its key and record."""
+        deadline_s = job.deadline_s
+        group = node_id, job.placement.version, deadline_s // SHARED_DEADLINE_S
+        batch = self._with_room.get(group)
+        if batch is None or len(batch.calls) >= BATCH_CALLS_MAX or batch.size_bytes + size_bytes > BATCH_BYTES_MAX:
+            self._with_room[group] = self.add_alone(job, node_id, call, size_bytes)
+            return
+        batch.calls.append(call)
+        batch.jobs.append(job)
+        batch.size_bytes += size_bytes
+        if deadline_s < batch.deadline_s:  # noqa: PLR1730  # `min` takes three times as long
+            batch.deadline_s = deadline_s
+
+    def add_alone(self, job: Job[Any], node_id: NodeId, call: Call, size_bytes: int = 0) -> _Batch:
+        """Queue a call in a new frame."""
+        batch = _Batch(node_id, job.placement.version, job.deadline_s, size_bytes, [call], [job])
+        self._unsent.append(batch)
+        self._requests.is_turn_open = True
+        return batch
+
+    def send(self, now: Instant) -> None:
+        """Emit the frames of this turn."""
+        for batch in self._unsent:
+            on_answered = partial(self._on_answered, batch, now.monotonic_s)
+            call_id = self._calls.expect(on_answered, batch.deadline_s, is_control=False)
+            operation, arguments = batch.calls[0] if len(batch.calls) == 1 else (_MANY, tuple(batch.calls))
+            frame = SendPeer(batch.node_id, call_id, operation, arguments, batch.deadline_s, batch.ring_version)
+            self._requests.emit(frame)
+        self._unsent.clear()
+        self._with_room.clear()
+
+    def _on_answered(self, batch: _Batch, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+        node_id, count = batch.node_id, len(batch.calls)
+        if event.status <= UNSENT:
+            self._latencies.unanswered[node_id] += count
+        elif count > 1 or batch.jobs[0].is_timed():
+            self._latencies.answered(node_id, now.monotonic_s - asked_s)
+        has_clock = False
+        for job, call, answer in zip(batch.jobs, batch.calls, _answers(event, count)):  # noqa: B905  # `strict` is slow
+            if job.waiting.get(node_id) is not call:
+                continue  # The job has ended, or has begun another round.
+            reply = decode_answer(answer[0], answer[1], _REPLIES[call[0]]) if is_pair(answer) else MALFORMED
+            if type(reply) is Refusal:
+                if reply.status == Status.ALONE and count > 1:
+                    self.add_alone(job, node_id, call)
+                    continue
+                if reply.status == Status.CLOCK_SKEW and (unix_ms := reply.detail(int)) is not None:
+                    self._skew.heard(node_id, unix_ms, now, asked_s)
+            elif not has_clock and type(reply) is Written:
+                has_clock = True
+                self._skew.heard(node_id, reply.unix_ms, now, asked_s)
+            job.on_answer(node_id, reply, now)
+
+
+def _answers(event: PeerAnswered, count: int) -> tuple[Any, ...]:
+    """Return an answer for each of the calls in a frame. A refusal of the frame applies to all of them."""
+    if count == 1 or event.status != OK:
+        return ((int(event.status), event.payload),) * count
+    return event.payload if len(event.payload) == count else (None,) * count

@@ -1,0 +1,50 @@
+"""Explanations: what each member has of one key, for `/cluster/explain`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from zephyr.protocol.model import ExplainRequest, Explanation, Instant, NodeId, ReplicaState, RingVersion
+from zephyr.protocol.operations import Explain, KeyState
+from zephyr.replication.jobs import Context
+from zephyr.replication.survey import Survey
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_version
+
+TIMEOUT_S = 1.0
+"""The result names the owners that did not answer within this time."""
+
+
+def explain(context: Context, request: ExplainRequest, is_living: Callable[[NodeId], bool], now: Instant) -> Survey:
+    """Return the survey that asks each member of the ring for its state of a key."""
+    conclude = partial(_explanation, context, request.key)
+    return Survey(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
+
+
+def _explanation(context: Context, key: bytes, replies: dict[NodeId, KeyState]) -> Explanation:
+    slot = key_slot(key)
+    owners = context.placements.of(slot).owners
+    holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]
+    rows = [_row(node_id, replies.get(node_id)) for node_id in dict.fromkeys((*owners, *sorted(holders)))]
+    return Explanation(key, slot, owners, tuple(rows))
+
+
+def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
+    if reply is None:
+        return ReplicaState(node_id, "unreachable", b"", 0, is_in_sync=False, is_owner=True, hinted=())
+    entry = reply.state, reply.version, reply.expires_unix_ms
+    return ReplicaState(node_id, *entry, reply.is_in_sync, reply.is_owner, reply.hinted)
+
+
+def serve_explain(context: Context, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
+    """Return this node's state of a key."""
+    replica, key, slot = context.replica, request.key, key_slot(request.key)
+    is_owner = context.placements.of(slot).is_owner
+    role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
+    record, _ = replica.store.standing(slot, key, replica.clock.now_unix_ms(now.unix_ms))
+    if record is None:
+        ghost = replica.store.ghost(slot, key)
+        return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role)
+    version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
+    return KeyState("tombstone" if record_is_tombstone(record) else "value", version, expires_unix_ms, *role)

@@ -1,0 +1,321 @@
+"""What reads and writes have in common: admission, waiting for the ring, deadlines, and the end.
+
+A *job* is one request to the owners of a key. It is in one state at a time:
+
+    state     it waits for                                   and continues
+    asking    answers of the key's owners                    with each answer, until its outcome is known
+    ring      a ring whose owners accept it                  with a new or confirmed ring, or after a pause
+    tail      the other owners; its outcome is reported      when all have answered
+    idle      other jobs, or nothing because it has ended
+
+Each state ends at the job's deadline at the latest.
+
+*Unready owners.* An owner answers only while its ring is confirmed (`zephyr.membership.ownership`), and counts only if
+it has copied its data. Without such an owner, a job waits for `OTHER_RING_PAUSE_S` and starts again, for at most
+`UNREADY_WAIT_S`. This also applies if this node itself is an owner, or has just started and knows no ring. After that,
+a read of one replica gets an answer that is marked as unconfirmed, and any other request is refused.
+
+*Another ring.* A peer refuses a call if its ring is newer, or gives the slot to other nodes. The job then waits for at
+most `OTHER_RING_PAUSE_S` until the ring changes here. It starts again with the owners of that moment, at most
+`RESTARTS_MAX` times.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from math import inf
+from typing import Any, ClassVar, Generic, Literal, TypeVar
+
+from msgspec import Struct, field
+
+from zephyr.config import Settings
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.model import NO_RING, UNANSWERED, Failure, Instant, NodeId, Outcome, Request, TracedCall
+from zephyr.protocol.operations import OK, Call, Message, Refusal, call_of
+from zephyr.protocol.peer import Status
+from zephyr.replication.batches import Batches
+from zephyr.replication.placement import NOWHERE, Placement
+from zephyr.replication.replica import Replica
+from zephyr.replication.requests import REQUESTS_MAX, Requests
+from zephyr.replication.routes import Routes
+from zephyr.replication.skew import Skew
+
+OTHER_RING_PAUSE_S = 0.25
+"""Longest wait for the ring to change here, after a peer refused a call because of its ring. The new record arrives
+within milliseconds."""
+UNREADY_WAIT_S = 1.0
+"""Longest wait for owners that are not ready. A keep-alive or a round of acks, which confirms a ring, takes only
+milliseconds."""
+RESTARTS_MAX = 8
+"""Limit of restarts because of another ring. Several changes of the ring may follow each other."""
+
+UNCONFIRMED = "this node cannot make sure that it still owns the key: neither its lease nor a majority confirms it"
+FAILURES: dict[int, Failure] = {
+    OK: Failure.UNKNOWN,
+    UNANSWERED: Failure.UNKNOWN,
+    Status.CLOCK_SKEW: Failure.CLOCK_SKEW,
+    Status.TOO_LARGE: Failure.TOO_LARGE,
+    Status.OVERLOADED: Failure.OVERLOADED,
+}
+"""Status of a refusal -> the failure that the client gets. Any other status is `UNAVAILABLE`."""
+
+
+def refused(detail: str, failure: Failure = Failure.UNAVAILABLE) -> Outcome:
+    """Return the outcome of a request for which no call was sent."""
+    return Outcome(failure, detail, answered=0, asked=0)
+
+
+class Context:
+    """The parts of a node that jobs work with."""
+
+    def __init__(self, settings: Settings, replica: Replica, routes: Routes, calls: Calls) -> None:
+        self.settings = settings
+        self.id = settings.id
+        self.replica = replica
+        self.clock = replica.clock
+        self.routes = routes
+        self.placements = routes.placements
+        self.calls = calls
+        self.skew = Skew()
+        self.requests = Requests(settings, calls.next_id)
+        self.batches = Batches(calls, self.requests, routes.latencies, self.skew)
+        self.newer_rings: dict[NodeId, None] = {}
+        """Peers that refused a call because their ring is newer. The node asks them for it, and empties this dict."""
+        self.repaired_count = 0
+        """Number of records sent to replicas that lacked them, as a read found out."""
+
+    def refusal(self, placement: Placement, need: int, *, is_write: bool, keepers: int = 0) -> Outcome | None:
+        """Refuse a request that cannot succeed, before any call is sent. `keepers` may stand in for owners."""
+        if not 0 < need <= len(placement.reachable):
+            owners, reachable = len(placement.owners), len(placement.reachable)
+            if not owners:
+                return refused(self.replica.no_ring_detail())
+            if not 0 < need <= owners:
+                return refused(f"{need} replicas are asked for, the cluster keeps {owners} now")
+            if reachable + keepers < need:
+                return refused(f"{reachable} of the key's {owners} replicas can be reached, {need} are needed")
+        if placement.is_alone:
+            return None
+        if is_write and self.skew.is_off:
+            return refused(f"this node's clock is {abs(self.skew.ms)} ms from its peers'", Failure.CLOCK_SKEW)
+        if self.requests.unanswered_count >= REQUESTS_MAX:
+            return refused(f"{REQUESTS_MAX} requests wait for peers", Failure.OVERLOADED)
+        return None
+
+    def note_other_ring(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
+        """Let the node fetch the ring of a peer that refused a call, if that ring is newer."""
+        if (refusal.detail(bytes) or NO_RING) > self.replica.version:
+            self.newer_rings[node_id] = None
+            self.requests.wake_by(now.monotonic_s)
+
+
+class _Waits(Struct):
+    """Why and for how long a job has waited for a ring. Most jobs never do."""
+
+    restarts: int = 0
+    has_unready_owner: bool = False
+    """Whether an owner was unconfirmed or still copying since the last start."""
+    unready_until_s: float = inf
+    """Monotonic second at which the waits for such an owner end. Infinite before the first one."""
+    fallback: Outcome | None = None
+    """The outcome if the deadline passes during the wait. None if a change of the ring is the reason."""
+
+
+R = TypeVar("R", bound=Request)
+
+
+class Job(Struct, Generic[R], eq=False):
+    """One request to the owners of a key. It is a struct, because those are several times as quick to create."""
+
+    context: Context
+    request: R
+    slot: int
+    deadline_s: float
+    done: Callable[[Any, Outcome, Instant], None] | None = None
+    """Called once with (job, outcome, now), possibly from within `start`."""
+    outcome: Outcome | None = None
+    state: Literal["asking", "ring", "tail", "idle"] = "asking"
+    placement: Placement = NOWHERE
+    need: int = 0
+    waiting: dict[NodeId, Call] = field(default_factory=dict)
+    """The calls that have no answer yet."""
+    request_id: int = 0
+    """0 unless the job has entered the table of requests."""
+    due_s: float = inf
+    _waits: _Waits | None = None
+
+    waits_for_new_members: ClassVar[bool] = True
+    """Whether to wait for an owner that has just started and knows no ring, instead of asking another."""
+
+    # --- what each kind of job defines ----------------------------------------------------------------
+
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Set `need`, and return the reason why the job cannot succeed, if there is one."""
+        raise NotImplementedError
+
+    def begin(self, now: Instant) -> None:
+        """Make the first calls by `placement`. After a wait for the ring, this is called again."""
+        raise NotImplementedError
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record an answer."""
+        raise NotImplementedError
+
+    def advance(self, now: Instant) -> None:
+        """Make further calls and set the timer, or conclude."""
+        raise NotImplementedError
+
+    def timed_out(self) -> Outcome:
+        """Return the outcome if the deadline passes while the job is asking."""
+        raise NotImplementedError
+
+    def unconfirmed(self, _record: bytes | None) -> Outcome:
+        """Return the outcome if the only answer is from an owner that is not confirmed."""
+        return refused(UNCONFIRMED)
+
+    def held_bytes(self) -> int:
+        """Return the size of the record that the job holds as a tail."""
+        return 0
+
+    def is_timed(self) -> bool:
+        """Return whether the time until an answer that arrives now counts as the peer's latency."""
+        return self.state == "asking"
+
+    # --- starting and asking --------------------------------------------------------------------------
+
+    def start(self, now: Instant) -> None:
+        """Start the job, or start it again, with the owners of this moment."""
+        if self.state != "asking":
+            if now.monotonic_s >= self.deadline_s:
+                self._time_out(now)  # After a pause, a new version would undo the writes made meanwhile.
+                return
+            self.state, self.due_s, self.waits().has_unready_owner = "asking", inf, False
+        context = self.context
+        replica, placement = context.replica, context.placements.of(self.slot)
+        refusal = self.admit(placement)
+        if refusal is not None:
+            self.waits().has_unready_owner = not placement.owners
+            self.conclude(refusal, now)
+        elif now.monotonic_s >= replica.confirmed_until_s and placement.is_owner and self.placement is NOWHERE:
+            replica.unconfirmed_count += self.waits().unready_until_s == inf
+            self.waits().has_unready_owner = True
+            self.conclude(self.unconfirmed(replica.peek(self.slot, self.request.key, now)), now)
+        else:
+            self.placement = placement
+            self.begin(now)
+
+    def ask(self, node_id: NodeId, call: Call, size_bytes: int, now: Instant) -> None:
+        """Call a peer, in a frame that other jobs share. `size_bytes` counts the key and the record."""
+        self.waiting[node_id] = call
+        self.context.batches.add(self, node_id, call, size_bytes)
+        if self.request.trace is not None:
+            self._trace(node_id, now)
+
+    def ask_alone(self, node_id: NodeId, request: Message, now: Instant) -> None:
+        """Call a peer with an operation that cannot be batched."""
+        call = self.waiting[node_id] = call_of(request)
+        self.context.batches.add_alone(self, node_id, call)
+        self._trace(node_id, now)
+
+    def _trace(self, node_id: NodeId, now: Instant) -> None:
+        trace = self.request.trace
+        if trace is not None:
+            trace[self.context.calls.next_id()] = TracedCall(node_id, now.monotonic_s)
+
+    def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Handle the answer to one of the calls in `waiting`."""
+        del self.waiting[node_id]
+        trace = self.request.trace
+        if trace is not None:
+            next(call for call in reversed(trace.values()) if call.node_id == node_id).answered_s = now.monotonic_s
+        self.take(node_id, reply, now)
+        if self.state == "tail":
+            if not self.waiting:
+                self.retire(now)
+        elif type(reply) is Refusal:
+            self._on_refusal(node_id, reply, now)
+        else:
+            self.advance(now)
+
+    # --- waiting for the ring -------------------------------------------------------------------------
+
+    def waits(self) -> _Waits:
+        """Return the state of the job's waits, which is allocated at its first use."""
+        if self._waits is None:
+            self._waits = _Waits()
+        return self._waits
+
+    def _on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
+        waits = self.waits()
+        is_awaited = self.waits_for_new_members or refusal.detail(bytes) != NO_RING
+        if refusal.status == Status.OTHER_RING and is_awaited and waits.restarts < RESTARTS_MAX:
+            self.context.note_other_ring(node_id, refusal, now)
+            waits.restarts += not waits.has_unready_owner
+            self.wait(now)
+            if self.state == "ring" and self.placement.version != self.context.replica.version:
+                self.start(now)
+        else:
+            waits.has_unready_owner = waits.has_unready_owner or refusal.status == Status.UNCONFIRMED
+            self.advance(now)
+
+    def wait(self, now: Instant, fallback: Outcome | None = None, pause_s: float = OTHER_RING_PAUSE_S) -> None:
+        """Give up the open calls, and start again with the next ring or after a pause."""
+        self.waiting.clear()
+        self.state, self.waits().fallback = "ring", fallback
+        self.wake_at(now.monotonic_s + pause_s)
+
+    # --- time -----------------------------------------------------------------------------------------
+
+    def wake_at(self, at_s: float) -> None:
+        """Set the job's only timer. It is never later than the deadline."""
+        self.context.requests.schedule(self, at_s if at_s < self.deadline_s else self.deadline_s)  # noqa: FURB136
+
+    def wake(self, now: Instant) -> None:
+        """Handle the timer."""
+        if now.monotonic_s >= self.deadline_s:
+            self._time_out(now)
+        else:
+            self.start(now)
+
+    def _time_out(self, now: Instant) -> None:
+        if self.state == "tail":
+            self.retire(now)
+        elif self.state == "asking":
+            self.context.routes.latencies.unanswered.update(self.waiting.keys())
+            self.fail(self.timed_out(), now)
+        else:
+            late = "the key's owners were changing, and the deadline passed before the change was over"
+            self.fail(self.waits().fallback or refused(late), now)
+
+    # --- the end --------------------------------------------------------------------------------------
+
+    def conclude(self, outcome: Outcome, now: Instant) -> None:
+        """End without a quorum, unless it is worth waiting for owners that are not ready yet."""
+        waits = self._waits
+        if waits is not None and waits.has_unready_owner:
+            waits.unready_until_s = min(waits.unready_until_s, now.monotonic_s + UNREADY_WAIT_S)
+            if now.monotonic_s < waits.unready_until_s:
+                self.wait(now, outcome)
+                return
+        self.fail(outcome, now)
+
+    def fail(self, outcome: Outcome, now: Instant) -> None:
+        """End without a quorum."""
+        self.end(outcome, now)
+
+    def end(self, outcome: Outcome, now: Instant) -> None:
+        """Report the outcome. If other owners may still answer, the job stays as a tail."""
+        self.outcome = outcome
+        if self.waiting and outcome.failure is None and self.context.requests.keep_as_tail(self, self.held_bytes()):
+            self.state = "tail"
+        else:
+            self.retire(now)
+        if self.done is not None:
+            self.done(self, outcome, now)
+
+    def retire(self, _now: Instant) -> None:
+        """Leave the table, and ignore any further answers."""
+        if self.request_id:
+            self.context.requests.remove(self)
+        self.waiting.clear()
+        self.state = "idle"

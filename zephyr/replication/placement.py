@@ -1,0 +1,122 @@
+"""Placements: who owns a slot, which of those owners can be reached, and how many of them are a quorum.
+
+All quorum arithmetic of requests is here. Slots with the same owners share one placement. It is computed at its first
+use after the ring or the set of reachable members has changed, so a request only looks it up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container
+from dataclasses import dataclass
+
+from zephyr.config import SLOTS, Settings
+from zephyr.protocol.model import NO_RING, NodeId, RingVersion
+from zephyr.ring.ring import Owners
+from zephyr.ring.transition import AnyRing
+
+
+@dataclass(slots=True, eq=False)
+class Placement:
+    """The owners of some slots by one ring, as this node sees them.
+
+    While the ring changes, there is a second group of owners, and a write needs a quorum of each group. Reads ask one
+    group, which may differ from node to node. So they find the write in any case, and it keeps W copies when the change
+    is settled.
+    """
+
+    settings: Settings
+    version: RingVersion
+    owners: Owners = ()
+    """The first group, in the ring's order."""
+    second: Owners = ()
+    """The second group. Empty while the ring is settled."""
+    reachable: Owners = ()
+    """The reachable owners of the first group. This node always reaches itself."""
+    writers: Owners = ()
+    """The owners of both groups."""
+    peers: Owners = ()
+    """The reachable writers, without this node."""
+    unreachable: Owners = ()
+    """The writers that cannot be reached."""
+    majority: int = 0
+    """The read quorum. A write may have reached owners that have died since, so they count if enough others remain."""
+    is_owner: bool = False
+    """Whether this node is in the first group."""
+    is_alone: bool = False
+    """Whether this node is the only writer."""
+
+    def read_need(self, quorum: str | None = None) -> int:
+        """Return how many owners must answer a read. None stands for the cluster's setting."""
+        quorum = quorum or self.settings.read_quorum
+        return self.majority if quorum == "quorum" else self.settings.quorum(quorum, len(self.owners))
+
+    def write_need(self, quorum: str | None = None) -> int:
+        """Return how many owners of the first group must acknowledge a write."""
+        return self.settings.quorum(quorum or self.settings.write_quorum, len(self.owners))
+
+    def second_need(self, quorum: str | None) -> int:
+        """Return how many owners of the second group must acknowledge a write."""
+        return min(self.settings.quorum(quorum or self.settings.write_quorum, len(self.second)), len(self.second))
+
+    def count(self, writers: Collection[NodeId]) -> int:
+        """Return how many of these writers are in the first group."""
+        return sum(owner in writers for owner in self.owners) if self.second else len(writers)
+
+    def count_second(self, writers: Container[NodeId]) -> int:
+        """Return how many of these writers are in the second group."""
+        return sum(owner in writers for owner in self.second)
+
+
+NOWHERE = Placement(Settings(), NO_RING)
+"""The placement of a request that has not been admitted yet."""
+
+
+class Placements:
+    """The placement of each slot."""
+
+    def __init__(self, settings: Settings, ring: AnyRing) -> None:
+        self._settings = settings
+        self._unreachable: frozenset[NodeId] = frozenset()
+        self.use(ring, NO_RING, None)
+
+    def use(self, ring: AnyRing, version: RingVersion, second: AnyRing | None) -> None:
+        """Follow a change of the ring."""
+        self._ring, self._version, self._second = ring, version, second
+        self._forget()
+
+    def set_unreachable(self, node_ids: frozenset[NodeId]) -> None:
+        """Follow a change of reachability."""
+        if node_ids != self._unreachable:
+            self._unreachable = node_ids
+            self._forget()
+
+    def _forget(self) -> None:
+        self._by_slot: list[Placement | None] = [None] * SLOTS
+        self._by_groups: dict[tuple[Owners, Owners], Placement] = {}
+
+    def of(self, slot: int) -> Placement:
+        """Return the placement of a slot."""
+        placement = self._by_slot[slot]
+        if placement is None:
+            groups = self._ring.owners(slot), () if self._second is None else self._second.owners(slot)
+            if groups not in self._by_groups:
+                self._by_groups[groups] = self._compute(*groups)
+            placement = self._by_slot[slot] = self._by_groups[groups]
+        return placement
+
+    def _compute(self, owners: Owners, second: Owners) -> Placement:
+        own_id, unreachable = self._settings.id, self._unreachable
+        writers = tuple(dict.fromkeys(owners + second))
+        return Placement(
+            self._settings,
+            self._version,
+            owners,
+            second,
+            reachable=tuple(owner for owner in owners if owner not in unreachable),
+            writers=writers,
+            peers=tuple(owner for owner in writers if owner != own_id and owner not in unreachable),
+            unreachable=tuple(owner for owner in writers if owner in unreachable),
+            majority=min(self._ring.owners_per_slot // 2 + 1, len(owners)),
+            is_owner=own_id in owners,
+            is_alone=writers == (own_id,),
+        )

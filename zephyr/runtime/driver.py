@@ -1,0 +1,157 @@
+"""The driver: passes events, requests and peers' calls to the core, executes its effects, and keeps its one timer.
+
+An exception may leave the core half changed, so each entry ends the process on one. The entries of the request path
+catch it themselves, because the wrapper `enters_core` would cost each request a microsecond.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Callable
+from typing import Any
+
+from zephyr.node import Node
+from zephyr.protocol.calls import Later
+from zephyr.protocol.events import AnswerPeer, CompleteRequest, CompleteSurvey, Effect, Event, PeerAnswered, TimerFired
+from zephyr.protocol.model import UNANSWERED, UNSENT, AnyRequest, Instant, Outcome, RingVersion
+from zephyr.protocol.operations import Answer, Fields
+from zephyr.runtime.faults import end_at_once, enters_core
+from zephyr.system.clock import monotonic_s
+
+
+def now() -> Instant:
+    """Read both clocks."""
+    return Instant(monotonic_s(), time.time_ns() // 1_000_000)
+
+
+class Driver:
+    """Runs one `Node` on the event loop. Adapters may hold its methods before `attach`, but not call them."""
+
+    def __init__(self) -> None:
+        self._waiting: dict[int, Callable[[int, Any], None]] = {}
+        """Id of a request that has no result yet -> its callback."""
+        self._is_turn_ending = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_s = math.inf
+
+    def attach(
+        self,
+        node: Node,
+        adapters: dict[type, Callable[[Any], None]],
+        *,
+        flush_peers: Callable[[], None],
+        drain_gossip: Callable[[], None],
+    ) -> None:
+        """Connect the node, and the adapter of each type of effect."""
+        self._loop = asyncio.get_running_loop()
+        self._node = node
+        self._flush_peers = flush_peers
+        self._drain_gossip = drain_gossip
+        self._adapters: dict[type, Callable[[Any], None]] = {
+            CompleteRequest: lambda effect: self._waiting.pop(effect.request_id)(effect.request_id, effect.outcome),
+            CompleteSurvey: lambda effect: self._waiting.pop(effect.request_id)(effect.request_id, effect.result),
+            AnswerPeer: lambda effect: self._waiting.pop(effect.ticket)(effect.ticket, (effect.status, effect.payload)),
+            **adapters,
+        }
+
+    # --- into the core --------------------------------------------------------------------------------
+
+    @enters_core
+    def dispatch(self, event: Event) -> None:
+        """Pass an event to the core, and execute the effects."""
+        self._execute(self._node.handle(event, now()))
+        self._arm(self._node.deadline())
+
+    def submit(self, request: AnyRequest, now: Instant, done: Callable[[int, Any], None]) -> Outcome | int:
+        """Start a client's request. Return its outcome, or an id that `done` gets later together with the result."""
+        try:
+            result = self._node.submit(request, now)
+        except Exception as error:  # noqa: BLE001
+            end_at_once(error)
+        if not self._is_turn_ending and self._node.has_output():
+            self._end_turn_soon()
+        if type(result) is int:
+            self._waiting[result] = done
+        return result
+
+    def serve_peer(self, operation: int, arguments: Fields, version: RingVersion) -> Answer | asyncio.Future[Answer]:
+        """Answer a peer's request."""
+        try:
+            answer = self._node.serve_peer(operation, arguments, version, now())
+        except Exception as error:  # noqa: BLE001
+            end_at_once(error)
+        if not self._is_turn_ending and self._node.has_output():
+            self._end_turn_soon()
+        if not isinstance(answer, Later):
+            return answer
+        if isinstance(answer.ticket, asyncio.Future):
+            return answer.ticket
+        future: asyncio.Future[Answer] = self._loop.create_future()
+        self._waiting[answer.ticket] = lambda _ticket, late: future.set_result(late)
+        return future
+
+    def peer_replied(self, call_id: int, status: int, payload: Fields) -> None:
+        """Pass on a peer's answer."""
+        try:
+            self._execute(self._node.peer_answered(PeerAnswered(call_id, status, payload), now()))
+        except Exception as error:  # noqa: BLE001
+            end_at_once(error)
+        if not self._is_turn_ending and self._node.has_output():
+            self._end_turn_soon()
+
+    def peer_failed(self, call_id: int, reason: str, sent: bool) -> None:  # noqa: FBT001  # the transport's callback
+        """Report a call that gets no answer. With `sent`, the peer may have received it."""
+        self.peer_replied(call_id, UNANSWERED if sent else UNSENT, (reason,))
+
+    # --- out of the core ------------------------------------------------------------------------------
+
+    def _execute(self, effects: list[Effect]) -> None:
+        for effect in effects:
+            self._adapters[type(effect)](effect)
+
+    def _end_turn_soon(self) -> None:
+        self._is_turn_ending = True
+        self._loop.call_soon(self._end_turn)
+
+    def _end_turn(self) -> None:
+        """Send the calls of all requests that this turn of the event loop has read."""
+        self._is_turn_ending = False
+        effects, due_s = self._node.end_turn(now())
+        self._execute(effects)
+        self._flush_peers()
+        self._arm(due_s)
+
+    # --- the timer ------------------------------------------------------------------------------------
+
+    def distrust_timer(self) -> None:
+        """Let the next event set the timer again. The loop's own clock stops while the machine is suspended."""
+        self._timer_s = math.inf
+
+    def _arm(self, due_s: float) -> None:
+        """Move the timer forward, if this moment is earlier. `_fire` finds out about later deadlines."""
+        if due_s < self._timer_s:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer_s = due_s
+            # The loop counts in whole ms. Rounded down, the timer would fire too early.
+            delay_ms = math.ceil(max(0.0, due_s - monotonic_s()) * 1000)
+            self._timer = self._loop.call_later(delay_ms / 1000, self._read_first)
+
+    def _read_first(self) -> None:
+        """Let the loop read once before the deadline counts.
+
+        After a busy time, answers may have arrived, but uvloop fires timers before it reads. A second callback of the
+        same kind runs after the next reading.
+        """
+        self._loop.call_soon(self._loop.call_soon, self._fire)
+
+    def _fire(self) -> None:
+        self._timer, self._timer_s = None, math.inf
+        due_s = self._node.deadline()
+        if due_s > monotonic_s():
+            self._arm(due_s)  # The timer is stale, because its request has completed.
+            return
+        self._drain_gossip()  # After a pause, answers that have already arrived must count before the timeouts do.
+        self.dispatch(TimerFired())
