@@ -14,12 +14,13 @@ import bisect
 import functools
 import itertools
 import random
+from collections import OrderedDict
 from collections.abc import Callable, Iterator
-from typing import Any
 
 from bench.rows import Measured, row
-from bench.s3fifo import S3Fifo
-from zephyr.store.eviction import EvictionPolicy, LeastRecentlyUsed, Sieve
+from zephyr.protocol.limits import GHOST_BYTES, GHOSTS_SHARE
+from zephyr.store.eviction import make_eviction
+from zephyr.store.slru import SegmentedLru
 
 KEYS = 100_000
 REQUESTS = 500_000
@@ -28,15 +29,8 @@ SCAN_KEYS = 20_000
 SHIFTS = 10
 SHARES = (0.001, 0.01, 0.1)
 SEED = 20_24
-POLICIES: dict[str, tuple[Callable[[], Any], float]] = {
-    "lru": (LeastRecentlyUsed, 1.0),
-    "sieve": (Sieve, 1.0),
-    "s3-fifo": (S3Fifo, 1.0),
-    "s3-fifo, equal memory": (S3Fifo, 214 / 224),
-}
-"""Policies with the share of keys that each gets. An entry of 52 bytes takes 214 bytes with SIEVE. S3-FIFO would need
-at least 10 bytes more: 8 to 16 bits, because it has twice as many per key, and a ghost with a fingerprint and a time of
-4 bytes each. LRU takes 292 bytes, but gets as many keys as SIEVE."""
+POLICIES = ("lru", "sieve", "slru")
+ENTRY_BYTES = 1024
 
 
 def _zipf(rng: random.Random, keys: int, power: float, count: int) -> list[int]:
@@ -71,22 +65,30 @@ TRACES: dict[str, Callable[[random.Random], Iterator[int]]] = {
 }
 
 
-def _misses(policy: EvictionPolicy, requests: list[bytes], capacity: int) -> int:
-    """Run requests through a cache of `capacity` keys. Return how many of them miss."""
-    present: dict[bytes, None] = {}
+def _misses(name: str, requests: list[bytes], capacity: int) -> int:
+    """Run requests through a cache of `capacity` keys, one in each ms. Return how many of them miss."""
+    present: dict[bytes, tuple[int, int, int]] = {}
+    ghosts: OrderedDict[bytes, int] = OrderedDict()
+    ghosts_max = capacity * ENTRY_BYTES * GHOSTS_SHARE / GHOST_BYTES
+    policy = SegmentedLru(capacity * ENTRY_BYTES, present.__getitem__) if name == "slru" else make_eviction(name)
     misses = 0
-    for key in requests:
+    for now_ms, key in enumerate(requests, 1):
         if key in present:
+            present[key] = present[key][0], now_ms, ENTRY_BYTES
             policy.touch(key)
             continue
         misses += 1
         # As in the store, the new key never makes room for itself.
         if len(present) >= capacity:
+            while not policy.prepare(now_ms):
+                pass
             victim = policy.next_victim()
             assert victim is not None
-            del present[victim]
-        present[key] = None
-        policy.admit(key, cold=False)
+            ghosts[victim] = present.pop(victim)[0]
+            if len(ghosts) > ghosts_max:
+                ghosts.popitem(last=False)
+        present[key] = now_ms, now_ms if policy.is_reuse(ghosts.get(key, 0)) else 0, ENTRY_BYTES
+        policy.add(key, ENTRY_BYTES, now_ms)
     return misses
 
 
@@ -99,8 +101,8 @@ def miss_ratios() -> dict[tuple[str, float, str], float]:
         names = {number: b"key-%08d" % number for number in set(numbers)}
         requests = [names[number] for number in numbers]
         for share in SHARES:
-            for name, (policy, keys_share) in POLICIES.items():
-                misses = _misses(policy(), requests, round(len(names) * share * keys_share))
+            for name in POLICIES:
+                misses = _misses(name, requests, round(len(names) * share))
                 ratios[trace, share, name] = misses / len(requests)
     return ratios
 
@@ -120,27 +122,21 @@ def _overall(name: str) -> Measured:
     return Measured(score(name), f"{mean[name]:.1%} miss", f"{mean['lru']:.1%} miss", details={"misses": table})
 
 
-@row("eviction-sieve", "misses with SIEVE (default), mean over all traces and sizes", baseline="LRU", high=1.0)
-def eviction_sieve() -> Measured:
+@row("eviction-slru", "misses with segmented LRU (default), mean over all traces and sizes", baseline="LRU", high=1.0)
+def eviction_slru() -> Measured:
     """Measure the default policy."""
+    return _overall("slru")
+
+
+@row("eviction-sieve", "misses with SIEVE, mean over all traces and sizes", baseline="LRU", high=1.0)
+def eviction_sieve() -> Measured:
+    """Measure SIEVE."""
     return _overall("sieve")
-
-
-@row("eviction-s3fifo", "misses with S3-FIFO and as many keys, mean over all", baseline="LRU")
-def eviction_s3fifo() -> Measured:
-    """Measure the alternative with the same number of keys."""
-    return _overall("s3-fifo")
-
-
-@row("eviction-s3fifo-memory", "misses with S3-FIFO and as much memory, mean over all", baseline="LRU")
-def eviction_s3fifo_memory() -> Measured:
-    """Measure the alternative with the number of keys that fit into the same memory."""
-    return _overall("s3-fifo, equal memory")
 
 
 def _by_trace(trace: str) -> Measured:
     ratios = miss_ratios()
-    ours = [ratios[trace, share, "sieve"] for share in SHARES]
+    ours = [ratios[trace, share, "slru"] for share in SHARES]
     theirs = [ratios[trace, share, "lru"] for share in SHARES]
     value = sum(mine / other for mine, other in zip(ours, theirs, strict=True)) / len(SHARES)
     texts = [" / ".join(f"{ratio:.1%}" for ratio in values) for values in (ours, theirs)]
@@ -148,7 +144,7 @@ def _by_trace(trace: str) -> Measured:
 
 
 def _register(trace: str) -> None:
-    @row(f"eviction-{trace}", f"misses with SIEVE, {trace}, at 0.1 / 1 / 10 % of the keys", baseline="LRU")
+    @row(f"eviction-{trace}", f"misses with segmented LRU, {trace}, at 0.1 / 1 / 10 % of the keys", baseline="LRU")
     def measure() -> Measured:
         return _by_trace(trace)
 

@@ -150,13 +150,13 @@ def _memory(size: str, eviction: str) -> Measured:
 @row("memory-long-keys", "RSS of 1M entries, keys of 20 and values of 32 bytes", baseline="a plain dict", high=1.25)
 def memory_long_keys() -> Measured:
     """Compare with a dict, which needs the least memory in Python."""
-    return _memory("long-keys", "sieve")
+    return _memory("long-keys", "slru")
 
 
 @row("memory-short-keys", "RSS of 1M entries, keys of 12 and values of 40 bytes", baseline="a plain dict", high=1.25)
 def memory_short_keys() -> Measured:
     """Compare with a dict, with sizes for which malloc's rounding favours the dict."""
-    return _memory("short-keys", "sieve")
+    return _memory("short-keys", "slru")
 
 
 @row("memory-lru", "RSS of 1M entries with LRU, keys of 20 and values of 32 bytes", baseline="a plain dict")
@@ -169,7 +169,7 @@ def memory_lru() -> Measured:
 def memory_bound() -> Measured:
     """Compare the counted bytes with the used ones. The limit `--memory` only works if they agree."""
     cases = {}
-    for what, size in (("rss-sieve", "long-keys"), ("rss-sieve", "short-keys"), ("rss-lru", "long-keys")):
+    for what, size in (("rss-slru", "long-keys"), ("rss-slru", "short-keys"), ("rss-lru", "long-keys")):
         runs = _rss(what, size)
         cases[f"{what[4:]}, {size}"] = (
             median(item["counted_bytes"] for item in runs),
@@ -182,7 +182,7 @@ def memory_bound() -> Measured:
 
 @functools.cache
 def _stalls() -> dict[str, list[dict[str, float]]]:
-    rounds = {"stalls-sieve": ROUNDS, "stalls-dict": ROUNDS, "stalls-lru": LRU_ROUNDS}
+    rounds = {"stalls-slru": ROUNDS, "stalls-dict": ROUNDS, "stalls-lru": LRU_ROUNDS}
     found: dict[str, list[dict[str, float]]] = {kind: [] for kind in rounds}
     for number in range(ROUNDS):
         for kind, count in rounds.items():
@@ -203,13 +203,13 @@ def _stall(phase: str, kind: str) -> Measured:
 @row("memory-stall-fill", "longest call while 1M entries are written", baseline="a dict's growth", unit=" ms", high=10)
 def memory_stall_fill() -> Measured:
     """Check that no single write delays all others."""
-    return _stall("fill", "stalls-sieve")
+    return _stall("fill", "stalls-slru")
 
 
 @row("memory-stall-expire", "longest slice while 1M entries expire", baseline="a dict's growth", unit=" ms", high=10)
 def memory_stall_expire() -> Measured:
     """Check that no slice of active expiry delays the requests."""
-    return _stall("expire", "stalls-sieve")
+    return _stall("expire", "stalls-slru")
 
 
 @row("memory-stall-lru-fill", "longest call while 1M entries are written, LRU", baseline="a dict's growth", unit=" ms")

@@ -19,7 +19,7 @@ VALUE_BYTES = 32
 UNIX_MS = 1_763_870_000_000
 
 
-def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "sieve", ghosts_max: int = 100_000) -> Store:
+def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "slru", ghosts_max: int = 100_000) -> Store:
     """Return a store like that of a node, large enough for every row."""
     return Store(
         memory_bytes_max=memory_bytes_max,

@@ -146,7 +146,7 @@ def test_a_text_that_is_no_duration_is_refused(text):
         ("weight", "nan", "--weight: 'nan' is not a number"),
         ("weight", "11", "--weight: 11 is not between 0.1 and 10"),
         ("read_quorum", "0", "--read-quorum: '0' is not 1, quorum, all or a whole number above 0"),
-        ("eviction", "fifo", "--eviction: 'fifo' is not one of sieve, lru"),
+        ("eviction", "fifo", "--eviction: 'fifo' is not one of slru, sieve, lru"),
         ("otlp_endpoint", "ftp://h", "--otlp-endpoint: 'ftp://h' is not a URL such as http://HOST:PORT/PATH"),
     ],
 )  # fmt: skip
@@ -233,7 +233,7 @@ def test_a_flag_beats_the_environment_beats_the_file_beats_the_default(capsys, m
     assert settings["lease-ttl"] == {"value": "40s", "source": "flag", "from": "--lease-ttl"}
     assert settings["replicas"] == {"value": "4", "source": "environment", "from": "ZEPHYR_REPLICAS"}
     assert settings["zone"] == {"value": "file", "source": "file", "from": path}
-    assert settings["eviction"] == {"value": "sieve", "source": "default", "from": ""}
+    assert settings["eviction"] == {"value": "slru", "source": "default", "from": ""}
 
 
 @pytest.mark.parametrize("name", sorted(SPECS))

@@ -185,7 +185,7 @@ class Settings:
         low=1 << 20,
         high=1 << 40,
     )
-    eviction: str = _setting("sieve", "text", "Eviction policy when --memory is full.", choices=("sieve", "lru"))
+    eviction: str = _setting("slru", "text", "Eviction policy when --memory is full.", choices=("slru", "sieve", "lru"))
     tombstone_grace: float = _setting(3600.0, "duration", "Minimum time to keep a tombstone.", low=1, high=30 * 86400)
     hint_window: float = _setting(
         1800.0,

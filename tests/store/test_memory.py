@@ -10,14 +10,15 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from zephyr.config import Settings
 from zephyr.protocol.limits import MemoryShares, memory_shares
 from zephyr.ring.slots import key_slot
+from zephyr.store.memory import EVICTED_MAX, OVERDRAFT_MAX
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
-from zephyr.store.store import EVICTED_MAX, OVERDRAFT_MAX, Store
+from zephyr.store.store import Store
 
 START_MS = 1_700_000_000_000
 SHARES: MemoryShares = memory_shares(Settings(id="n1", memory=1 << 20, value_max=1))
 
 
-def make(policy: str = "sieve", shares: MemoryShares = SHARES) -> Store:
+def make(policy: str = "slru", shares: MemoryShares = SHARES) -> Store:
     return Store(
         memory_bytes_max=shares.store, tombstone_bytes_max=shares.tombstones, tombstone_grace_ms=60_000,
         ghosts_max=shares.ghosts_max, eviction=policy, slot_of=key_slot,
@@ -105,7 +106,7 @@ def fill(store: Store, size: int = 20) -> None:
         store.apply(key_slot(key), key, pack_record(clock.stamp(START_MS), bytes(size)), START_MS)
 
 
-@pytest.mark.parametrize("policy", ["sieve", "lru"])
+@pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 def test_one_call_evicts_a_bounded_number_and_expiry_evicts_the_rest(policy: str):
     store = make(policy, memory_shares(Settings(id="n1", memory=16 << 20, value_max=1)))
     fill(store)

@@ -9,6 +9,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.model import Applied, FlushMark
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
+from zephyr.store.memory import COLD_FILL_MAX
 from zephyr.store.record import (
     VERSION_ZERO,
     HybridLogicalClock,
@@ -19,14 +20,14 @@ from zephyr.store.record import (
     record_version,
     version_unix_ms,
 )
-from zephyr.store.store import COLD_FILL_MAX, Store
+from zephyr.store.store import Store
 from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
 
 START_MS = 1_700_000_000_000
 GRACE_MS = 60_000
 
 
-def make(policy: str = "sieve", *, memory: int = 1 << 20, tombstones: int = 1 << 16, ghosts: int = 100) -> Store:
+def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 16, ghosts: int = 100) -> Store:
     return Store(
         memory_bytes_max=memory,
         tombstone_bytes_max=tombstones,
@@ -59,7 +60,7 @@ def get(store: Store, key: bytes, at_ms: int) -> bytes | None:
     return None if record is None else record_value(record)
 
 
-@pytest.mark.parametrize("policy", ["sieve", "lru"])
+@pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 @pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 12))])
 def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
     """The model keeps the highest version ever seen of each key, and never forgets.
@@ -171,7 +172,7 @@ def test_a_deadline_that_is_replaced_or_removed_no_longer_counts():
     store.check_invariants()
 
 
-@pytest.mark.parametrize("policy", ["sieve", "lru"])
+@pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 def test_an_item_larger_than_the_bound_is_refused_and_evicts_nothing(policy):
     store, writer = make(policy, memory=100_000), Writer()
     for number in range(100):
@@ -184,7 +185,7 @@ def test_an_item_larger_than_the_bound_is_refused_and_evicts_nothing(policy):
     assert store.evictions == 0
 
 
-@pytest.mark.parametrize("policy", ["sieve", "lru"])
+@pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 def test_the_bound_holds_for_items_of_any_size_that_is_taken(policy):
     store, writer, rng = make(policy, memory=50_000), Writer(), random.Random(1)
     for number in range(2000):

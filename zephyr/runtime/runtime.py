@@ -81,6 +81,7 @@ from zephyr.protocol.model import (
 from zephyr.protocol.operations import Broadcasts, Done, Relay, call_of
 from zephyr.runtime.driver import Driver, now
 from zephyr.runtime.faults import end_at_once, on_loop_error
+from zephyr.runtime.memory_guard import MemoryGuard
 from zephyr.runtime.tuning import tune_collector, with_files
 from zephyr.system import signals
 from zephyr.system.addresses import announce, moved
@@ -176,7 +177,8 @@ class Runtime:
         self.driver.attach(self.node, self._adapters(), flush_peers=self.peers.flush, drain_gossip=self.gossip.drain)
         await self.peers.start()
         self.gossip.start()
-        for work in (self._measure_lag(), self._end_when_moved(announced), self._reload_keyring()):
+        memory = MemoryGuard(settings, self.node.store)
+        for work in (memory.run(), self._measure_lag(), self._end_when_moved(announced), self._reload_keyring()):
             stack.callback(spawn(self._loop, work, set()).cancel)
         stack.enter_context(signals.handled_by(lambda number: self._loop.call_soon_threadsafe(self._on_signal, number)))
         self.api.serve(self.node)

@@ -10,9 +10,10 @@ A write hardly ever changes the earliest deadline, because a new deadline is nea
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Final
 
+from zephyr.store.compaction import Move
 from zephyr.store.record import DEADLINE_END, FLAG_DEADLINE, FLAGS_AT, HEADER_BYTES
 
 WANTED_ONE_IN = 16
@@ -110,6 +111,13 @@ class Deadlines:
     def is_behind(self) -> bool:
         """Whether slots are still to be examined in this round."""
         return bool(self._keys or self._slots)
+
+    def relocate(self, move: Move) -> Iterator[None]:
+        """Move the deadlines for compaction."""
+        for slot in list(self._first):
+            if slot in self._first:
+                self._first[move(slot)] = move(self._first.pop(slot))
+                yield
 
     def check_invariants(self, records: list[tuple[int, bytes, bytes]]) -> None:
         """Assert that the store will examine the slots of all these (slot, key, record) with a deadline. For tests."""

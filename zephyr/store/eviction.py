@@ -1,4 +1,6 @@
-"""Eviction policies: which entry goes when memory is full. There are two: SIEVE and LRU.
+"""Eviction policies: which entry goes when memory is full. SIEVE and LRU are here.
+
+The default policy is in `zephyr.store.slru`.
 
 A policy keeps a list of keys. It does not know records or slots. The store reports which keys it added, used and
 removed, and whether a listed key still has a value. The number of listed keys limits the memory of a policy.
@@ -9,8 +11,10 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from binascii import crc32
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import ClassVar
+
+from zephyr.store.compaction import Move
 
 EXAMINED_MAX = 1000
 """Limit of entries examined for one victim. It keeps one eviction below 1 ms."""
@@ -28,10 +32,32 @@ class EvictionPolicy(ABC):
 
     overhead_bytes: ClassVar[int]
     """Measured memory of one listed key, without the key object, which belongs to the store."""
+    counts_uses: ClassVar[bool] = True
+    """Whether the policy needs `touch`."""
 
     @abstractmethod
-    def admit(self, key: bytes, *, cold: bool) -> None:
-        """Add a key that is not listed: as the newest, or, if it is `cold`, as the next to go."""
+    def add(self, key: bytes, size_bytes: int, now_ms: int) -> None:
+        """List the key of a new entry."""
+
+    @abstractmethod
+    def add_copy(self, key: bytes, size_bytes: int, written_ms: int, used_ms: int) -> None:
+        """List the key of another owner's entry by its standing: the times of its last write, and last use or 0."""
+
+    @abstractmethod
+    def outranks_victim(self, written_ms: int, used_ms: int, now_ms: int) -> bool:
+        """Return whether a copy with this standing is worth more than the entry that goes next."""
+
+    def is_reuse(self, written_ms: int) -> bool:  # noqa: ARG002
+        """Return whether a new entry counts as used, because its key had an entry that was written at this time."""
+        return False
+
+    def relocate(self, move: Move, move_key: Move) -> Iterator[None]:  # noqa: ARG002
+        """Replace each key by `move_key(key)` for compaction, if that is possible without changing the order."""
+        return iter(())
+
+    def prepare(self, now_ms: int) -> bool:  # noqa: ARG002
+        """Do a slice of the work that `next_victim` needs to choose well. Return whether all is done."""
+        return True
 
     @abstractmethod
     def touch(self, key: bytes) -> None:
@@ -57,7 +83,27 @@ class EvictionPolicy(ABC):
         """Remove some keys with empty entries from the list. `is_empty` also drops those entries."""
 
 
-class LeastRecentlyUsed(EvictionPolicy):
+class UntimedPolicy(EvictionPolicy):
+    """A policy that knows an order, but no times. It only tells copies that were used from those that were not."""
+
+    @abstractmethod
+    def admit(self, key: bytes, *, cold: bool) -> None:
+        """Add a key that is not listed: as the newest, or, if it is `cold`, as the next to go."""
+
+    def add(self, key: bytes, size_bytes: int, now_ms: int) -> None:  # noqa: ARG002
+        """List a key as the newest."""
+        self.admit(key, cold=False)
+
+    def add_copy(self, key: bytes, size_bytes: int, written_ms: int, used_ms: int) -> None:  # noqa: ARG002
+        """List a used key as the newest, and an unused one as the next to go."""
+        self.admit(key, cold=not used_ms)
+
+    def outranks_victim(self, written_ms: int, used_ms: int, now_ms: int) -> bool:  # noqa: ARG002
+        """Return whether the copy was used."""
+        return used_ms > 0
+
+
+class LeastRecentlyUsed(UntimedPolicy):
     """LRU: the entry that was not used for the longest time goes.
 
     The order is exact, and takes 80 bytes an entry more than SIEVE.
@@ -91,7 +137,7 @@ class LeastRecentlyUsed(EvictionPolicy):
         """Do nothing, because `forget` removes each key at once."""
 
 
-class Sieve(EvictionPolicy):
+class Sieve(UntimedPolicy):
     """SIEVE: a queue in order of insertion, one visited bit for each key, and a hand that moves from old to new keys.
 
     A key is in use when it was used after the hand's last visit. The hand clears the bit of a key in use and moves on.
@@ -200,6 +246,13 @@ class Sieve(EvictionPolicy):
         if number and len(self._segments[number - 1]) + len(segment) <= SEGMENT_KEYS:
             self._join(number)
 
+    def relocate(self, move: Move, move_key: Move) -> Iterator[None]:  # noqa: ARG002
+        """Move the keys, from the last segment to the first."""
+        for number in reversed(range(len(self._segments))):
+            if number < len(self._segments):
+                self._segments[number] = [move_key(key) for key in self._segments[number]]
+                yield
+
     def _join(self, number: int) -> None:
         """Append a segment to the one before it."""
         before = self._segments[number - 1]
@@ -210,9 +263,9 @@ class Sieve(EvictionPolicy):
         before += self._segments.pop(number)
 
 
-_POLICIES: dict[str, type[EvictionPolicy]] = {"sieve": Sieve, "lru": LeastRecentlyUsed}
+_POLICIES: dict[str, type[UntimedPolicy]] = {"sieve": Sieve, "lru": LeastRecentlyUsed}
 
 
-def make_eviction(name: str) -> EvictionPolicy:
-    """Return the policy with this name, as `--eviction` has it."""
+def make_eviction(name: str) -> UntimedPolicy:
+    """Return SIEVE or LRU by its name, as `--eviction` has it."""
     return _POLICIES[name]()

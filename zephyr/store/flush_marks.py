@@ -29,6 +29,8 @@ class FlushMarks:
 
     def version(self, key: bytes) -> Version:
         """Return the version below which the entries of a key are flushed; `VERSION_ZERO` without a mark."""
+        if not self.marks:
+            return VERSION_ZERO
         return max((mark.version for mark in self.marks if key.startswith(mark.prefix)), default=VERSION_ZERO)
 
     def replace(self, marks: tuple[FlushMark, ...], occupied_slots: Iterable[int]) -> None:

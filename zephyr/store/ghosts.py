@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import struct
 from collections import Counter
+from collections.abc import Iterator
 
 import mmh3
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import Version
+from zephyr.store.compaction import Move
 from zephyr.store.record import VERSION_BYTES
 
 GHOSTS_OF_SLOT_MAX = 1500
@@ -70,6 +72,13 @@ class Ghosts:
 
     def _forget_oldest(self, slot: int) -> None:
         self.slots[slot] = self.slots[slot][_GHOST.size :]
+
+    def relocate(self, move: Move) -> Iterator[None]:
+        """Move the ghosts for compaction."""
+        for slot in range(SLOTS):
+            if self.slots[slot]:
+                self.slots[slot] = move(self.slots[slot])
+                yield
 
     def check_invariants(self) -> None:
         """Assert that the queue lists each ghost, and that the limits hold. For tests."""

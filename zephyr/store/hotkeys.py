@@ -11,7 +11,10 @@ Source: Misra and Gries, "Finding repeated elements" (1982).
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Final
+
+from zephyr.store.compaction import Move
 
 KEYS_MAX = 500
 SAMPLED_ONE_IN: Final = 61
@@ -39,6 +42,11 @@ class HotKeys:
         if self.seen >= FADE_AFTER:
             self.seen //= 2
             self._counts = {item: count // 2 for item, count in self._counts.items() if count > 1}
+
+    def relocate(self, move: Move) -> Iterator[None]:
+        """Move the keys for compaction."""
+        self._counts = {move(key): count for key, count in self._counts.items()}
+        yield
 
     def top(self, number: int) -> list[tuple[bytes, float]]:
         """Return the most used keys. Each comes with the smallest share of all uses that it can have."""

@@ -1,17 +1,27 @@
 """The values of one node: a dict of packed records for each slot, and the memory that they take.
 
-`Values` keeps the dicts, the eviction policy and the deadlines in step. It compares no versions. An *empty entry* is
-b"" in a dict: the value is gone, but the eviction policy still lists the key.
+`Values` keeps the dicts, the eviction policy, the uses and the deadlines in step. It compares no versions.
+An *empty entry* is b"" in a dict: the value is gone, but the eviction policy still lists the key.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from sys import getsizeof
 
+from zephyr.store.compaction import Move
 from zephyr.store.deadlines import Deadlines
-from zephyr.store.eviction import make_eviction
-from zephyr.store.record import DEADLINE_END, FLAG_DEADLINE, FLAGS_AT, HEADER_BYTES, record_expires_unix_ms
+from zephyr.store.eviction import EvictionPolicy, make_eviction
+from zephyr.store.record import (
+    DEADLINE_END,
+    FLAG_DEADLINE,
+    FLAGS_AT,
+    HEADER_BYTES,
+    record_expires_unix_ms,
+    version_unix_ms,
+)
+from zephyr.store.slru import SegmentedLru
+from zephyr.store.uses import USE_BYTES, Uses
 
 SLOT_OVERHEAD_BYTES = 200
 """Memory of a slot with values, without its dict: its places in the dicts by slot, its due time, and the header of its
@@ -30,11 +40,15 @@ keys for each of these values."""
 class Values:
     """Records by slot and key."""
 
-    def __init__(self, eviction: str, slot_of: Callable[[bytes], int]) -> None:
+    def __init__(self, eviction: str, memory_bytes: int, slot_of: Callable[[bytes], int]) -> None:
         self.slots: dict[int, dict[bytes, bytes]] = {}
         self.items = 0
         self.bytes_used = 0
-        self.policy = make_eviction(eviction)
+        self.uses = Uses(memory_bytes)
+        self.policy: EvictionPolicy = (
+            SegmentedLru(memory_bytes, self._standing) if eviction == "slru" else make_eviction(eviction)
+        )
+        self._overhead_bytes = self.policy.overhead_bytes + USE_BYTES
         self.deadlines = Deadlines()
         self._slot_of = slot_of
         self._emptied = 0
@@ -45,10 +59,19 @@ class Values:
 
         Python's `bytes` objects take 33 bytes more than their length, rounded up to 16.
         """
-        size = (len(key) + 48 & -16) + self.policy.overhead_bytes
+        size = (len(key) + 48 & -16) + self._overhead_bytes
         if not record:
             return size
         return size + (len(record) + 48 & -16)
+
+    def _standing(self, key: bytes) -> tuple[int, int, int]:
+        record = self.slots[self._slot_of(key)][key]
+        return (version_unix_ms(record), self.uses.last_ms(key), self.size(key, record)) if record else (0, 0, 0)
+
+    def note_use(self, key: bytes, used_ms: int) -> None:
+        """Record that a value was used at this time, unless a later use is known."""
+        if used_ms and self.uses.merge(key, used_ms):
+            self.policy.touch(key)
 
     def _insert(self, slot: int, key: bytes, record: bytes) -> None:
         """Add a key to its slot's dict, and count the growth of the dict."""
@@ -81,22 +104,21 @@ class Values:
             entries = self.slots[slot] = dict(entries)
             self.bytes_used += getsizeof(entries) - table_bytes
 
-    def put(self, slot: int, key: bytes, record: bytes, current: bytes | None, growth: int, *, cold: bool) -> None:
+    def put(self, slot: int, key: bytes, record: bytes, current: bytes | None, growth: int) -> None:
         """Store a record in place of `current`: the earlier value, an empty entry, or None for a new key.
 
-        `growth`: the memory that the entry takes more, in bytes.
+        `growth`: the memory that the entry takes more, in bytes. The caller lists a new key with the policy.
         """
         if not current:
             self.items += 1
-            if current is None:
-                self.policy.admit(key, cold=cold)
-            else:
+            if current is not None:
                 self._emptied -= 1
         if current is None:
             self._insert(slot, key, record)
         else:
             self.slots[slot][key] = record
         self.bytes_used += growth
+        self.uses.count_written(growth)
         if record[FLAGS_AT] & FLAG_DEADLINE:
             self.deadlines.add(slot, record[HEADER_BYTES:DEADLINE_END])
 
@@ -117,6 +139,7 @@ class Values:
     def _unlink(self, key: bytes, record: bytes) -> None:
         """Remove a value from all counts."""
         self.items -= 1
+        self.uses.forget(key)
         self.bytes_used -= self.size(key, record)
 
     def _drop_if_empty(self, key: bytes) -> bool:
@@ -139,11 +162,32 @@ class Values:
             self._emptied -= 1
         return slot, record
 
+    def relocate(self, move: Move) -> Iterator[None]:
+        """Move the keys, the records and their tables for compaction."""
+        yield from self.policy.relocate(move, lambda key: self._move_entry(key, move))
+        for slot in list(self.slots):
+            if 0 < len(self.slots.get(slot, ())) <= TABLE_KEYS_MAX:
+                entries = self.slots.pop(slot)
+                moved = self.slots[move(slot)] = move(entries)
+                self.bytes_used += getsizeof(moved) - getsizeof(entries)
+                yield
+        yield from self.uses.relocate(move)
+        yield from self.deadlines.relocate(move)
+
+    def _move_entry(self, key: bytes, move: Move) -> bytes:
+        """Move a key and its record. Return the new key, which the dict and the policy share."""
+        entries = self.slots[self._slot_of(key)]
+        table_bytes, record = getsizeof(entries), entries.pop(key)
+        moved: bytes = move(key)
+        entries[moved] = move(record)
+        self.bytes_used += getsizeof(entries) - table_bytes
+        return moved
+
     def check_invariants(self) -> None:
         """Assert that the counts and bytes are those of the entries. For tests."""
         values = [(slot, key, record) for slot, entries in self.slots.items() for key, record in entries.items()]
         live = [(slot, key, record) for slot, key, record in values if record]
-        assert self.items == len(live)
+        assert len(self.uses) <= self.items == len(live)
         assert self._emptied == len(values) - len(live)
         tables_bytes = sum(SLOT_OVERHEAD_BYTES + getsizeof(entries) for entries in self.slots.values())
         assert self.bytes_used == tables_bytes + sum(self.size(key, record) for _, key, record in values)

@@ -1,0 +1,203 @@
+"""Which entries a full store keeps: fresh ones, used ones, and copies by their standing."""
+
+import itertools
+import random
+
+import pytest
+
+from zephyr.ring.slots import key_slot
+from zephyr.store import slru
+from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.store.store import Store
+from zephyr.store.uses import PERIOD_MAX_MS
+
+POLICIES = ["slru", "sieve", "lru"]
+MEMORY = 400_000
+ROOM = 250
+"""About so many values of 1,000 bytes fit."""
+
+
+@pytest.fixture(autouse=True)
+def short_segments(monkeypatch):
+    monkeypatch.setattr(slru, "SEGMENT_KEYS", 8)
+
+
+class Cache:
+    """A store, and a clock that advances with each operation."""
+
+    def __init__(self, policy="slru", memory=MEMORY):
+        self.store = Store(
+            memory_bytes_max=memory, tombstone_bytes_max=memory // 16, tombstone_grace_ms=60_000, ghosts_max=300,
+            eviction=policy, slot_of=key_slot,
+        )  # fmt: skip
+        self.clock, self.now_ms, self._numbers = HybridLogicalClock("n1"), 1_700_000_000_000, itertools.count()
+
+    def record(self, size=1000, **options):
+        self.now_ms += 1
+        return pack_record(self.clock.stamp(self.now_ms), bytes(size), **options)
+
+    def put(self, key, size=1000, **options):
+        record = self.record(size, **options)
+        assert self.store.apply(key_slot(key), key, record, self.now_ms).applied
+        return record
+
+    def get(self, key):
+        self.now_ms += 1
+        return self.store.get(key_slot(key), key, self.now_ms)
+
+    def has(self, key):
+        return self.store.stored(key_slot(key), key) is not None
+
+    def fill(self, count, size=1000, *, are_read=False):
+        keys = [b"key-%d" % next(self._numbers) for _ in range(count)]
+        for key in keys:
+            self.put(key, size)
+            assert not are_read or self.get(key)
+        return keys
+
+    def copy(self, key, record, used_ms, *, fetched=True):
+        slot = key_slot(key)
+        return self.store.apply(slot, key, record, self.now_ms, cold=True, fetched=fetched, used_ms=used_ms).applied
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_entry_stays_until_a_twentieth_of_the_memory_is_written_after_it(seed):
+    cache, rng = Cache(), random.Random(seed)
+    promised_bytes = MEMORY / 0.75 / 20
+    fresh, total_bytes = {}, 0
+    for step in range(3000):
+        key, size = b"%d" % rng.randrange(600), rng.choice([10, 1000, 1000, 4000, 60_000 if step % 97 == 0 else 500])
+        if rng.random() < 0.1:
+            cache.put(key, 0, tombstone=True)
+        cache.put(key, size)
+        fresh[key] = total_bytes = total_bytes + size
+        if rng.random() < 0.9:
+            cache.get(key)
+        for number in range(600) if step % 50 == 0 else ():
+            cache.get(b"%d" % number)
+        fresh = {item: at for item, at in fresh.items() if total_bytes - at < promised_bytes}
+        assert all(map(cache.has, fresh)), step
+    assert cache.store.evictions > 1000
+    cache.store.check_invariants()
+
+
+def test_a_lock_outlives_older_pages_that_were_read_once():
+    cache = Cache()
+    for turn in range(100):
+        cache.put(b"lock-%d" % turn, 4)
+        cache.fill(10, are_read=True)
+        assert cache.has(b"lock-%d" % turn)
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+@pytest.mark.parametrize("sizes", [(10, 10), (10, 100)])
+def test_an_overwrite_is_a_use(policy, sizes):
+    cache = Cache(policy)
+    for turn in range(40):
+        cache.put(b"heartbeat", sizes[turn % 2])
+        cache.fill(20)
+        assert cache.has(b"heartbeat")
+
+
+def test_a_long_run_of_used_entries_survives_a_flood_of_unread_ones():
+    cache = Cache(memory=10 * MEMORY)
+    used = cache.fill(8 * ROOM, are_read=True)
+    cache.fill(20 * ROOM)
+    assert all(map(cache.has, used))
+    cache.store.check_invariants()
+
+
+def test_a_new_working_set_replaces_an_old_one_although_it_is_larger_than_probation():
+    cache = Cache()
+    cache.fill(2 * ROOM, are_read=True)
+    keys = [b"new-%d" % number for number in range(ROOM // 2)]
+    for key in keys * 3:
+        if not cache.get(key):
+            cache.put(key)
+    assert all(map(cache.has, keys))
+
+
+def test_entries_from_a_clock_that_was_far_ahead_do_not_stay_for_ever():
+    cache = Cache()
+    cache.now_ms += 3_600_000
+    ahead = cache.fill(2 * ROOM, are_read=True)
+    cache.now_ms -= 3_600_000
+    cache.clock.settle(cache.now_ms)
+    assert all(map(cache.has, cache.fill(2 * ROOM, are_read=True)[-ROOM // 2 :]))
+    assert not any(map(cache.has, ahead))
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_only_a_fetched_copy_in_use_returns_over_its_ghost(policy):
+    cache = Cache(policy)
+    record = cache.put(b"key")
+    cache.fill(ROOM + 50)
+    assert cache.store.ghost(key_slot(b"key"), b"key") == record[:16]
+    assert not cache.copy(b"key", record, cache.now_ms, fetched=False)
+    assert not cache.copy(b"key", record, None)
+    assert not cache.copy(b"key", record, 0)
+    assert cache.copy(b"key", record, cache.now_ms)
+    cache.fill(ROOM // 2)
+    assert cache.has(b"key")
+    cache.store.check_invariants()
+
+
+@pytest.mark.parametrize("are_all_used", [False, True])
+def test_the_same_copies_stay_in_whatever_order_they_arrive(are_all_used):
+    cache = Cache()
+    copies = [[b"%d" % number, cache.record(), cache.now_ms * are_all_used] for number in range(3 * ROOM)]
+    hot, newest = copies[: ROOM // 3], copies[-ROOM // 2 :]
+    for copy in hot:
+        copy[2] = cache.now_ms
+    random.Random(1).shuffle(copies)
+    for copy in copies:
+        cache.copy(*copy)
+    assert all(cache.has(key) for key, _, _ in hot + newest)
+    assert cache.store.items + cache.store.refused + cache.store.evictions == len(copies)
+    cache.store.check_invariants()
+
+
+def test_copies_without_a_standing_fill_the_whole_memory_and_evict_nothing():
+    cache = Cache()
+    for number in range(2 * ROOM):
+        cache.copy(b"%d" % number, cache.record(), None)
+    assert cache.store.bytes_used > 0.99 * MEMORY
+    assert cache.store.evictions == 0
+
+
+def test_a_key_is_reported_once_in_a_period_and_only_for_reads():
+    cache = Cache()
+    unreported = cache.store.uses.unreported
+    for key in (b"read", b"rewritten", b"rewritten"):
+        cache.put(key)
+    cache.get(b"read"), cache.get(b"read")
+    assert unreported == [(key_slot(b"read"), b"read")]
+    cache.fill(ROOM // 8)
+    cache.get(b"read")
+    cache.now_ms += PERIOD_MAX_MS
+    cache.get(b"read")
+    assert len(unreported) == 3
+
+
+def test_a_lowered_limit_takes_the_unused_entries():
+    cache = Cache()
+    used = cache.fill(ROOM // 5, are_read=True)
+    cache.fill(ROOM)
+    cache.store.memory.limit_bytes = MEMORY // 2
+    while cache.store.expire(cache.now_ms, 10):
+        pass
+    assert cache.store.bytes_used <= MEMORY // 2
+    assert all(map(cache.has, used))
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
+    monkeypatch.setattr("zephyr.store.compaction.SLICE_OBJECTS", 50)
+    cache = Cache(policy)
+    records = {b"%d" % number: cache.put(b"%d" % number, 50, expires_unix_ms=1 << 42) for number in range(100)}
+    cache.fill(400, 50)
+    for _ in cache.store.compact(MEMORY):
+        assert {key: cache.get(key) for key in records} == records
+        cache.put(cache.fill(10, 50)[0], 0, tombstone=True)
+    assert cache.store.evictions
+    cache.store.check_invariants()
