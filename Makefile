@@ -17,7 +17,7 @@ COMPILED_DIR := build/compiled
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help etcd demo test thorough fuzz browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench clean
+.PHONY: help etcd demo test thorough fuzz browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -43,6 +43,7 @@ help:
 	@echo "                  COMPILED=1 measures the compiled core"
 	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
 	@echo "                  for silent failures"
+	@echo "make soak         run full nodes under a memory limit, with a kill each minute: MINUTES=20 (needs Docker and Compose)"
 	@echo "make clean        remove all files that the targets made"
 
 $(INSTALLED)-runtime: setup.cfg pyproject.toml
@@ -56,7 +57,7 @@ $(INSTALLED): $(INSTALLED)-runtime
 	@$(call install,dev)
 	@touch $@
 
-$(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz: $(INSTALLED)-%: $(INSTALLED)
+$(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz $(INSTALLED)-pictures: $(INSTALLED)-%: $(INSTALLED)
 	$(call install,$*)
 	@touch $@
 
@@ -64,7 +65,7 @@ $(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz: $(INSTALLED)-%: $(INST
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough browser chaos etcd-faults convergence bench: etcd
+test thorough browser chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -133,6 +134,9 @@ images:
 bench: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
 	$(if $(COMPILED),cp -R bench tools $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
 		$(if $(COMPILED),--no-document) $(if $(ONLY),--only "$(ONLY)") $(ARGS)
+
+soak: $(INSTALLED)-pictures images
+	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
 
 clean:
 	rm -rf $(VENV) .venv-bench build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*

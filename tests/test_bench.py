@@ -14,6 +14,7 @@ from bench.__main__ import DOCUMENT
 from bench.load import STANDARD, Http
 from bench.report import Finding, update_document
 from bench.rows import SUCCESSORS, Measured, selected
+from bench.soak.results import Usage, leaks
 
 PAGE = (Path(__file__).parent.parent / DOCUMENT).read_text()
 
@@ -45,6 +46,12 @@ def test_rows_are_selected_by_name_prefix_or_former_name_and_a_typo_is_an_error(
         assert names(former) == [successor]
     with pytest.raises(LookupError, match="htp-put"):
         names("http-get", "htp-put")
+
+
+def test_the_soak_tells_a_leak_from_bursts():
+    assert leaks([Usage(0, 0, 30 + 40 * (minute % 2), 9) for minute in range(20)]) == []
+    leaking = [Usage(0, 0, 30 + minute, 9 + minute) for minute in range(20)]
+    assert leaks(leaking) == ["descriptors grew from 30 to 44", "threads grew from 9 to 23"]
 
 
 @pytest.mark.thorough
