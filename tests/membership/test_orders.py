@@ -28,7 +28,7 @@ def test_a_node_out_of_the_ring_may_propose_an_order():
 def test_an_order_is_taken_during_every_step_of_a_change():
     for record in (COPY, SWITCH):
         side = changing(record)
-        side.gossip.is_copying = True
+        side.gossip.copies()
         side.gossip.show(ring(*IDS), 0, "n2")
         side.proposer.orders.drain("n3", is_drained=True)
         following = side.poll(1)
@@ -47,7 +47,7 @@ def test_an_order_is_proposed_again_until_the_record_shows_it():
 
 
 def test_an_order_waits_until_etcd_holds_the_newest_record():
-    orders = PendingOrders(SETTINGS, Etcd(ring("n1")), Gossip())
+    orders = PendingOrders(SETTINGS, Etcd(ring("n1")), Gossip(), Gossip().progress)
     orders.drain("n2", is_drained=True)
     assert orders.next_record(ring("n1", "n2"), at(0)) is None
     assert orders
@@ -69,7 +69,7 @@ class Flushing:
 
     def __init__(self) -> None:
         self.gossip, before = Gossip(*IDS[1:]), ring(*IDS)
-        self.orders = PendingOrders(SETTINGS, Etcd(before), self.gossip)
+        self.orders = PendingOrders(SETTINGS, Etcd(before), self.gossip, self.gossip.progress)
         self.orders.flush(1, FlushRequest(b"a/", b"v" * 16, timeout_s=20), at(0))
         self.before = before
         self.record = self.orders.next_record(before, at(0))
@@ -81,7 +81,7 @@ class Flushing:
 
     def is_known_to(self, *ids: str) -> None:
         if "n1" in ids:
-            self.gossip.ring_version = self.record.version
+            self.gossip.progress.publish(self.record.version, is_copying=False)
         self.gossip.show(self.record, 0, *(item for item in ids if item != "n1"))
 
 
@@ -117,7 +117,7 @@ def test_a_process_that_was_seen_to_end_is_not_waited_for():
         flushing = Flushing()
         flushing.is_known_to(*IDS[:3])
         flushing.gossip.says("n4", state)
-        flushing.gossip.table.members["n4"].exit_observers = observers
+        flushing.gossip.change("n4", is_exit_seen=bool(observers))
         assert flushing.end(1).failure is None
 
 
@@ -141,12 +141,12 @@ def test_a_flush_that_another_change_overtook_is_proposed_again():
 
 def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others():
     gossip, record = Gossip(), ring("n1")
-    orders = PendingOrders(SETTINGS, Etcd(record), gossip)
+    orders = PendingOrders(SETTINGS, Etcd(record), gossip, gossip.progress)
     for number in range(FLUSHES_MAX):
         assert orders.has_room_for(b"a/%d/" % number, record.orders, at(0))
         orders.flush(number, FlushRequest(b"a/%d/" % number, b"%016d" % number, timeout_s=20), at(0))
         record = orders._etcd.record = orders.next_record(record, at(0))
-        gossip.ring_version = record.version
+        gossip.progress.publish(record.version, is_copying=False)
         orders.poll(record, at(0))
     assert not orders.has_room_for(b"b", record.orders, at(0))
     assert orders.has_room_for(b"a/", record.orders, at(0))

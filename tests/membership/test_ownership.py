@@ -21,13 +21,14 @@ class Side:
     def __init__(self, *, has_etcd: bool = True) -> None:
         self.gossip = Gossip(*IDS[1:])
         self.etcd = Etcd(RING, *IDS) if has_etcd else None
-        self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, at(0))
+        self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
 
     def state(self, second: float, record=RING) -> str:
         """Return the state when this node and etcd have the same record."""
         if self.etcd is not None and record is not None:
             self.etcd.record = record
         self.ownership.update(record, at(second))
+        self.gossip.progress.poll(at(second))
         return self.ownership.state(at(second))
 
 
@@ -36,7 +37,7 @@ def test_a_node_without_a_place_is_out():
     assert side.state(0, None) == "out"
     assert side.state(0, ring("n2")) == "out"
     assert side.ownership.until_s == -inf
-    assert side.ownership.deadline() == inf
+    assert side.gossip.progress.deadline() == inf
 
 
 def test_a_comparison_with_etcd_confirms_the_ring_until_somebody_could_have_removed_this_node():

@@ -35,12 +35,15 @@ class Side:
         self.etcd = Etcd(self.record, *ids)
         self.present = {item: member(item) for item in ids}
         self.connected = dict.fromkeys(self.present, True)
-        self.proposer = Proposer(replace(SETTINGS, id=own), self.etcd, self.gossip, random.Random(1))
+        self.proposer = Proposer(
+            replace(SETTINGS, id=own), self.etcd, self.gossip, self.gossip.progress, random.Random(1)
+        )
 
     def poll(self, second: float, *, is_asking: bool = False, **proposals: str) -> RingRecord | None:
         record, _ = self.proposer.poll(
             self.record, proposals, self.present, self.connected, at(second), is_asking=is_asking
         )
+        self.gossip.progress.poll(at(second))
         return record
 
     def appears(self, node_id: str) -> None:
@@ -171,8 +174,8 @@ SWITCH = COPY.advance("n1")
 def changing(record: RingRecord, own: str = "n1") -> Side:
     """Return a side on which every member knows the step, and has nothing to copy."""
     side = Side(*IDS, "n5", own=own, record=record)
-    side.gossip.ring_version = record.version
-    side.gossip.show(record, 0, *side.gossip.table.members)
+    side.gossip.progress.publish(record.version, is_copying=False)
+    side.gossip.show(record, 0, *side.gossip.members)
     return side
 
 
@@ -185,11 +188,10 @@ def test_a_step_ends_when_every_member_is_done(record, step):
 @pytest.mark.parametrize("copying", ["n1", "n2", "n5"])
 def test_copying_goes_on_while_one_member_has_data_to_copy(copying):
     side = changing(COPY)
-    member_of = {"n1": side.gossip, **side.gossip.table.members}[copying]
-    member_of.is_copying = True
+    side.gossip.copies(copying, is_copying=True)
     assert side.poll(1) is None
     assert side.poll(1 + 2 * SWITCH_MAX_S) is None
-    member_of.is_copying = False
+    side.gossip.copies(copying, is_copying=False)
     assert side.poll(2 + 2 * SWITCH_MAX_S).step == "switch"
 
 
@@ -207,18 +209,18 @@ def test_a_step_goes_on_while_a_member_of_either_ring_does_not_know_it(record, l
 def test_the_switch_does_not_wait_for_the_dead(state, is_awaited):
     side = changing(SWITCH)
     side.gossip.says("n2", state)
-    side.gossip.table.members["n2"].is_copying = True
+    side.gossip.copies("n2")
     assert (side.poll(1) is None) is is_awaited
 
 
 @pytest.mark.parametrize("how", ["left", "exit seen"])
 def test_a_member_that_leaves_and_ends_before_its_data_is_copied_is_lost(how):
     side = changing(COPY)
-    side.gossip.is_copying = True
+    side.gossip.copies()
     assert side.poll(1) is None
     side.gossip.says("n4", "left" if how == "left" else "dead")
     if how == "exit seen":
-        side.gossip.table.members["n4"].exit_observers = ("n2",)
+        side.gossip.change("n4", is_exit_seen=True)
     following = side.record = side.poll(2)
     assert (following.step, following.ids, following.former.lost) == ("copy", COPY.ids, ("n4",))
     assert following.why == "n4 ended before its data was copied"
@@ -229,12 +231,12 @@ def test_a_member_that_leaves_and_ends_before_its_data_is_copied_is_lost(how):
 @pytest.mark.parametrize("answers", [(), ("n2", "n3")])
 def test_a_silent_member_that_leaves_is_lost_only_if_half_of_the_ring_misses_it_too(answers):
     side = changing(COPY)
-    side.gossip.is_copying = True
+    side.gossip.copies()
     side.gossip.says("n4", "dead")
-    side.gossip.table.members["n4"].since_s = 2 - SETTINGS.evict_after + 0.1
+    side.gossip.change("n4", since_s=2 - SETTINGS.evict_after + 0.1)
     side.poll(2)
     assert ("n4",) not in side.gossip.rolls, "it may be back soon"
-    side.gossip.table.members["n4"].since_s = 2 - SETTINGS.evict_after
+    side.gossip.change("n4", since_s=2 - SETTINGS.evict_after)
     side.poll(3)
     assert ("n4",) in side.gossip.rolls
     side.gossip.answer(3.1, *answers)
@@ -274,7 +276,7 @@ def test_copying_does_not_end_before_a_dead_new_owner_is_removed():
 
 def test_members_that_leave_during_copying_are_removed_at_once_and_during_the_switch_later():
     side = changing(COPY)
-    side.gossip.is_copying = True
+    side.gossip.copies()
     assert side.poll(1, n3="let go").ids == ("n1", "n2", "n5")
     side = changing(SWITCH)
     side.gossip.show(COPY, 0, "n2")
@@ -298,7 +300,7 @@ def test_the_first_in_turn_asks_often_how_far_a_change_is_and_the_others_rarely(
     asked = []
     for own in ("n1", "n2", "n3"):
         side = changing(COPY, own)
-        side.gossip.is_copying = True
+        side.gossip.copies()
         for step in range(101):
             side.poll(1 + step * STEP_ASK_S / 5)
         asked.append(len(side.gossip.rolls))
@@ -307,7 +309,7 @@ def test_the_first_in_turn_asks_often_how_far_a_change_is_and_the_others_rarely(
 
 def test_nobody_asks_how_far_a_change_is_once_it_is_settled():
     side = changing(ring(*IDS))
-    side.gossip.is_copying = True
+    side.gossip.copies()
     side.poll(1)
     assert side.gossip.rolls == []
 
@@ -474,9 +476,9 @@ def test_nobody_is_added_while_new_owners_may_have_the_only_copies(lost, is_adde
     """Keys have three replicas, so all former owners of some keys are lost with three members."""
     changed = ring("n1", "n2", "n3", "n4", "n5", "n6", "n7").next("n1", "some died", lost=lost)
     side = Side(*changed.ids, record=changed)
-    side.gossip.is_copying = True
+    side.gossip.copies()
     side.appears("n8")
     side.poll(1, n8="add")
-    side.gossip.answer(2, *side.gossip.table.members)
+    side.gossip.answer(2, *side.gossip.members)
     following = side.poll(2, n8="add")
     assert (following is not None and "n8" in following.ids) is is_added

@@ -1,9 +1,9 @@
 """Stand-ins for the two witnesses, with states that a test sets."""
 
-from types import SimpleNamespace
-
 from zephyr.config import Settings
-from zephyr.protocol.model import NO_RING, Instant, Member, NodeId, Registration, RingVersion
+from zephyr.gossip.table import MemberStatus
+from zephyr.membership.progress import Progress, Report
+from zephyr.protocol.model import Instant, Member, NodeId, Registration, RingVersion
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record, version_of
 
 SETTINGS = Settings(id="n1", lease_ttl=10.0, evict_after=5.0, unknown_timeout=30.0, confirm_max=3.0)
@@ -28,29 +28,38 @@ class Gossip:
 
     def __init__(self, *ids: NodeId) -> None:
         self.member, self.is_leaving, self.is_id_contested = member("n1"), False, False
-        self.ring_version, self.is_copying = NO_RING, False
-        self.ring_report_count = 0
+        self.progress, self.payload_count = Progress(self), 0
         self.rolls: list[tuple[NodeId, ...]] = []
         """The silent members that each question to all members included."""
-        self.table = SimpleNamespace(members={})
+        self.members: dict[NodeId, MemberStatus] = {}
+        self.status, self.statuses = self.members.get, self.members.copy
         for node_id in ids:
             self.says(node_id, "alive")
 
     def says(self, node_id: NodeId, state: str, *, heard_s: float = 0.0) -> None:
-        self.table.members[node_id] = SimpleNamespace(
-            member=member(node_id), state=state, live_index=0 if state in ("alive", "suspect") else -1,
-            heard_s=heard_s, ring_version=NO_RING, ring_version_s=0.0, is_copying=False, exit_observers=(), since_s=0.0,
-        )  # fmt: skip
+        self.members[node_id] = MemberStatus(member(node_id), state, since_s=0.0, heard_s=heard_s)
+
+    def change(self, node_id: NodeId, **fields: object) -> None:
+        self.members[node_id] = self.members[node_id]._replace(**fields)
+
+    def is_live(self, node_id: NodeId) -> bool:
+        return node_id in self.members and self.members[node_id].is_live
 
     def answer(self, second: float, *ids: NodeId) -> None:
         for node_id in ids:
-            self.table.members[node_id].heard_s = second
+            self.change(node_id, heard_s=second)
 
     def show(self, record: RingRecord, second: float, *ids: NodeId) -> None:
-        self.ring_report_count += 1
+        self.payload_count += 1
         for node_id in ids:
-            shown = self.table.members[node_id]
-            shown.ring_version, shown.ring_version_s = record.version, second
+            self.change(node_id, payload=Report(record.version).encode(), payload_s=second)
+
+    def copies(self, node_id: NodeId = "", *, is_copying: bool = True) -> None:
+        """Set whether a member copies data; by default this node."""
+        if node_id in self.members:
+            self.change(node_id, payload=self.progress.report(node_id)._replace(is_copying=is_copying).encode())
+        else:
+            self.progress.publish(self.progress.own.ring_version, is_copying=is_copying)
 
     def ping_all(self, _now: Instant, *, silent: tuple[NodeId, ...] = ()) -> list[object]:
         self.rolls.append(tuple(silent))

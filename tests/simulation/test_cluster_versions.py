@@ -70,7 +70,7 @@ def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_up
     assert (status(cluster).state, versions(cluster)) == ("ready", {1})
     for node_id in ("n2", "n4"):
         cluster.simulation.finish_upgrade(node_id)
-    cluster.wait(8)
+    cluster.wait(0.5)
     assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {2})
     assert len({status(cluster, node_id).cluster_id for node_id in IDS}) == 1
     assert cluster.read_all("n3") == []

@@ -96,11 +96,11 @@ def removes_without_a_question(_proposer, _record, wanted, _now, **_):
     return [], [node_id for node_id, proposal in wanted.items() if proposal != "add"], []
 
 
-LOOK_AT_STEP, ADVANCE = Proposer._look_at_step, RingRecord.advance
+IS_STEP_OVER, ADVANCE = Proposer._is_step_over, RingRecord.advance
 
 
 def waits_for_no_copy(proposer, record, now):
-    return (True, []) if record.step == "copy" else LOOK_AT_STEP(proposer, record, now)
+    return record.step == "copy" or IS_STEP_OVER(proposer, record, now)
 
 
 def skips_the_switch(record, by):
@@ -114,9 +114,8 @@ UPDATE = Ownership.update
 
 
 def is_always_an_owner(ownership, record, now):
-    effects = UPDATE(ownership, record, now)
+    UPDATE(ownership, record, now)
     ownership.until_s = inf
-    return effects
 
 
 def never_refetches(ownership, record, now):
@@ -248,7 +247,7 @@ MUTANTS = {
         seeded(test_ring_changes.test_seven_nodes_that_join_three_at_once_lose_no_key_and_fail_no_request),
     ),
     "copying ends before the data is copied": Mutant(
-        Proposer, "_look_at_step", waits_for_no_copy,
+        Proposer, "_is_step_over", waits_for_no_copy,
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
     ),
     "the switch is skipped": Mutant(

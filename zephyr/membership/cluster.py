@@ -25,6 +25,7 @@ from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
+from zephyr.membership.progress import Progress
 from zephyr.membership.proposals import ANSWER_S, Proposer
 from zephyr.membership.shape import difference
 from zephyr.membership.upgrade import Upgrade, UpgradeStatus, upgrade_status
@@ -47,6 +48,7 @@ from zephyr.protocol.model import (
 )
 from zephyr.ring.record import NewerRecordError, RingRecord, cluster_version_of, version_of
 
+UPGRADE_ASK_FIRST_S = 0.1
 ISOLATED_MIN = 3
 """Members of the smallest ring in which a node can find out that it is isolated."""
 ISOLATED_AFTER_S = 5.0
@@ -70,7 +72,8 @@ class Cluster:
         """The newest record that this node knows."""
         self.is_isolated = False
         """Whether this node reaches etcd but no other member."""
-        self.proposer = Proposer(settings, etcd, swim, rng)
+        self.progress = Progress(swim)
+        self.proposer = Proposer(settings, etcd, swim, self.progress, rng)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -135,6 +138,7 @@ class Cluster:
             effects += questions
         else:
             self.proposer.rest()
+        self._watch_upgrade(now)
         authority = self._named_authority()
         if authority != self._authority:
             effects.append(_note(now, "authority", "", "authority", f"{self._authority} -> {authority}"))
@@ -160,8 +164,8 @@ class Cluster:
             listed[place.id] = Member(place.id, "", "", "", 0, place.weight, place.zone)
         if self.etcd is not None:
             listed.update((node_id, item.member) for node_id, item in self.etcd.registrations.items())
-        for node_id, record in self.swim.table.members.items():
-            if node_id not in listed or record.live_index >= 0 or record.member.epoch >= listed[node_id].epoch:
+        for node_id, record in self.swim.statuses().items():
+            if node_id not in listed or record.is_live or record.member.epoch >= listed[node_id].epoch:
                 listed[node_id] = record.member
         listed[self.settings.id] = self.swim.member
         return dict(sorted(listed.items()))
@@ -226,14 +230,22 @@ class Cluster:
         objection = self._objection()
         if etcd is not None and not objection and etcd.ring_version != record.version:
             objection = "etcd does not have the current ring record yet"
-        lagging = [
+        return upgrade_status(record, rows, registrations, objection=objection, lagging=self._lagging(record))
+
+    def _lagging(self, record: RingRecord) -> list[NodeId]:
+        return [
             node_id
-            for node_id, status in self.swim.statuses().items()
-            if status.is_live
-            and status.ring_version > NO_RING
-            and cluster_version_of(status.ring_version) < record.cluster_version
+            for node_id, report in self.progress.of_live_members().items()
+            if report.ring_version != NO_RING and cluster_version_of(report.ring_version) < record.cluster_version
         ]
-        return upgrade_status(record, rows, registrations, objection=objection, lagging=lagging)
+
+    def _watch_upgrade(self, now: Instant) -> None:
+        """Find out quickly when all members use a new cluster version, because `zephyr upgrade finish` waits."""
+        if self.record is not None and self._lagging(self.record):
+            self.progress.watch("upgrade", self.record.cluster_version, UPGRADE_ASK_FIRST_S, inf, now)
+            self._before(now.monotonic_s + ANSWER_S, now)
+        else:
+            self.progress.unwatch("upgrade")
 
     def _upgraded(self, rows: Sequence[MemberView], now: Instant) -> RingRecord | None:
         if self.record is None:
@@ -278,8 +290,8 @@ class Cluster:
         """
         if node_id == self.settings.id:
             return "left" if self.swim.is_leaving else "alive"
-        record = self.swim.table.members.get(node_id)
-        if record is None or (record.live_index < 0 and record.member.epoch < member.epoch):
+        record = self.swim.status(node_id)
+        if record is None or (not record.is_live and record.member.epoch < member.epoch):
             return "unknown"
         return record.state
 
@@ -298,10 +310,9 @@ class Cluster:
             wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
             is_early = self._before(self._unknown_s[node_id] + wait_s, now)
             return "unknown" if is_early else "overdue"
-        if said == "dead":
-            record = self.swim.table.members[node_id]
+        if said == "dead" and (record := self.swim.status(node_id)) is not None:
             is_copying = self.record is not None and node_id not in self.record.voters  # Nobody reads from it yet.
-            is_urgent = is_copying or (bool(record.exit_observers) and self._is_quorum_lost())
+            is_urgent = is_copying or (record.is_exit_seen and self._is_quorum_lost())
             wait_s = 0.0 if is_urgent else self.settings.evict_after - ANSWER_S
             return "dead" if self._before(record.since_s + wait_s, now) else "gone"
         return said
@@ -317,8 +328,8 @@ class Cluster:
         need = max(
             self.settings.quorum(item, replicas) for item in (self.settings.read_quorum, self.settings.write_quorum)
         )
-        members = self.swim.table.members
-        gone = sum(item in members and members[item].live_index < 0 for item in self.record.ids)
+        members = self.swim.statuses()
+        gone = sum(item in members and not members[item].is_live for item in self.record.ids)
         return gone > replicas - min(need, replicas)
 
     # --- isolation of this node ---------------------------------------------------------------------------
@@ -353,7 +364,7 @@ class Cluster:
             return "none"
         if self.etcd is None:
             return "gossip"
-        members, own = self.swim.table.members, self.settings.id
+        members, own = self.swim.statuses(), self.settings.id
         heard = [item for item in self.record.ids if item in members and members[item].state == "alive"]
         hears_most = 2 * (len(heard) + (own in self.record.ids)) > len(self.record.places)
         if not self.etcd.reachable:
@@ -417,7 +428,7 @@ class Cluster:
     def _row(self, member: Member, rule: Rule, connected: dict[NodeId, bool], now: Instant) -> MemberView:
         node_id = member.id
         is_self = node_id == self.settings.id
-        record = self.swim.table.members.get(node_id)
+        record = self.swim.status(node_id)
         gossip = self._gossip_state(node_id, member)
         verdict = rule.verdict
         reason = rule.sentence.replace("{gossip}", gossip)

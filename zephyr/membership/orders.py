@@ -19,12 +19,13 @@ from math import inf
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
+from zephyr.membership.progress import Progress
 from zephyr.protocol.events import CompleteRequest, Effect
 from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushMark, FlushRequest, Instant, NodeId, Outcome
 from zephyr.ring.record import Orders, RingRecord
 
-ASK_FIRST_S = 0.02
+ASK_FIRST_S = 0.01
 ASK_MAX_S = 0.5
 """First and longest pause between two questions to all members which record they use. The pause doubles each time."""
 
@@ -46,15 +47,15 @@ class _Flush:
 class PendingOrders:
     """The orders that operators gave to this node and that are not complete."""
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim) -> None:
+    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress) -> None:
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
+        self._progress = progress
         self._drains: dict[NodeId, bool] = {}
         """Members -> whether to drain them, or to end that. Only orders that the record does not show yet."""
         self._flushes: dict[int, _Flush] = {}
         """Flushes by request id."""
-        self._ask_s, self._pause_s = -inf, ASK_FIRST_S
 
     def __bool__(self) -> bool:
         """Return whether there is an order to propose, or one that this node may have to propose again."""
@@ -62,7 +63,7 @@ class PendingOrders:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has something to do."""
-        return min(self._ask_s, *(item.deadline_s for item in self._flushes.values())) if self._flushes else inf
+        return min(item.deadline_s for item in self._flushes.values()) if self._flushes else inf
 
     def drain(self, node_id: NodeId, *, is_drained: bool) -> None:
         """Drain a member, or end that."""
@@ -74,7 +75,6 @@ class PendingOrders:
         self._flushes[request_id] = _Flush(
             FlushMark(request.prefix, request.version, ends_unix_ms), now.monotonic_s + request.timeout_s
         )
-        self._ask_s, self._pause_s = -inf, ASK_FIRST_S
 
     def has_room_for(self, prefix: bytes, orders: Orders, now: Instant) -> bool:
         """Return whether the record has room for one more flush mark."""
@@ -131,23 +131,23 @@ class PendingOrders:
                 is_taken = is_taken or has_mark
                 continue
             del self._flushes[request_id]
-        if now.monotonic_s >= self._ask_s and self._flushes:
-            self._ask_s, self._pause_s = now.monotonic_s + self._pause_s, min(2 * self._pause_s, ASK_MAX_S)
-            effects += self._swim.ping_all(now) if is_taken else []
+        if is_taken:
+            self._progress.watch("flush", record.version, ASK_FIRST_S, ASK_MAX_S, now)
+        else:
+            self._progress.unwatch("flush")
         return effects
 
     def has_exited(self, node_id: NodeId) -> bool:
         """Return whether a member's process is known to have exited, so that it holds no data."""
-        member = self._swim.table.members.get(node_id)
-        return member is not None and member.live_index < 0 and (member.state == "left" or bool(member.exit_observers))
+        member = self._swim.status(node_id)
+        return member is not None and member.has_ended
 
     def _is_awaited(self, node_id: NodeId, record: RingRecord, flush: _Flush, now: Instant) -> bool:
         """Return whether a member may still answer by an older record."""
         if node_id == self._settings.id:
-            return self._swim.ring_version != record.version
-        member = self._swim.table.members.get(node_id)
-        if member is not None and member.live_index >= 0:
-            return member.ring_version != record.version
+            return self._progress.own.ring_version != record.version
+        if self._swim.is_live(node_id):
+            return self._progress.report(node_id).ring_version != record.version
         if self.has_exited(node_id) or self._etcd is None:
             return False
         return now.monotonic_s < flush.taken_s + confirmed_for_s(self._settings)

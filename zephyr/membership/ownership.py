@@ -28,8 +28,8 @@ from typing import Literal, TypeAlias
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
-from zephyr.protocol.events import Effect
-from zephyr.protocol.model import NO_RING, Instant, NodeId
+from zephyr.membership.progress import Progress
+from zephyr.protocol.model import Instant, NodeId
 from zephyr.ring.record import RingRecord, version_of
 
 ASK_AGAIN_MIN_S = 0.05
@@ -41,7 +41,9 @@ OwnerState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 class Ownership:
     """The end of this node's time as an owner, and whether it must refetch its data first."""
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, now: Instant) -> None:
+    def __init__(
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, now: Instant
+    ) -> None:
         self.until_s = -inf
         """Monotonic seconds until which this node may act as an owner."""
         self.must_refetch = False
@@ -49,6 +51,7 @@ class Ownership:
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
+        self._progress = progress
         self._gap_max_s = settings.lease_ttl / 2
         self._etcd_s = confirmed_for_s(settings)
         self._event_s = now.monotonic_s
@@ -60,17 +63,10 @@ class Ownership:
         self._is_out = True
         self._compared_s = -inf
         """Monotonic second of the last comparison with an etcd that has the record of the ring."""
-        self._ask_s = inf
-        self._asked_version, self._asked_since_s = NO_RING, -inf
-        """Ring that the other members were asked about, and the time of the first question."""
         self._seen: tuple[int, bytes, float] = (-1, b"", -inf)
         self._shown_until_s = -inf
         """Time until which the other members confirm the ring. It is computed again when one of its inputs has
         changed."""
-
-    def deadline(self) -> float:
-        """Return the monotonic second at which this node must ask all members."""
-        return self._ask_s
 
     def state(self, now: Instant) -> OwnerState:
         """Return the state, for people."""
@@ -92,7 +88,7 @@ class Ownership:
         """End the refetch: the new ring is in use, and this node has compared all its data with the other owners."""
         self.must_refetch = False
 
-    def update(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+    def update(self, record: RingRecord | None, now: Instant) -> None:
         """Compute until when this node is an owner, from the newest known record.
 
         The method must cost next to nothing, because each event calls it.
@@ -100,28 +96,23 @@ class Ownership:
         place = record.owner_place(self._settings.id) if record is not None else None
         self._is_out = place is None
         if record is None or place is None or self._swim.is_id_contested:
-            self.until_s, self._ask_s = -inf, inf
-            return []
+            self.until_s = -inf
+            self._progress.unwatch("ownership")
+            return
         held = (record.created_unix_ms, place.since)
         if held != self._held:
             self.must_refetch, self._held = self._held is not None, held
         if self._etcd is None:
             self.until_s = -inf if self.must_refetch else inf
-            return []
-        until_s, effects = self._by_etcd(self._etcd, record), list[Effect]()
+            return
+        until_s = self._by_etcd(self._etcd, record)
         pause_s = self._settings.confirm_max / 2
         if until_s > now.monotonic_s + pause_s:
-            self._ask_s = inf
+            self._progress.unwatch("ownership")
         else:
             until_s = max(until_s, min(self._by_majority(record), now.monotonic_s + self._settings.confirm_max))
-            if record.version != self._asked_version:  # The other members learn of this record soon too.
-                self._asked_version, self._asked_since_s, self._ask_s = record.version, now.monotonic_s, -inf
-            if self._ask_s == inf or now.monotonic_s >= self._ask_s:
-                waited_s = max(ASK_AGAIN_MIN_S, now.monotonic_s - self._asked_since_s)
-                self._ask_s = now.monotonic_s + min(waited_s, pause_s)
-                effects = self._swim.ping_all(now)
+            self._progress.watch("ownership", record.version, ASK_AGAIN_MIN_S, pause_s, now)
         self.until_s = -inf if self.must_refetch else min(until_s, now.monotonic_s + self._gap_max_s)
-        return effects
 
     def _by_etcd(self, etcd: EtcdMembership, record: RingRecord) -> float:
         if etcd.ring_version >= record.version:
@@ -135,7 +126,7 @@ class Ownership:
 
         Without the voters, the others could remove this node. Without new members, the others could end the change.
         """
-        seen = (self._swim.ring_report_count, version_of(record), self._floor_s)
+        seen = (self._progress.report_count, version_of(record), self._floor_s)
         if seen == self._seen:
             return self._shown_until_s
         self._seen = seen
@@ -143,15 +134,9 @@ class Ownership:
         return self._shown_until_s
 
     def _confirmed_by(self, record: RingRecord, group: tuple[NodeId, ...]) -> float:
-        members, own = self._swim.table.members, self._settings.id
-        shown_s = sorted(
-            (
-                members[item].ring_version_s
-                for item in group
-                if item != own and item in members and members[item].ring_version == record.version
-            ),
-            reverse=True,
-        )
+        own = self._settings.id
+        reports = [self._progress.report(item) for item in group if item != own]
+        shown_s = sorted((item.asked_s for item in reports if item.ring_version == record.version), reverse=True)
         others_needed = len(group) // 2 + (own not in group)
         if others_needed == 0:
             return inf

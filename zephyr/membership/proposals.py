@@ -39,6 +39,7 @@ from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.orders import PendingOrders
 from zephyr.membership.policy import Proposal
+from zephyr.membership.progress import Progress
 from zephyr.membership.shape import agreed_shape
 from zephyr.protocol.events import Effect
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
@@ -81,11 +82,14 @@ class Proposer:
     The caller passes in the changes that the policy wants, and publishes the record that `poll` returns.
     """
 
-    def __init__(self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, rng: random.Random) -> None:
+    def __init__(
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, rng: random.Random
+    ) -> None:
         self._rng = rng
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
+        self._progress = progress
         self._due_s = inf
         self._newcomers_s: dict[NodeId, float] = {}
         """Members that should be added -> monotonic second at which they appeared."""
@@ -105,16 +109,15 @@ class Proposer:
         self._proposed_s = -inf
         self._base = b""
         """Version of the record that these times belong to."""
-        self._step_asked_s = self._step_since_s = -inf
-        """Time of the last question which step the members have reached, and time at which this node learned of the
-        step."""
+        self._step_since_s = -inf
+        """Time at which this node learned of the step."""
         self._without_ring_s = inf
         """Time since which this node knows no record with members."""
         self._deserted_s = inf
         """Time since which no member of the ring is registered or heard."""
         self._ordered: dict[NodeId, None] = {}
         """Members that an operator wants to remove."""
-        self.orders = PendingOrders(settings, etcd, swim)
+        self.orders = PendingOrders(settings, etcd, swim, progress)
         """Other orders of operators. Call `hurry` after a new one."""
 
     def deadline(self) -> float:
@@ -128,6 +131,8 @@ class Proposer:
     def rest(self) -> None:
         """Propose nothing, because this node cannot reach etcd."""
         self._due_s = self._wanted_s = inf
+        self._progress.unwatch("step")
+        self._progress.unwatch("founding")
 
     def order_removal(self, node_id: NodeId) -> None:
         """Remove a member whatever the witnesses say. A member that lives joins again."""
@@ -160,13 +165,16 @@ class Proposer:
         """
         self._due_s = inf
         if record is None or not record.places:
+            self._progress.unwatch("step")
             return self._begin(record, present, now, is_asking=is_asking), []
         self._without_ring_s = inf
+        self._progress.unwatch("founding")
         if record.version != self._base:
             self._base, self._wanted_s, self._proposed_s = record.version, inf, -inf
-            self._step_asked_s, self._step_since_s = -inf, now.monotonic_s
+            self._step_since_s = now.monotonic_s
+            self._progress.unwatch("step")
             self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
-            self._former = self._former.union(record.ids).intersection(self._swim.table.members)
+            self._former = self._former.union(record.ids).intersection(self._swim.statuses())
         amended = upgraded or self.orders.next_record(record, now)
         if amended is not None and self._is_my_turn((), now):  # No other member has this order.
             return amended, []
@@ -174,13 +182,12 @@ class Proposer:
             return self._take_over(record, present, now), []
         self._deserted_s = inf
         hears_half = 2 * sum(map(self._is_heard, record.voters)) >= len(record.voters)
-        is_over, effects = (False, []) if record.step == "settled" else self._look_at_step(record, now)
+        is_over = record.step != "settled" and self._is_step_over(record, now)
         if is_over and self._is_my_turn(record.ids, now):
-            return record.advance(self._settings.id), effects
+            return record.advance(self._settings.id), []
         if record.step == "switch":  # This step ends soon, and other changes wait for it.
-            return None, effects
-        removed, lost, questions = self._removed(record, proposals, now, hears_half=hears_half)
-        effects += questions
+            return None, []
+        removed, lost, effects = self._removed(record, proposals, now, hears_half=hears_half)
         leaving = [*removed, *_leaving(record)]
         lost += [item for item in leaving if item not in lost and self._has_ended(item)]
         removed = [item for item in removed if item not in lost]
@@ -212,6 +219,8 @@ class Proposer:
             self._without_ring_s = inf
             return None
         self._without_ring_s = min(self._without_ring_s, now.monotonic_s)
+        # A member may learn of a ring after this node has connected to it.
+        self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
         if self._before(self._without_ring_s + FIRST_RING_WAIT_S, now):
             return None
         if is_asking:
@@ -247,28 +256,27 @@ class Proposer:
         gone = (*record.ids, *_leaving(record))
         return record.next(self._settings.id, why, put=places, lost=gone, shape=self._own_shape)
 
-    def _look_at_step(self, record: RingRecord, now: Instant) -> tuple[bool, list[Effect]]:
-        """Return whether a step of the change is over, and the question to all members which step they have reached."""
-        members, own = self._swim.table.members, self._settings.id
+    def _is_step_over(self, record: RingRecord, now: Instant) -> bool:
+        """Return whether all members have completed a step of the change. If not, keep asking them."""
+        progress, own = self._progress, self._settings.id
+        reports = progress.of_live_members()
         former = record.former.places if record.former is not None else ()
         lost = record.former.lost if record.former is not None else ()
         is_copy = record.step == "copy"
-        waits = self._swim.ring_version != record.version or (is_copy and self._swim.is_copying)
+        waits = progress.own.ring_version != record.version or (is_copy and progress.own.is_copying)
         # A member that was lost and has joined again copies its data like any other.
         for node_id in ({place.id for place in former}.difference(lost) | {*record.ids}) - {own}:
-            member = members.get(node_id)
-            if member is not None and member.live_index >= 0:
-                waits |= member.ring_version != record.version or (is_copy and member.is_copying)
+            if (report := reports.get(node_id)) is not None:
+                waits |= report.ring_version != record.version or (is_copy and report.is_copying)
             else:  # The step does not wait for the dead. But a dead new owner is removed first, and never read.
                 waits |= is_copy and record.place(node_id) is not None
         if not waits or (not is_copy and not self._before(self._step_since_s + SWITCH_MAX_S, now)):
-            return True, []
-        place = sum(item < own and self._is_heard(item) for item in record.ids)
-        effects: list[Effect] = []
-        if not self._before(self._step_asked_s + STEP_ASK_S * (1 + 4 * place), now):
-            self._step_asked_s, effects = now.monotonic_s, self._swim.ping_all(now)
-        self._look_for_answers(self._step_asked_s, now)
-        return False, effects
+            progress.unwatch("step")
+            return True
+        pause_s = STEP_ASK_S * (1 + 4 * sum(item < own and self._is_heard(item) for item in record.ids))
+        progress.watch("step", record.version, pause_s, pause_s, now)
+        self._look_for_answers(progress.asked_s if self._before(progress.deadline(), now) else now.monotonic_s, now)
+        return False
 
     # --- members to add and remove ----------------------------------------------------------------------
 
@@ -294,7 +302,7 @@ class Proposer:
                 hears_half,
             )
             self._before(now.monotonic_s + ANSWER_S, now)
-            return willing, [], self._swim.ping_all(now, silent=silent)
+            return willing, [], self._progress.ask_now(now, silent=silent)
         if self._before(self._removal_asked_s + ANSWER_S, now):
             return willing, [], []
         still = [
@@ -323,7 +331,7 @@ class Proposer:
             return [], []
         effects: list[Effect] = []
         if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
-            self._addition_asked_s, effects = now.monotonic_s, self._swim.ping_all(now)
+            self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
         first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
         pause_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S
         is_tried = all(item in connected for item in newcomers)
@@ -352,27 +360,27 @@ class Proposer:
     # --- heard members, and their turns -----------------------------------------------------------------
 
     def _is_heard(self, node_id: NodeId) -> bool:
-        record = self._swim.table.members.get(node_id)
+        record = self._swim.status(node_id)
         return node_id == self._settings.id or (record is not None and record.state == "alive")
 
     def _has_ended(self, node_id: NodeId) -> bool:
         """Return whether a member that leaves certainly serves nobody any more. An operator can vouch for that."""
         if node_id == self._settings.id:
             return self._swim.is_leaving
-        record = self._swim.table.members.get(node_id)
-        if record is None or record.live_index >= 0:
+        record = self._swim.status(node_id)
+        if record is None or record.is_live:
             return False
-        return record.state == "left" or bool(record.exit_observers) or node_id in self._ordered
+        return record.has_ended or node_id in self._ordered
 
     def _is_silent(self, node_id: NodeId, now: Instant) -> bool:
         """Return whether a member that leaves has been dead for `evict_after`. It may still serve others."""
-        record = self._swim.table.members.get(node_id)
+        record = self._swim.status(node_id)
         if record is None or record.state != "dead" or self._has_ended(node_id):
             return False
         return not self._before(record.since_s + self._settings.evict_after, now)
 
     def _has_answered(self, node_id: NodeId, asked_s: float) -> bool:
-        record = self._swim.table.members.get(node_id)
+        record = self._swim.status(node_id)
         return node_id == self._settings.id or (record is not None and record.heard_s >= asked_s)
 
     def _has_half_answered(self, record: RingRecord, asked_s: float) -> bool:

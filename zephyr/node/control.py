@@ -55,9 +55,6 @@ from zephyr.protocol.model import (
 from zephyr.protocol.operations import Refusal, RingText
 from zephyr.ring.record import RingRecord, version_of
 
-ASK_RINGS_S = 0.5
-"""Minimum time between two pings to all members about their rings, after a peer used a newer ring."""
-
 Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
 
 
@@ -80,13 +77,12 @@ class ControlPlane:
         self.swim.set_identity(self.trust.identity(None, now), now)
         self.calls = Calls(lambda: self.swim.identity.version)
         self.exchange = Exchange(self.calls, self.on_answered)
-        self.ownership = Ownership(settings, self.etcd, self.swim, now)
+        self.ownership = Ownership(settings, self.etcd, self.swim, self.cluster.progress, now)
         self.links = Links(settings.id)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
         self._ring_reports_seen = 0
-        self._pinged_all_s = -inf
         self._received_records: list[RingRecord] = []
         """Records that peers have sent since the last event."""
 
@@ -136,7 +132,7 @@ class ControlPlane:
             self.swim.deadline(),
             self.cluster.deadline(),
             self.cluster.proposer.orders.deadline(),
-            self.ownership.deadline(),
+            self.cluster.progress.deadline(),
             self.trust.deadline(),
         )
 
@@ -187,13 +183,6 @@ class ControlPlane:
             self._received_records.append(told)
         return answer
 
-    def ask_all_for_rings(self, now: Instant) -> list[Effect] | None:
-        """Ping all members, whose acks name their rings. Return None if the last time was too recent."""
-        if now.monotonic_s < self._pinged_all_s + ASK_RINGS_S:
-            return None
-        self._pinged_all_s = now.monotonic_s
-        return self.swim.ping_all(now)
-
     def poll(self, now: Instant) -> list[Effect]:
         """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
         if (stop := self._reason_to_exit()) is not None:
@@ -202,12 +191,11 @@ class ControlPlane:
         for told in self._received_records:
             effects += self._learn_from_peer(told, now)
         self._received_records.clear()
-        if self._ring_reports_seen != self.swim.ring_report_count:
-            self._ring_reports_seen = self.swim.ring_report_count
-            version = version_of(self.cluster.record)
-            for record in self.swim.statuses().values():
-                if record.is_live and record.ring_version > version:
-                    self.exchange.ask(record.member.id)
+        progress = self.cluster.progress
+        if self._ring_reports_seen != progress.report_count:
+            self._ring_reports_seen = progress.report_count
+            for node_id in progress.ahead_of(version_of(self.cluster.record)):
+                self.exchange.ask(node_id)
         effects += self.exchange.poll(self.links.connected, now)
         if self.etcd is not None:
             effects += self.etcd.announce(self.swim.member, now, self.swim.duplicates.silent_lives)

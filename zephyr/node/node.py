@@ -122,7 +122,6 @@ class Node:
         self.coordinator = Coordinator(settings, replica, self.calls, self.swim.phi)
         self.ready = Readiness(
             settings,
-            self.swim,
             self.cluster,
             self.ownership,
             catch_up=self.catch_up,
@@ -174,7 +173,7 @@ class Node:
             store=of_store(self.store),
             requests=of_requests(self.coordinator),
             repair=of_repair(self._repair, self.hints, now),
-            gossip=of_gossip(self.swim, now),
+            gossip=of_gossip(self.swim, self.cluster.progress, now),
             lease=None if self.etcd is None else of_lease(self.etcd, now),
         )
 
@@ -242,14 +241,15 @@ class Node:
         """
         self._control.notice_pause(now)
         effects = self._handlers[type(event)](event, now)
-        effects += self._follow_newer_rings(now)
+        self._follow_newer_rings(now)
         effects += self._control.poll(now)
         effects += self._order_flushes(now)
         effects += self._update_ring(now)
-        effects += self._confirm(now)
-        effects += self.cluster.proposer.orders.poll(self.cluster.record, now)
+        self._confirm(now)
         effects += self._poll_data(now)
-        effects += self.ready.poll(self.view, now)
+        effects += self.cluster.proposer.orders.poll(self.cluster.record, now)
+        self.ready.poll(self.view, now)
+        effects += self.cluster.progress.poll(now)
         effects += self._shutdown.poll(self.view, now)
         for effect in effects:
             if type(effect) is Note:
@@ -260,7 +260,9 @@ class Node:
         links = self._control.links
         self._surveys.poll(now)
         effects = self.coordinator.poll(now) + self._repair.poll(self.ring, links.living, now)
-        self.swim.is_copying = self._repair.is_copying
+        self.cluster.progress.publish(
+            self.view.version, is_copying=self._repair.is_copying, copied=self.catch_up.transfers.records_taken
+        )
         effects += self.hints.poll(self.ring, links.routable, now)
         self._expiry.poll(now)
         return effects
@@ -272,17 +274,15 @@ class Node:
 
     # --- the ring -------------------------------------------------------------------------------------
 
-    def _follow_newer_rings(self, now: Instant) -> list[Effect]:
+    def _follow_newer_rings(self, now: Instant) -> None:
         """Ask for the current record, if peers used a newer ring in their requests or responses."""
         coordinator = self.coordinator
         for node_id in coordinator.context.newer_rings:
             self.exchange.ask(node_id)
         coordinator.context.newer_rings.clear()
-        pings = self._control.ask_all_for_rings(now) if coordinator.replica.is_behind else None
-        if pings is None:
-            return []
-        coordinator.replica.is_behind = False
-        return pings
+        if coordinator.replica.is_behind:
+            coordinator.replica.is_behind = False
+            self.cluster.progress.ask_once(now)
 
     def _update_ring(self, now: Instant) -> list[Effect]:
         published = self.view
@@ -292,7 +292,6 @@ class Node:
             self._rings.offer(self.cluster.record, view)
         installed = self._rings.build(self.catch_up.is_ready_for)
         if self.view is not published:
-            self.swim.ring_version = self.view.version
             effects.append(PublishView(self.view))
         return effects if installed is None else effects + self._use_ring(installed, now)
 
@@ -310,20 +309,19 @@ class Node:
         effects: list[Effect] = []
         if new.has_new_owners:
             effects.append(note(now, "ring-changed", "", f"owners: {', '.join(self.view.owners)}", source="ring"))
-        effects += self._confirm(now)
+        self._confirm(now)
         self.coordinator.restart(now)
         return effects
 
-    def _confirm(self, now: Instant) -> list[Effect]:
+    def _confirm(self, now: Instant) -> None:
         """Update the time until which this node is confirmed as an owner, and start the requests that waited for it."""
-        effects = self.ownership.update(self.cluster.record, now)
+        self.ownership.update(self.cluster.record, now)
         if self.ownership.must_refetch and self.record is self.cluster.record:
             self.catch_up.refetch(now)
             self.ownership.refetched()
             self.ready.restart()
-            effects += self.ownership.update(self.cluster.record, now)
+            self.ownership.update(self.cluster.record, now)
         self.coordinator.confirm(self.ownership.until_s, now)
-        return effects
 
     def _order_flushes(self, now: Instant) -> list[Effect]:
         """Pass the flushes that have their final version on to the ring record."""

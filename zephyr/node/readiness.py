@@ -15,10 +15,8 @@ from __future__ import annotations
 from math import inf
 
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
-from zephyr.gossip.swim import Swim
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.ownership import Ownership
-from zephyr.protocol.events import Effect
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.catch_up import CatchUp
@@ -40,7 +38,6 @@ class Readiness:
     def __init__(
         self,
         settings: Settings,
-        swim: Swim,
         cluster: Cluster,
         ownership: Ownership,
         *,
@@ -49,7 +46,6 @@ class Readiness:
         now: Instant,
     ) -> None:
         self._settings = settings
-        self._swim = swim
         self._cluster = cluster
         self._ownership = ownership
         self._catch_up = catch_up
@@ -57,9 +53,6 @@ class Readiness:
         self._has_settled = False
         """Whether every member has held its data once since this node started, or since it joined the ring again."""
         self._due_s = inf
-        self._ask_s = -inf
-        """Monotonic second of the next question to the others."""
-        self._pause_s = LOOK_AROUND_FIRST_S
         self._progress: tuple[int, ...] = ()
         self._progress_s = self._event_s = now.monotonic_s
         """Monotonic seconds of the last progress in copying, and of the last event."""
@@ -71,16 +64,21 @@ class Readiness:
     def restart(self) -> None:
         """Apply the rule for new nodes again, because this node must refetch its data."""
         self._has_settled = False
-        self._pause_s = LOOK_AROUND_FIRST_S
 
-    def poll(self, view: ClusterView, now: Instant) -> list[Effect]:
+    def poll(self, view: ClusterView, now: Instant) -> None:
         """After a start, find out when all members hold their data."""
         self._event_s, self._due_s = now.monotonic_s, inf
-        if self._has_settled or not view.owners:
-            return []
-        if _awaits_place(self._settings.id, view):
+        if self._has_settled:
+            return
+        if self._waits_for_others(view, now):
+            self._cluster.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, LOOK_AROUND_MAX_S, now)
+        else:
+            self._cluster.progress.unwatch("readiness")
+
+    def _waits_for_others(self, view: ClusterView, now: Instant) -> bool:
+        if not view.owners or _awaits_place(self._settings.id, view):
             self._progress_s = now.monotonic_s
-            return []
+            return False
         copying = self._copying(view)
         progress = (self._catch_up.transfers.records_taken, self._catch_up.unsent, len(copying))
         if progress != self._progress:
@@ -88,17 +86,9 @@ class Readiness:
         is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S
         if (self._catch_up.is_done and not copying) or is_stalled:
             self._has_settled = True
-            return []
+            return False
         self._due_s = self._progress_s + STALLED_MAX_S
-        if not self._catch_up.is_done:
-            return []
-        effects: list[Effect] = []
-        if now.monotonic_s >= self._ask_s:
-            self._ask_s = now.monotonic_s + self._pause_s
-            self._pause_s = min(2 * self._pause_s, LOOK_AROUND_MAX_S)
-            effects = self._swim.ping_all(now)
-        self._due_s = min(self._due_s, self._ask_s)
-        return effects
+        return self._catch_up.is_done
 
     def missing(self, view: ClusterView) -> str:
         """Return the first unmet condition. Empty if the node is ready."""
@@ -114,7 +104,7 @@ class Readiness:
         if self._has_settled:
             return ""
         if _awaits_place(self._settings.id, view):
-            return _why_no_place(self._swim.member.peer, view)
+            return _why_no_place(self._cluster.swim.member.peer, view)
         if not self._catch_up.is_done:
             return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
@@ -136,13 +126,11 @@ class Readiness:
 
     def _copying(self, view: ClusterView) -> list[NodeId]:
         """Return the live members of the ring that have not yet reported that they hold all their data."""
-        members = self._swim.statuses()
+        members = self._cluster.progress.of_live_members()
         return [
             node_id
             for node_id in view.owners
-            if node_id in members
-            and members[node_id].is_live
-            and (members[node_id].is_copying or members[node_id].ring_version != view.version)
+            if node_id in members and (members[node_id].is_copying or members[node_id].ring_version != view.version)
         ]
 
 

@@ -9,10 +9,11 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
+from zephyr.membership.progress import Progress
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import Repair
 from zephyr.protocol.gossip import GossipState
-from zephyr.protocol.model import ClusterView, EtcdStatus, Instant, Member, NodeId
+from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.hints import Hints
 from zephyr.ring.ring import Ring
@@ -123,7 +124,7 @@ class GossipStatus(NamedTuple):
     other_rings: int
 
 
-def of_gossip(swim: Swim, now: Instant) -> GossipStatus:
+def of_gossip(swim: Swim, progress: Progress, now: Instant) -> GossipStatus:
     """Take a snapshot of gossip."""
     others = swim.statuses().values()
     states = Counter(other.state for other in others)
@@ -137,7 +138,10 @@ def of_gossip(swim: Swim, now: Instant) -> GossipStatus:
         detections=(swim.detections, swim.detections_s),
         refutations=swim.refutation_count,
         overflows=dict(swim.overflows),
-        other_rings=sum(other.ring_version not in (b"", swim.ring_version) for other in others if other.is_live),
+        other_rings=sum(
+            other.ring_version not in (NO_RING, progress.own.ring_version)
+            for other in progress.of_live_members().values()
+        ),
     )
 
 
