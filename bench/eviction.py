@@ -18,6 +18,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 
 from bench.rows import Measured, row
+from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import GHOST_BYTES, GHOSTS_SHARE
 from zephyr.store.eviction import make_eviction
 from zephyr.store.slru import SegmentedLru
@@ -67,8 +68,8 @@ TRACES: dict[str, Callable[[random.Random], Iterator[int]]] = {
 
 def _misses(name: str, requests: list[bytes], capacity: int) -> int:
     """Run requests through a cache of `capacity` keys, one in each ms. Return how many of them miss."""
-    present: dict[bytes, tuple[int, int, int]] = {}
-    ghosts: OrderedDict[bytes, int] = OrderedDict()
+    present: dict[Key, tuple[int, int, int]] = {}
+    ghosts: OrderedDict[Key, int] = OrderedDict()
     ghosts_max = capacity * ENTRY_BYTES * GHOSTS_SHARE / GHOST_BYTES
     policy = SegmentedLru(capacity * ENTRY_BYTES, present.__getitem__) if name == "slru" else make_eviction(name)
     misses = 0

@@ -105,7 +105,7 @@ def _list(context: Context, request: ListKeys, unix_ms: int) -> KeyList:
         if looked >= LOOKED_MAX:
             return KeyList(tuple(entries), slot, b"", tuple(out_of_sync))
         after = request.after_key if slot == request.first else b""
-        keys = replica.store.keys(slot)
+        keys = [key for key in replica.store.keys(slot) if isinstance(key, bytes)]
         looked += len(keys)
         room = request.limit - len(entries)
         # A slot may be far larger than a page, and sorting all its keys would block the node.

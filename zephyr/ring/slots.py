@@ -11,17 +11,20 @@ from binascii import crc_hqx
 from typing import Final
 
 from zephyr.config import SLOTS
+from zephyr.protocol.keys import Key
 
 _BRACE: Final = ord("{")
 """A search for a byte is ten times as fast as one for `bytes`, which first raises an exception inside CPython."""
 
 
-def key_slot(key: bytes) -> int:
+def key_slot(key: Key) -> int:
     """Return the slot of a key, 0 to 16383, as Redis Cluster computes it.
 
     If the key has a hash tag, only the tag counts. The tag is the text between the first `{` and the first `}` after
-    it, unless that text is empty.
+    it, unless that text is empty. The database does not count.
     """
+    if not isinstance(key, bytes):
+        key = key.name
     if _BRACE in key:
         start = key.find(b"{") + 1
         end = key.find(b"}", start)

@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterator, Sequence
 from sys import getsizeof
 from typing import Any, TypeAlias
 
+from zephyr.protocol.keys import DatabaseKey
+
 SMALL_BYTES_MAX = 512
 SLICE_OBJECTS = 1000
 """Objects that one slice examines, in 1 to 2 ms."""
@@ -44,6 +46,8 @@ class _Mover:
             self.ballast.append(original)
         if isinstance(original, bytes):
             return bytes(memoryview(original))
+        if isinstance(original, DatabaseKey):
+            return DatabaseKey(original.database, self.move(original.name))
         if isinstance(original, int):
             return original + 0
         return dict(original) if isinstance(original, dict) else original[:]

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 from zephyr.store.record import DEADLINE_END, FLAG_DEADLINE, FLAGS_AT, HEADER_BYTES
 
@@ -44,7 +45,7 @@ class Deadlines:
         """Slots that wait to be examined in this round."""
         self._slot = 0
         """The slot that is being examined."""
-        self._keys: list[bytes] = []
+        self._keys: list[Key] = []
         """The keys of that slot that are still to be examined. They may be so many that this takes several calls."""
 
     def add(self, slot: int, deadline: bytes) -> None:
@@ -65,8 +66,8 @@ class Deadlines:
         return True
 
     def take_expired(
-        self, slots: Mapping[int, Mapping[bytes, bytes]], now_unix_ms: int, limit: int
-    ) -> list[tuple[int, bytes, bytes]]:
+        self, slots: Mapping[int, Mapping[Key, bytes]], now_unix_ms: int, limit: int
+    ) -> list[tuple[int, Key, bytes]]:
         """Return expired values as (slot, key, record). The caller removes them.
 
         `slots` has the records of all slots by key. The number of values exceeds `limit` by less than `GROUP`.
@@ -74,7 +75,7 @@ class Deadlines:
         if not self.is_behind:
             self._begin_round(now_unix_ms)
         now, left = now_unix_ms.to_bytes(6, "big"), EXAMINED_MAX
-        expired: list[tuple[int, bytes, bytes]] = []
+        expired: list[tuple[int, Key, bytes]] = []
         while self.is_behind and len(expired) < limit and left > 0:
             if not self._keys:
                 self._slot = self._slots.pop()
@@ -119,7 +120,7 @@ class Deadlines:
                 self._first[move(slot)] = move(self._first.pop(slot))
                 yield
 
-    def check_invariants(self, records: list[tuple[int, bytes, bytes]]) -> None:
+    def check_invariants(self, records: list[tuple[int, Key, bytes]]) -> None:
         """Assert that the store will examine the slots of all these (slot, key, record) with a deadline. For tests."""
         for slot, _, record in records:
             assert self._first.get(slot, _NEVER) <= record[_DEADLINE] or (self._keys and slot == self._slot)

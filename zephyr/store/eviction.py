@@ -14,6 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import ClassVar
 
+from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 
 EXAMINED_MAX = 1000
@@ -36,11 +37,11 @@ class EvictionPolicy(ABC):
     """Whether the policy needs `touch`."""
 
     @abstractmethod
-    def add(self, key: bytes, size_bytes: int, now_ms: int) -> None:
+    def add(self, key: Key, size_bytes: int, now_ms: int) -> None:
         """List the key of a new entry."""
 
     @abstractmethod
-    def add_copy(self, key: bytes, size_bytes: int, written_ms: int, used_ms: int) -> None:
+    def add_copy(self, key: Key, size_bytes: int, written_ms: int, used_ms: int) -> None:
         """List the key of another owner's entry by its standing: the times of its last write, and last use or 0."""
 
     @abstractmethod
@@ -60,11 +61,11 @@ class EvictionPolicy(ABC):
         return True
 
     @abstractmethod
-    def touch(self, key: bytes) -> None:
+    def touch(self, key: Key) -> None:
         """Record the use of a listed key."""
 
     @abstractmethod
-    def forget(self, key: bytes) -> bool:
+    def forget(self, key: Key) -> bool:
         """Remove a key from the list, because its value is gone. Return whether that was possible at once.
 
         If not, the key stays listed until `collect` or `next_victim` finds it. The store keeps an empty entry for it
@@ -72,14 +73,14 @@ class EvictionPolicy(ABC):
         """
 
     @abstractmethod
-    def next_victim(self, examined_max: int = EXAMINED_MAX) -> bytes | None:
+    def next_victim(self, examined_max: int = EXAMINED_MAX) -> Key | None:
         """Remove the key that should go next from the list, and return it; None when no key is listed.
 
         The policy examines at most `examined_max` entries. When all of them are in use, the next one goes.
         """
 
     @abstractmethod
-    def collect(self, is_empty: Callable[[bytes], bool]) -> None:
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
         """Remove some keys with empty entries from the list. `is_empty` also drops those entries."""
 
 
@@ -87,14 +88,14 @@ class UntimedPolicy(EvictionPolicy):
     """A policy that knows an order, but no times. It only tells copies that were used from those that were not."""
 
     @abstractmethod
-    def admit(self, key: bytes, *, cold: bool) -> None:
+    def admit(self, key: Key, *, cold: bool) -> None:
         """Add a key that is not listed: as the newest, or, if it is `cold`, as the next to go."""
 
-    def add(self, key: bytes, size_bytes: int, now_ms: int) -> None:  # noqa: ARG002
+    def add(self, key: Key, size_bytes: int, now_ms: int) -> None:  # noqa: ARG002
         """List a key as the newest."""
         self.admit(key, cold=False)
 
-    def add_copy(self, key: bytes, size_bytes: int, written_ms: int, used_ms: int) -> None:  # noqa: ARG002
+    def add_copy(self, key: Key, size_bytes: int, written_ms: int, used_ms: int) -> None:  # noqa: ARG002
         """List a used key as the newest, and an unused one as the next to go."""
         self.admit(key, cold=not used_ms)
 
@@ -112,28 +113,28 @@ class LeastRecentlyUsed(UntimedPolicy):
     overhead_bytes = 88
 
     def __init__(self) -> None:
-        self._order: OrderedDict[bytes, None] = OrderedDict()
+        self._order: OrderedDict[Key, None] = OrderedDict()
 
-    def admit(self, key: bytes, *, cold: bool) -> None:
+    def admit(self, key: Key, *, cold: bool) -> None:
         """Add a key at the end of the list, or, if it is `cold`, at its start."""
         self._order[key] = None
         if cold:
             self._order.move_to_end(key, last=False)
 
-    def touch(self, key: bytes) -> None:
+    def touch(self, key: Key) -> None:
         """Move a key to the end of the list."""
         self._order.move_to_end(key)
 
-    def forget(self, key: bytes) -> bool:
+    def forget(self, key: Key) -> bool:
         """Remove a key from the list."""
         del self._order[key]
         return True
 
-    def next_victim(self, examined_max: int = EXAMINED_MAX) -> bytes | None:  # noqa: ARG002  # it examines one entry
+    def next_victim(self, examined_max: int = EXAMINED_MAX) -> Key | None:  # noqa: ARG002  # it examines one entry
         """Remove the first key of the list, and return it."""
         return self._order.popitem(last=False)[0] if self._order else None
 
-    def collect(self, is_empty: Callable[[bytes], bool]) -> None:
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
         """Do nothing, because `forget` removes each key at once."""
 
 
@@ -153,7 +154,7 @@ class Sieve(UntimedPolicy):
     overhead_bytes = 10
 
     def __init__(self) -> None:
-        self._segments: list[list[bytes]] = [[]]
+        self._segments: list[list[Key]] = [[]]
         self._listed = 0
         self._hand_segment = 0
         self._hand = 0
@@ -161,13 +162,13 @@ class Sieve(UntimedPolicy):
         self._visited = bytearray(VISITED_BITS_FIRST // 8)
         self._mask = VISITED_BITS_FIRST - 1
 
-    def admit(self, key: bytes, *, cold: bool) -> None:
+    def admit(self, key: Key, *, cold: bool) -> None:
         """Add a key at the new end of the queue, or, if it is `cold`, directly before the hand."""
         self._listed += 1
         if self._listed * VISITED_BITS_PER_KEY > self._mask:
             self._mask = 2 * self._mask + 1
             self._visited *= 2
-        bit = crc32(key) & self._mask
+        bit = crc32(bytes(key)) & self._mask
         self._visited[bit >> 3] &= ~(1 << (bit & 7))
         if cold:
             self._insert_before_hand(key)
@@ -179,7 +180,7 @@ class Sieve(UntimedPolicy):
             self._segments.append(segment)
         segment.append(key)
 
-    def _insert_before_hand(self, key: bytes) -> None:
+    def _insert_before_hand(self, key: Key) -> None:
         """Add a key at the place that the hand examines next."""
         segment = self._segments[self._hand_segment]
         segment.insert(self._hand, key)
@@ -190,23 +191,23 @@ class Sieve(UntimedPolicy):
                 self._hand_segment += 1
                 self._hand -= half
 
-    def touch(self, key: bytes) -> None:
+    def touch(self, key: Key) -> None:
         """Set the visited bit of a key."""
-        bit = crc32(key) & self._mask
+        bit = crc32(bytes(key)) & self._mask
         self._visited[bit >> 3] |= 1 << (bit & 7)
 
-    def forget(self, key: bytes) -> bool:  # noqa: ARG002  # the policy does not know the key's place
+    def forget(self, key: Key) -> bool:  # noqa: ARG002  # the policy does not know the key's place
         """Leave the key in its place, because a search for it would take too long."""
         return False
 
-    def next_victim(self, examined_max: int = EXAMINED_MAX) -> bytes | None:
+    def next_victim(self, examined_max: int = EXAMINED_MAX) -> Key | None:
         """Move the hand to the next key that is not in use, and remove that key."""
         if not self._listed:
             return None
         for _ in range(examined_max):
             segment = self._segment_under_hand()
             key = segment[self._hand]
-            bit = crc32(key) & self._mask
+            bit = crc32(bytes(key)) & self._mask
             if not self._visited[bit >> 3] & 1 << (bit & 7):
                 break
             self._visited[bit >> 3] &= ~(1 << (bit & 7))
@@ -215,7 +216,7 @@ class Sieve(UntimedPolicy):
         self._listed -= 1
         return segment.pop(self._hand)
 
-    def _segment_under_hand(self) -> list[bytes]:
+    def _segment_under_hand(self) -> list[Key]:
         """Move the hand past ends of segments and empty segments. At least one key must be listed."""
         while True:
             segment = self._segments[self._hand_segment]
@@ -229,11 +230,11 @@ class Sieve(UntimedPolicy):
             if self._hand_segment >= len(self._segments):
                 self._hand_segment = 0
 
-    def collect(self, is_empty: Callable[[bytes], bool]) -> None:
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
         """Remove the empty keys of one segment, and join it with the one before when both are short."""
         number = self._sweep_segment = (self._sweep_segment + 1) % len(self._segments)
         segment = self._segments[number]
-        kept: list[bytes] = []
+        kept: list[Key] = []
         hand = self._hand
         for position, key in enumerate(segment):
             if not is_empty(key):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import FlushMark, Version
 from zephyr.store.record import VERSION_ZERO
 
@@ -24,14 +25,17 @@ class FlushMarks:
         """Whether the store may still have entries that the marks remove."""
         self._unswept_slots: list[int] = []
         self._slot = 0
-        self._unswept_keys: list[bytes] = []
+        self._unswept_keys: list[Key] = []
         """The slot that is being swept, and its remaining keys."""
 
-    def version(self, key: bytes) -> Version:
+    def version(self, key: Key) -> Version:
         """Return the version below which the entries of a key are flushed; `VERSION_ZERO` without a mark."""
         if not self.marks:
             return VERSION_ZERO
-        return max((mark.version for mark in self.marks if key.startswith(mark.prefix)), default=VERSION_ZERO)
+        return max(
+            (mark.version for mark in self.marks if isinstance(key, bytes) and key.startswith(mark.prefix)),
+            default=VERSION_ZERO,
+        )
 
     def replace(self, marks: tuple[FlushMark, ...], occupied_slots: Iterable[int]) -> None:
         """Use these marks, and start the sweep again if any of them is new."""
@@ -44,7 +48,7 @@ class FlushMarks:
         """Forget the marks whose grace time is over."""
         self.marks = tuple(mark for mark in self.marks if mark.ends_unix_ms > now_unix_ms)
 
-    def sweep(self, keys_of: Callable[[int], list[bytes]], drop: Callable[[int, bytes], bool], limit: int) -> None:
+    def sweep(self, keys_of: Callable[[int], list[Key]], drop: Callable[[int, Key], bool], limit: int) -> None:
         """Pass the next keys to `drop`, until it has returned true for `limit` of them."""
         looked = dropped = 0
         while self.is_sweeping and looked < SWEPT_KEYS_MAX and dropped < limit:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import mmh3
 
 from zephyr.config import SLOTS
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.store.compaction import Move
 from zephyr.store.record import VERSION_BYTES
@@ -39,7 +40,7 @@ class Ghosts:
         """Return the number of ghosts."""
         return len(self._queue) // 2
 
-    def version(self, slot: int, key: bytes) -> Version | None:
+    def version(self, slot: int, key: Key) -> Version | None:
         """Return the version of a key's ghost, if it has one."""
         ghosts = self.slots[slot]
         return _find_ghost(ghosts, hash_key(key))[1] if ghosts else None
@@ -105,6 +106,7 @@ def _find_ghost(ghosts: bytes, key_hash: int) -> tuple[int, Version | None]:
     return (start, ghosts[start + 8 : start + _GHOST.size]) if start >= 0 else (-1, None)
 
 
-def hash_key(key: bytes) -> int:
+def hash_key(key: Key) -> int:
     """Return 64 bits that represent a key within its slot."""
-    return mmh3.mmh3_x64_128_uintdigest(key) & _HASH_MASK
+    name, seed = (key, 0) if isinstance(key, bytes) else (key.name, key.database)
+    return mmh3.mmh3_x64_128_uintdigest(name, seed) & _HASH_MASK

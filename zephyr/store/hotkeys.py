@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
+from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 
 KEYS_MAX = 500
@@ -30,9 +31,9 @@ class HotKeys:
     def __init__(self) -> None:
         self.seen = 0
         """Number of samples. It is halved together with the counts."""
-        self._counts: dict[bytes, int] = {}
+        self._counts: dict[Key, int] = {}
 
-    def see(self, key: bytes) -> None:
+    def see(self, key: Key) -> None:
         """Count one sampled use."""
         self.seen += 1
         if key in self._counts or len(self._counts) < KEYS_MAX:
@@ -48,7 +49,7 @@ class HotKeys:
         self._counts = {move(key): count for key, count in self._counts.items()}
         yield
 
-    def top(self, number: int) -> list[tuple[bytes, float]]:
+    def top(self, number: int) -> list[tuple[Key, float]]:
         """Return the most used keys. Each comes with the smallest share of all uses that it can have."""
-        hottest = sorted(((count, key) for key, count in self._counts.items()), reverse=True)
-        return [(key, count / self.seen) for count, key in hottest[:number] if count >= EVIDENCE_MIN]
+        hottest = sorted(self._counts.items(), key=lambda item: (item[1], bytes(item[0])), reverse=True)
+        return [(key, count / self.seen) for key, count in hottest[:number] if count >= EVIDENCE_MIN]

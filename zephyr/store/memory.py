@@ -13,6 +13,7 @@ A write always gets room. A copy from another owner gets:
 
 from __future__ import annotations
 
+from zephyr.protocol.keys import Key
 from zephyr.store.eviction import EXAMINED_MAX
 from zephyr.store.ghosts import Ghosts, hash_key
 from zephyr.store.record import record_version
@@ -65,7 +66,7 @@ class Memory:
         values = self._values
         return used_ms is not None and values.policy.outranks_victim(written_ms, used_ms, values.uses.now_ms)
 
-    def make_room(self, growth_bytes: int, spared: bytes | None = None) -> None:
+    def make_room(self, growth_bytes: int, spared: Key | None = None) -> None:
         """Evict entries after usage has grown. The key `spared`, which was just written, stays.
 
         The work is in proportion to the growth, and at most `EVICTED_MAX`, unless the overdraft is used up.
@@ -92,7 +93,7 @@ class Memory:
             self._drop(key)
         return True
 
-    def _evict(self, target_bytes: int, growth_bytes: int, spared: bytes | None) -> None:
+    def _evict(self, target_bytes: int, growth_bytes: int, spared: Key | None) -> None:
         policy, now_ms = self._values.policy, self._values.uses.now_ms
         named_spared = False
         work = slices = 0
@@ -116,7 +117,7 @@ class Memory:
         if named_spared and spared is not None:
             policy.add(spared, max(0, growth_bytes), now_ms)
 
-    def _drop(self, key: bytes) -> None:
+    def _drop(self, key: Key) -> None:
         slot, record = self._values.evict(key)
         if record:
             self._ghosts.add(slot, hash_key(key), record_version(record))

@@ -24,6 +24,7 @@ from itertools import compress
 from operator import itemgetter
 from typing import Final
 
+from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 from zephyr.store.eviction import EXAMINED_MAX, SEGMENT_KEYS, EvictionPolicy
 
@@ -46,13 +47,13 @@ class _Queue:
     """Keys in order of time, in segments, so that no operation moves more than one segment. No segment is empty."""
 
     def __init__(self) -> None:
-        self.keys: list[list[bytes]] = []
+        self.keys: list[list[Key]] = []
         self.stamps: list[array[int]] = []
         self.units = 0
         """Sum of the sizes."""
         self._collected = 0
 
-    def insert(self, key: bytes, at_ms: int, size_bytes: int) -> None:
+    def insert(self, key: Key, at_ms: int, size_bytes: int) -> None:
         """List a key behind all keys with the same time or an earlier one."""
         units = size_bytes >> _UNIT_BITS
         if units > _SIZE_MASK:  # noqa: PLR1730  # `min` is slow
@@ -68,7 +69,7 @@ class _Queue:
             self.keys.append([key])
             self.stamps.append(array("Q", [stamp]))
 
-    def _insert_inside(self, key: bytes, stamp: int) -> None:
+    def _insert_inside(self, key: Key, stamp: int) -> None:
         number = max(0, bisect_right(self.stamps, stamp | _SIZE_MASK, key=_first) - 1)
         keys, stamps = self.keys[number], self.stamps[number]
         position = bisect_right(stamps, stamp | _SIZE_MASK)
@@ -83,7 +84,7 @@ class _Queue:
         """Return the time of the first key; 0 without keys."""
         return self.stamps[0][0] >> _SIZE_BITS if self.stamps else 0
 
-    def pop(self) -> bytes:
+    def pop(self) -> Key:
         """Remove the first key, and return it."""
         keys = self.keys[0]
         self.units -= self.stamps[0].pop(0) & _SIZE_MASK
@@ -91,7 +92,7 @@ class _Queue:
             del self.keys[0], self.stamps[0]
         return keys.pop(0)
 
-    def collect(self, is_empty: Callable[[bytes], bool]) -> None:
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
         """Remove the empty keys of one segment, and join it with the next one when both are short."""
         if not self.keys:
             return
@@ -121,7 +122,7 @@ class SegmentedLru(EvictionPolicy):
     overhead_bytes = 18
     counts_uses = False
 
-    def __init__(self, memory_bytes: int, standing_of: Callable[[bytes], tuple[int, int, int]]) -> None:
+    def __init__(self, memory_bytes: int, standing_of: Callable[[Key], tuple[int, int, int]]) -> None:
         """`standing_of` returns (last write, last use or 0, size) of a listed key, and zeros for an empty entry."""
         self._probation = _Queue()
         self._protected = _Queue()
@@ -129,7 +130,7 @@ class SegmentedLru(EvictionPolicy):
         self._standing_of = standing_of
         self._latest_ms = 0
 
-    def add(self, key: bytes, size_bytes: int, now_ms: int) -> None:
+    def add(self, key: Key, size_bytes: int, now_ms: int) -> None:
         """List a key at the end of probation."""
         if now_ms >= self._latest_ms:
             self._latest_ms = now_ms
@@ -139,7 +140,7 @@ class SegmentedLru(EvictionPolicy):
             self._protected.rewind(now_ms)
         self._probation.insert(key, self._latest_ms, size_bytes)
 
-    def add_copy(self, key: bytes, size_bytes: int, written_ms: int, used_ms: int) -> None:  # noqa: ARG002
+    def add_copy(self, key: Key, size_bytes: int, written_ms: int, used_ms: int) -> None:  # noqa: ARG002
         """List a key as if it had been written here. `prepare` finds out that it was used."""
         self._latest_ms = max(self._latest_ms, written_ms)
         self._probation.insert(key, written_ms, size_bytes)
@@ -159,10 +160,10 @@ class SegmentedLru(EvictionPolicy):
         """
         return 0 < self._protected.front_ms() < written_ms
 
-    def touch(self, key: bytes) -> None:
+    def touch(self, key: Key) -> None:
         """Do nothing, because the use is part of the key's standing."""
 
-    def forget(self, key: bytes) -> bool:  # noqa: ARG002  # the policy does not know the key's place
+    def forget(self, key: Key) -> bool:  # noqa: ARG002  # the policy does not know the key's place
         """Leave the key in its place."""
         return False
 
@@ -183,7 +184,7 @@ class SegmentedLru(EvictionPolicy):
                 return True
         return False
 
-    def next_victim(self, examined_max: int = EXAMINED_MAX) -> bytes | None:  # noqa: ARG002  # `prepare` examines
+    def next_victim(self, examined_max: int = EXAMINED_MAX) -> Key | None:  # noqa: ARG002  # `prepare` examines
         """Remove the key at the front, and return it."""
         queue = self._next_queue()
         return queue.pop() if queue.keys else None
@@ -194,7 +195,7 @@ class SegmentedLru(EvictionPolicy):
             return probation
         return self._protected if self._protected.keys else probation
 
-    def collect(self, is_empty: Callable[[bytes], bool]) -> None:
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
         """Remove the empty keys of one segment of each queue."""
         self._probation.collect(is_empty)
         self._protected.collect(is_empty)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 
+from zephyr.protocol.keys import DATABASE_KEY_BYTES, Key
 from zephyr.store.ghosts import Ghosts, hash_key
 from zephyr.store.record import record_version, version_unix_ms
 
@@ -19,10 +20,10 @@ TOMBSTONE_OVERHEAD_BYTES = 300
 class Tombstones:
     """The tombstones of one node."""
 
-    def __init__(self, bytes_max: int, grace_ms: int, ghosts: Ghosts, slot_of: Callable[[bytes], int]) -> None:
+    def __init__(self, bytes_max: int, grace_ms: int, ghosts: Ghosts, slot_of: Callable[[Key], int]) -> None:
         self.bytes_used = 0
-        self.slots: dict[int, dict[bytes, bytes]] = {}
-        self._queue: OrderedDict[bytes, None] = OrderedDict()
+        self.slots: dict[int, dict[Key, bytes]] = {}
+        self._queue: OrderedDict[Key, None] = OrderedDict()
         """The keys, the oldest first."""
         self._bytes_max = bytes_max
         self._grace_ms = grace_ms
@@ -33,25 +34,25 @@ class Tombstones:
         """Return the number of tombstones."""
         return len(self._queue)
 
-    def get(self, slot: int, key: bytes) -> bytes | None:
+    def get(self, slot: int, key: Key) -> bytes | None:
         """Return the tombstone of a key, if it has one."""
         records = self.slots.get(slot)
         return records.get(key) if records else None
 
-    def add(self, slot: int, key: bytes, record: bytes) -> None:
+    def add(self, slot: int, key: Key, record: bytes) -> None:
         """Store a tombstone, in place of an earlier one."""
         self.remove(slot, key)
         self.slots.setdefault(slot, {})[key] = record
         self._queue[key] = None
-        self.bytes_used += len(key) + TOMBSTONE_OVERHEAD_BYTES
+        self.bytes_used += _size(key)
         while self.bytes_used > self._bytes_max:
             self._retire(next(iter(self._queue)))
 
-    def remove(self, slot: int, key: bytes) -> None:
+    def remove(self, slot: int, key: Key) -> None:
         """Remove the tombstone of a key, if it has one. No ghost stays."""
         records = self.slots.get(slot)
         if records and records.pop(key, None):
-            self.bytes_used -= len(key) + TOMBSTONE_OVERHEAD_BYTES
+            self.bytes_used -= _size(key)
             del self._queue[key]
             if not records:
                 del self.slots[slot]
@@ -67,7 +68,7 @@ class Tombstones:
             count += 1
         return count
 
-    def _retire(self, key: bytes) -> None:
+    def _retire(self, key: Key) -> None:
         slot = self._slot_of(key)
         self._ghosts.add(slot, hash_key(key), record_version(self.slots[slot][key]))
         self.remove(slot, key)
@@ -75,5 +76,9 @@ class Tombstones:
     def check_invariants(self) -> None:
         """Assert that the queue and the bytes agree with the tombstones. For tests."""
         keys = [key for records in self.slots.values() for key in records]
-        assert sorted(self._queue) == sorted(keys)
-        assert self.bytes_used == sum(len(key) + TOMBSTONE_OVERHEAD_BYTES for key in keys) <= self._bytes_max
+        assert {*self._queue} == {*keys}
+        assert self.bytes_used == sum(_size(key) for key in keys) <= self._bytes_max
+
+
+def _size(key: Key) -> int:
+    return len(key) + TOMBSTONE_OVERHEAD_BYTES + (0 if isinstance(key, bytes) else DATABASE_KEY_BYTES)

@@ -16,6 +16,7 @@ from typing import Final
 
 from mmh3 import mmh3_32_digest
 
+from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 
 _FINGERPRINT_BYTES: Final = 4
@@ -35,7 +36,7 @@ class Uses:
     """The last use of each used value."""
 
     def __init__(self, memory_bytes: int) -> None:
-        self.unreported: list[tuple[int, bytes]] = []
+        self.unreported: list[tuple[int, Key]] = []
         """(slot, key) of the reads to report."""
         self.now_ms = 0
         """The store's latest reading of the clock."""
@@ -46,10 +47,12 @@ class Uses:
         self._period_start_ms = 0
         self._period_start = self._now
 
-    def touch(self, key: bytes, now_unix_ms: int) -> bool:
+    def touch(self, key: Key, now_unix_ms: int) -> bool:
         """Record a use. Return whether it is the key's first one in this period."""
         if now_unix_ms != self.now_ms:
             self.set_clock(now_unix_ms)
+        if not isinstance(key, bytes):
+            key = bytes(key)
         bucket = self._buckets[crc32(key) % self._count]
         at = bucket.find(mmh3_32_digest(key)) if bucket else -1
         if bucket is None or at % USE_BYTES:  # Not found, or found across two fields.
@@ -60,23 +63,27 @@ class Uses:
         bucket[time] = self._now
         return is_first
 
-    def merge(self, key: bytes, used_ms: int) -> bool:
+    def merge(self, key: Key, used_ms: int) -> bool:
         """Record a use that another owner has seen. Return whether it is later than the known one."""
         used_ms = min(used_ms, self.now_ms)
         is_later = used_ms > self.last_ms(key)
         if is_later:
-            self._set(key, used_ms.to_bytes(_TIME_BYTES, "big"))
+            self._set(bytes(key), used_ms.to_bytes(_TIME_BYTES, "big"))
         return is_later
 
-    def last_ms(self, key: bytes) -> int:
+    def last_ms(self, key: Key) -> int:
         """Return unix ms of a key's last use; 0 if it has none."""
+        if not isinstance(key, bytes):
+            key = bytes(key)
         bucket = self._buckets[crc32(key) % self._count]
         if not bucket or (at := _find(bucket, key)) < 0:
             return 0
         return int.from_bytes(bucket[at + _FINGERPRINT_BYTES : at + USE_BYTES], "big")
 
-    def forget(self, key: bytes) -> None:
+    def forget(self, key: Key) -> None:
         """Forget the use of a value that is gone."""
+        if not isinstance(key, bytes):
+            key = bytes(key)
         bucket = self._buckets[crc32(key) % self._count]
         if bucket and (at := _find(bucket, key)) >= 0:
             del bucket[at : at + USE_BYTES]

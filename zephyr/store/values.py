@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from sys import getsizeof
 
+from zephyr.protocol.keys import DATABASE_KEY_BYTES, DatabaseKey, Key
 from zephyr.store.compaction import Move
 from zephyr.store.deadlines import Deadlines
 from zephyr.store.eviction import EvictionPolicy, make_eviction
@@ -40,8 +41,8 @@ keys for each of these values."""
 class Values:
     """Records by slot and key."""
 
-    def __init__(self, eviction: str, memory_bytes: int, slot_of: Callable[[bytes], int]) -> None:
-        self.slots: dict[int, dict[bytes, bytes]] = {}
+    def __init__(self, eviction: str, memory_bytes: int, slot_of: Callable[[Key], int]) -> None:
+        self.slots: dict[int, dict[Key, bytes]] = {}
         self.items = 0
         self.bytes_used = 0
         self.uses = Uses(memory_bytes)
@@ -54,26 +55,28 @@ class Values:
         self._emptied = 0
         self._emptied_since_sweep = 0
 
-    def size(self, key: bytes, record: bytes) -> int:
+    def size(self, key: Key, record: bytes) -> int:
         """Return the memory of an entry without its place in the slot's dict.
 
         Python's `bytes` objects take 33 bytes more than their length, rounded up to 16.
         """
         size = (len(key) + 48 & -16) + self._overhead_bytes
+        if type(key) is DatabaseKey:
+            size += DATABASE_KEY_BYTES
         if not record:
             return size
         return size + (len(record) + 48 & -16)
 
-    def _standing(self, key: bytes) -> tuple[int, int, int]:
+    def _standing(self, key: Key) -> tuple[int, int, int]:
         record = self.slots[self._slot_of(key)][key]
         return (version_unix_ms(record), self.uses.last_ms(key), self.size(key, record)) if record else (0, 0, 0)
 
-    def note_use(self, key: bytes, used_ms: int) -> None:
+    def note_use(self, key: Key, used_ms: int) -> None:
         """Record that a value was used at this time, unless a later use is known."""
         if used_ms and self.uses.merge(key, used_ms):
             self.policy.touch(key)
 
-    def _insert(self, slot: int, key: bytes, record: bytes) -> None:
+    def _insert(self, slot: int, key: Key, record: bytes) -> None:
         """Add a key to its slot's dict, and count the growth of the dict."""
         entries = self.slots.get(slot)
         if entries is None:
@@ -86,7 +89,7 @@ class Values:
             self.bytes_used += getsizeof(entries) - table_bytes
             self._fit(slot, entries)
 
-    def _delete(self, slot: int, key: bytes) -> bytes:
+    def _delete(self, slot: int, key: Key) -> bytes:
         """Remove a key from its slot's dict, and return its record."""
         entries = self.slots[slot]
         record = entries.pop(key)
@@ -97,14 +100,14 @@ class Values:
             self.bytes_used -= SLOT_OVERHEAD_BYTES + getsizeof(entries)
         return record
 
-    def _fit(self, slot: int, entries: dict[bytes, bytes]) -> None:
+    def _fit(self, slot: int, entries: dict[Key, bytes]) -> None:
         """Copy a slot's dict that is far too large for its keys, because a copy has only the necessary size."""
         table_bytes = getsizeof(entries)
         if table_bytes > TABLE_BYTES_MIN + TABLE_BYTES_PER_KEY_MAX * len(entries) and len(entries) <= TABLE_KEYS_MAX:
             entries = self.slots[slot] = dict(entries)
             self.bytes_used += getsizeof(entries) - table_bytes
 
-    def put(self, slot: int, key: bytes, record: bytes, current: bytes | None, growth: int) -> None:
+    def put(self, slot: int, key: Key, record: bytes, current: bytes | None, growth: int) -> None:
         """Store a record in place of `current`: the earlier value, an empty entry, or None for a new key.
 
         `growth`: the memory that the entry takes more, in bytes. The caller lists a new key with the policy.
@@ -122,7 +125,7 @@ class Values:
         if record[FLAGS_AT] & FLAG_DEADLINE:
             self.deadlines.add(slot, record[HEADER_BYTES:DEADLINE_END])
 
-    def remove(self, slot: int, key: bytes, record: bytes) -> None:
+    def remove(self, slot: int, key: Key, record: bytes) -> None:
         """Remove a value. An empty entry stays if the policy still lists the key."""
         self._unlink(key, record)
         if self.policy.forget(key):
@@ -136,13 +139,13 @@ class Values:
             self._emptied_since_sweep = 0
             self.policy.collect(self._drop_if_empty)
 
-    def _unlink(self, key: bytes, record: bytes) -> None:
+    def _unlink(self, key: Key, record: bytes) -> None:
         """Remove a value from all counts."""
         self.items -= 1
         self.uses.forget(key)
         self.bytes_used -= self.size(key, record)
 
-    def _drop_if_empty(self, key: bytes) -> bool:
+    def _drop_if_empty(self, key: Key) -> bool:
         slot = self._slot_of(key)
         if self.slots[slot][key]:
             return False
@@ -151,7 +154,7 @@ class Values:
         self._emptied -= 1
         return True
 
-    def evict(self, key: bytes) -> tuple[int, bytes]:
+    def evict(self, key: Key) -> tuple[int, bytes]:
         """Remove the entry of a key that the policy no longer lists. Return its slot, and its record or b""."""
         slot = self._slot_of(key)
         record = self._delete(slot, key)
@@ -174,11 +177,11 @@ class Values:
         yield from self.uses.relocate(move)
         yield from self.deadlines.relocate(move)
 
-    def _move_entry(self, key: bytes, move: Move) -> bytes:
+    def _move_entry(self, key: Key, move: Move) -> Key:
         """Move a key and its record. Return the new key, which the dict and the policy share."""
         entries = self.slots[self._slot_of(key)]
         table_bytes, record = getsizeof(entries), entries.pop(key)
-        moved: bytes = move(key)
+        moved: Key = move(key)
         entries[moved] = move(record)
         self.bytes_used += getsizeof(entries) - table_bytes
         return moved
