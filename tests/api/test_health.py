@@ -13,6 +13,7 @@ from test_gather import Peer, a_node, a_row, answered, listening
 from zephyr.api.admin import gather, health
 from zephyr.api.admin.health import health_page
 from zephyr.api.http.openapi import INFO, VIEWS
+from zephyr.ring.record import NewerRecordError
 
 NAMES = ("n1", "n2", "n3")
 
@@ -117,3 +118,17 @@ async def test_a_node_asks_the_others_and_names_those_that_are_silent():
     assert (document["answered"], document["silent"]) == (["n1", "n2"], ["n3"])
     assert "n2 did not say what it has still to copy" in document["problems"]
     assert "n3 did not answer: answers 503" in document["problems"]
+
+
+@pytest.mark.parametrize(("state", "notices"), [("ready", ["summary"]), ("blocked", ["summary"]), ("finished", [])])
+def test_an_unfinished_upgrade_is_named_and_is_no_problem(state, notices):
+    own = said("n1")
+    own["views"]["upgrade"] |= {"state": state, "summary": "summary"}
+    document = health_page("n1", [own], [])
+    assert (document["healthy"], document["notices"]) == (True, notices)
+
+
+def test_a_ring_record_of_a_newer_release_is_a_problem():
+    own, reason = said("n1"), str(NewerRecordError(0, "cluster version 3"))
+    own["views"]["etcd"]["reason"] = reason
+    assert health_page("n1", [own], [])["problems"] == [f"n1: {reason}"]

@@ -12,7 +12,7 @@ VIEWS = {
     "disagreements": 0,
     "members": [
         {"id": "n1", "state": "serving", "http": "h:1", "in_ring": True, "routable": True, "verdict": "agree",
-         "reason": "registered\tand serving"},
+         "reason": "registered\tand serving", "release": "0.2.0"},
         {"id": "n2", "state": "serving", "http": "h:2", "in_ring": True, "routable": False, "verdict": None,
          "reason": "its lease\nruns out"},
     ],
@@ -35,9 +35,9 @@ def test_members_are_tab_separated_when_piped(slots_pending, copied_in_s, in_syn
     code, out, err = run(capfdbinary, "members")
     assert (code, err) == (0, "")
     assert out.decode().splitlines() == [
-        "id\tstate\tin sync\tin ring\troutable\thttp\tverdict\treason",
-        f"n1\tserving\t{in_sync}\tyes\tyes\t{node.address}\tagree\tregistered and serving",
-        "n2\tserving\t\tyes\tno\th:2\t\tits lease runs out",
+        "id\tstate\tin sync\tin ring\troutable\thttp\tverdict\treason\trelease",
+        f"n1\tserving\t{in_sync}\tyes\tyes\t{node.address}\tagree\tregistered and serving\t0.2.0",
+        "n2\tserving\t\tyes\tno\th:2\t\tits lease runs out\t",
     ]
     assert [request[1] for request in node.requests] == ["/debug/views", "/info"], "an unreachable member is not asked"
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 from stand_in import StandIn, refused, run
-from waiting import WAIT_MAX_S
+from waiting import WAIT_MAX_S, until
 
 from tools import releases
 from zephyr.client import Client
@@ -66,6 +66,10 @@ async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, t
         flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip, *old.arguments]
         node.process = launch([*releases.program(releases.FIRST), "node", *flags], {}, node.log)
     await old.wait_ready()
+    old.nodes.append(newcomer := new_node(3))
+    old.start(newcomer)
+    await until(lambda: newcomer.ended, "a current node refuses to start in the old cluster")
+    assert "zephyr copy" in newcomer.log.read_text()
     values = {b"old +%d/../%c" % (number, number % 256): b"%d" % number for number in range(2100)}
     with Client(old.nodes[0].http, timeout=WAIT_MAX_S) as source:
         source.set_many(values | {"old +deleted": "x", "old other": "x"}, w="all")

@@ -212,6 +212,9 @@ def ring_record(data: bytes) -> bool:
     assert len(record.version) == RING_VERSION_BYTES
     assert all(record.owner_place(voter) for voter in record.voters)
     str(record).encode()
+    if record.number < 1 << 31:
+        rewritten = record.amend("n1", "", record.orders)
+        assert decode_record(rewritten.text) == rewritten
     return True
 
 

@@ -19,7 +19,7 @@ from pathlib import Path
 import click
 
 from zephyr import __version__
-from zephyr.cli import faults, health, members, operators, ring, values
+from zephyr.cli import faults, health, members, operators, ring, upgrade, values
 from zephyr.cli.chaos import chaos
 from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
@@ -40,7 +40,6 @@ from zephyr.cli.output import (
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.top import top
-from zephyr.cli.upgrade import upgrade
 from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
 
@@ -169,7 +168,7 @@ for command in (
     operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip
     zephyr.add_command(command)
-zephyr.add_command(upgrade)
+zephyr.add_command(upgrade.upgrade)
 zephyr.add_command(chaos)
 for command in (faults.run_scenario, faults.list_scenarios):
     chaos.add_command(command)

@@ -38,7 +38,7 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
     if output == "json":
         print_json(document)
     else:
-        columns = ("id", "state", "in ring", "routable", "http", "verdict", "reason")
+        columns = ("id", "state", "in ring", "routable", "http", "verdict", "reason", "release")
         table = [[row.get(name.replace(" ", "_")) for name in columns] for row in rows]
         for cells, row in zip(table, rows, strict=True):
             cells[1] = _state_cell(row)

@@ -56,7 +56,7 @@ def doubts(node: Said) -> dict[NodeId, str]:
 def _notices(own: Said) -> Iterable[str]:
     """Yield what an operator should know, although it does not make the cluster unhealthy."""
     upgrade = own["views"]["upgrade"]
-    if upgrade["state"] != "finished" and own["views"]["ring"]["owners"]:
+    if upgrade["state"] not in ("finished", None) and own["views"]["ring"]["owners"]:
         yield upgrade["summary"]
 
 
