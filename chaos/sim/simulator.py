@@ -10,8 +10,8 @@ from __future__ import annotations
 import heapq
 import math
 import random
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 
 from zephyr.chaos.sim.etcd_model import EtcdModel
@@ -32,6 +32,7 @@ from zephyr.protocol.events import (
     EtcdWatched,
     EtcdWatchEnded,
     Event,
+    ForeignRefused,
     GossipEffect,
     LeaveRequested,
     Note,
@@ -400,6 +401,14 @@ class Simulation:
             case ResolveSeeds(seeds):
                 self.at(self.now_s + self._latency_s(), lambda: self._handle(simulated, SeedsResolved(seeds, ())))
 
+    @contextmanager
+    def _refusing(self, receiver: SimulatedNode) -> Iterator[None]:
+        """Report a packet of another cluster to the node, as the transport does."""
+        try:
+            yield
+        except ForeignClusterError as error:
+            self._handle(receiver, ForeignRefused(error.sender, "", error.cluster_id))
+
     def _send_packet(self, sender: SimulatedNode, receiver: str, messages: tuple[bytes, ...], source: str) -> None:
         """Seal a packet. The life that runs at the other host when it arrives opens it."""
         me = sender.host
@@ -412,7 +421,7 @@ class Simulation:
             target = self.nodes.get(receiver)
             if target is None or target.stopped or self._is_paused(target, arrive):
                 return
-            with suppress(ForeignClusterError):
+            with self._refusing(target):
                 self._handle(target, DatagramReceived(source, target.envelope.open(packet)))
 
         self.at(self.now_s + self._latency_s(), arrive)
@@ -439,12 +448,12 @@ class Simulation:
 
             self._streams += 1
             target.streams[self._streams] = reply
-            with suppress(ForeignClusterError):
+            with self._refusing(target):
                 self._handle(target, StreamReceived(self._streams, target.envelope.open_stream(packet)))
 
         def receive(answer: bytes) -> None:
             if not outcome and not sender.stopped and not self._is_paused(sender, lambda: receive(answer)):
-                with suppress(ForeignClusterError):
+                with self._refusing(sender):
                     outcome.append(StreamReplied(effect.stream_id, sender.envelope.open_stream(answer)))
                     self._handle(sender, outcome[0])
 

@@ -8,6 +8,7 @@ from simulated_cluster import Cluster
 
 from zephyr.chaos.sim.etcd_model import EtcdModel
 from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.peer import Operation
 from zephyr.store.record import record_value
 
 pytestmark = pytest.mark.thorough
@@ -123,8 +124,19 @@ def test_the_survivor_brings_back_id_and_data_when_etcd_and_two_of_three_nodes_r
     cluster.etcd_returns()
     cluster.restart("n2", "n3")
     cluster.wait(late_s)
+    assert bool(cluster.rings()["n2"]) == (late_s > 10), "the restarted nodes wait for a lease before they found a ring"
     cluster.heal()
     cluster.wait(20)
     assert cluster.ring_of_all() == IDS
     assert {cluster.node(node_id).record.cluster_id for node_id in IDS} == {before}
     assert [cluster.node(node_id).store.items for node_id in IDS] == [len(cluster.keys)] * 3
+
+
+def test_the_record_of_an_older_foreign_cluster_is_refused_counted_and_reported_once():
+    both = Neighbours()
+    node, now = both.node("b1"), both.simulation.instant()
+    own = node.record
+    for _ in range(2):
+        node.serve_peer(Operation.RING, (both.node("a1").record.text,), own.version, now)
+    both.wait(1)
+    assert (node.record, node.status(now).foreign_records, both.log("foreign-record")) == (own, 2, 1)

@@ -106,7 +106,7 @@ class Endpoint:
     def drop(self, error: WireError, source: Address) -> None:
         """Count a refused packet."""
         self.counters.drops[error.cause] += 1
-        if isinstance(error, ForeignClusterError) and error.cause == "foreign-id":
+        if isinstance(error, ForeignClusterError):
             self.host.dispatch(ForeignRefused(error.sender, source, error.cluster_id))
 
     def count_sent(self, transport: str, messages: Sequence[bytes], packet: bytes) -> None:

@@ -18,7 +18,7 @@ from __future__ import annotations
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.etcd.lease import EtcdMembership
+from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.proposals import FIRST_RING_WAIT_S
 from zephyr.protocol.events import Effect, Note, Stop
@@ -50,6 +50,8 @@ class Trust:
         """Id -> monotonic second at which this node gave it up."""
         self._hearsay_unix_ms: int | None = None
         """When this node took its id from a peer, as long as it has never read etcd."""
+        self._stranger_s: float | None = None
+        """When this node, still without an id, first refused a node that has one."""
         self._refused_id = ""
         self._due_s = inf
 
@@ -95,6 +97,17 @@ class Trust:
         self._refused_id = offered.cluster_id
         detail = f"refused a ring record of cluster id {offered.cluster_id}, to which neither etcd nor --join leads"
         return [Note(TimelineEntry(now.unix_ms, "foreign-record", "", "ring", detail))]
+
+    def on_stranger(self, now: Instant) -> None:
+        """Take note that this node has refused a cluster, although it has no id of its own yet."""
+        if self._stranger_s is None:
+            self._stranger_s = now.monotonic_s
+
+    def awaits_stranger(self, now: Instant) -> bool:
+        """Return whether to put off the first ring: after a wipe of etcd, the stranger is about to register again."""
+        if self._etcd is None or self._etcd.record is not None or self._stranger_s is None:
+            return False
+        return now.monotonic_s < self._stranger_s + absent_max_s(self._etcd.settings)
 
     def adopted(self, record: RingRecord, previous: RingRecord | None, now: Instant) -> None:
         """Take note that this node has replaced its record."""

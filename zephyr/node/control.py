@@ -94,6 +94,7 @@ class ControlPlane:
             EvictionRequested: self._on_eviction_requested,
             DrainRequested: self._on_drain_requested,
             UpgradeRequested: self._on_upgrade_requested,
+            ForeignRefused: self._on_foreign_refused,
             PeerDisconnected: self._on_peer_disconnected,
         }
         handlers |= dict.fromkeys(
@@ -105,7 +106,6 @@ class ControlPlane:
                 SeedsResolved,
                 LoopLagged,
                 PeerRefused,
-                ForeignRefused,
             ),
             self.swim.handle,
         )
@@ -163,6 +163,12 @@ class ControlPlane:
         self.cluster.proposer.hurry()
         return []
 
+    def _on_foreign_refused(self, event: ForeignRefused, now: Instant) -> list[Effect]:
+        if self.swim.identity.ids:
+            return self.swim.handle(event, now)
+        self.trust.on_stranger(now)
+        return []
+
     def on_peer_connected(self, event: PeerConnected, now: Instant) -> list[Effect]:
         """Tell gossip of a new connection, and ask the peer for its record."""
         effects = self.swim.handle(event, now)
@@ -214,7 +220,8 @@ class ControlPlane:
         if self.etcd is not None and etcd_changes != self._changes_seen[1]:
             effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
         self._changes_seen = changes
-        view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=self.exchange.is_asking)
+        is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
+        view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=is_asking)
         effects += notes
         effects += self._propose(proposed, now)
         if version_of(self.cluster.record) != view.version:
