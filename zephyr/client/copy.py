@@ -6,8 +6,9 @@ value for each thread.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Generator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Literal, NamedTuple
 
@@ -41,10 +42,17 @@ def copy_keys(
     _checked(target.request("GET", "/scan?limit=1"))  # A wrong target fails even if there is nothing to copy.
     copy = partial(_copy_key, source, target, overwrite=overwrite, is_legacy=is_legacy)
     cursor: str | None = ""
-    with ThreadPoolExecutor(concurrency) as threads:
+    pending: deque[Future[KeyResult]] = deque()
+    threads = ThreadPoolExecutor(concurrency)
+    try:
         while cursor is not None:
             keys, cursor = source.scan_page(prefix, cursor)
-            yield from threads.map(copy, keys)
+            for key in keys:
+                pending.append(threads.submit(copy, key))
+                while pending and (len(pending) >= 2 * concurrency or key == keys[-1]):
+                    yield pending.popleft().result()
+    finally:
+        threads.shutdown(cancel_futures=True)
 
 
 def _copy_key(source: Client, target: Client, key: bytes, *, overwrite: bool, is_legacy: bool) -> KeyResult:
