@@ -1,5 +1,6 @@
 """The entry point of the `zephyr` command and of `python -m zephyr`."""
 
+import gc
 import sys
 
 from zephyr.system import signals
@@ -9,8 +10,11 @@ def main() -> int:
     """Run the command of `sys.argv`, and return its exit code."""
     if sys.argv[1:2] == ["node"]:
         signals.begin_start()
+    gc.disable()  # Imported objects live to the end. Not traversing them shortens both the start and the exit.
     from zephyr import cli  # noqa: PLC0415  # slow, so the signal handlers come first
 
+    gc.freeze()
+    gc.enable()
     return cli.main()
 
 
