@@ -17,7 +17,7 @@ COMPILED_DIR := build/compiled
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help etcd demo test thorough fuzz browser monitoring reference site check simulate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: help etcd demo test thorough fuzz browser monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -28,6 +28,7 @@ help:
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
+	@echo "make names        add new public names to tests/compat/public_names.txt"
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
@@ -87,6 +88,9 @@ fuzz: $(INSTALLED)-fuzz
 
 monitoring: $(INSTALLED)
 	$(BIN)/python -m tools.monitoring
+
+names: $(INSTALLED)
+	$(BIN)/python -m tools.public_names
 
 reference: $(INSTALLED)
 	$(BIN)/python -m tools.reference

@@ -48,7 +48,7 @@ def install(revision: str) -> Path:
         return target
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-        archive = _git("archive", "--prefix=tree/", commit, *PACKAGES)
+        archive = _git("archive", "--prefix=tree/", commit, "setup.cfg", *PACKAGES)
         subprocess.run(["tar", "-xf", "-"], input=archive, cwd=scratch, check=True)  # noqa: S607
         try:
             Path(scratch, "tree").rename(target)

@@ -1,0 +1,53 @@
+"""The list of public names (docs/stability.md), collected from running clusters of each release."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from tools import releases
+from zephyr.chaos.drivers.processes import on_loopback
+from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.process import launch
+
+LIST = releases.ROOT / "tests/compat/public_names.txt"
+HEADER = "# Each public name, after the first release that had it. `make names` adds new ones.\n"
+PROBE = Path(__file__).with_name("probe.py")
+
+
+def read_list() -> dict[str, str]:
+    """Return the first release of each name."""
+    rows = (line.split(maxsplit=1) for line in LIST.read_text().splitlines() if line and not line.startswith("#"))
+    return {name: release for release, name in rows}
+
+
+def write_list(names: dict[str, str]) -> None:
+    """Write the list, sorted by name."""
+    LIST.write_text(HEADER + "".join(f"{names[name]:7} {name}\n" for name in sorted(names)))
+
+
+async def collect(revision: str | None = None) -> set[str]:
+    """Return the names that a release offers, or those of this tree."""
+    python = releases.python(revision) if revision else (sys.executable,)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+    etcd = EmbeddedEtcd()
+    await etcd.start()
+    with tempfile.TemporaryDirectory() as logs:
+        nodes, pids = [on_loopback(number, Path(logs)) for number in range(3)], []
+        try:
+            for node in nodes:
+                flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip]
+                flags += ["--etcd", etcd.endpoint, "--cluster", f"names-{os.getpid()}"]
+                node.process = launch([*python, "-m", "zephyr", "node", *flags], environment, node.log)
+                pids.append(str(node.process.pid))
+            command = [*python, str(PROBE), pids[-1], *(node.http for node in nodes)]
+            output = await asyncio.to_thread(subprocess.check_output, command, env=environment, text=True)
+        finally:
+            for node in nodes:
+                node.kill()
+            await etcd.close()
+    return set(output.splitlines())
