@@ -39,7 +39,7 @@ def test_each_command_of_a_page_exists_with_its_options(page):
     for words in in_commands(page, r"(?:^|[\s/])zephyr ([a-z].*)"):
         command, name = zephyr, []
         for word in words.split():
-            if not isinstance(command, click.Group):
+            if not isinstance(command, click.Group) or command.invoke_without_command:
                 break
             command = command.get_command(context, word)
             assert command is not None, f"there is no `zephyr {words}`"

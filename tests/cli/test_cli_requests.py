@@ -89,7 +89,7 @@ def test_a_node_that_says_nothing_is_a_time_out(capfdbinary):
         ["explain", ""],
         ["ring"],
         ["views", "bogus"],
-        ["views", "release"],
+        ["views", "-o", "json", "release"],
         ["evict"],
         ["evict", ""],
         ["ring", "plan"],

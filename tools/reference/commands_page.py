@@ -64,7 +64,7 @@ def _row(option: click.Option) -> str:
 def _commands(group: click.Group, path: str) -> Iterator[tuple[str, click.Command]]:
     """Return each command with its full name, by the alphabet."""
     for name, command in sorted(group.commands.items()):
-        if isinstance(command, click.Group):
+        if isinstance(command, click.Group) and not command.invoke_without_command:
             yield from _commands(command, f"{path} {name}")
         else:
             yield f"{path} {name}", command

@@ -40,6 +40,7 @@ from zephyr.cli.output import (
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
 from zephyr.cli.top import top
+from zephyr.compat.commands import release
 from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
 
@@ -112,7 +113,8 @@ def zephyr(context: click.Context) -> None:
 @click.pass_context
 def node(context: click.Context, /, **_texts: str) -> int:
     """Run one node until it gets SIGTERM or Ctrl-C."""
-    warnings = unknown_variable_warnings() + context.meta.get(DEFERRED_WARNINGS, [])
+    warnings = context.meta.setdefault(DEFERRED_WARNINGS, [])
+    warnings[:0] = unknown_variable_warnings()
     try:
         settings = settings_from(context)
     except ConfigError:
@@ -170,5 +172,6 @@ for command in (
     zephyr.add_command(command)
 zephyr.add_command(upgrade.upgrade)
 zephyr.add_command(chaos)
+operators.views.add_command(release)
 for command in (faults.run_scenario, faults.list_scenarios):
     chaos.add_command(command)

@@ -8,6 +8,7 @@ from collections.abc import Collection
 
 import click
 
+from zephyr.compat.settings import OLD_SETTINGS
 from zephyr.config import SPECS, environment_variable
 from zephyr.text.readers import VALUE_CHARACTERS_MAX, unquoted
 
@@ -46,7 +47,7 @@ def closest_name(name: str, names: Collection[str]) -> str:
 def unknown_variable_warnings(*, resembling: str = "") -> list[str]:
     """Describe each `ZEPHYR_` variable that nothing reads, or only those that resemble one name. No value is shown."""
     warnings = []
-    for variable in sorted(os.environ.keys() - set(map(environment_variable, NAMES))):
+    for variable in sorted(os.environ.keys() - set(map(environment_variable, (*NAMES, *OLD_SETTINGS)))):
         prefix, _, name = variable.lower().replace("-", "_").partition("_")
         prefix = prefix.lstrip("\ufeff")
         # The build and the tests have `ZEPHYRCACHE_` variables of their own.

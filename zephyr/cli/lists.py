@@ -18,6 +18,11 @@ DEFERRED_WARNINGS = "zephyr.deferred_warnings"
 """Key in `Context.meta`. If it holds a list, warnings are collected there instead of printed."""
 
 
+def warn(context: click.Context, texts: list[str]) -> None:
+    """Print warnings, unless the command collects them."""
+    (context.meta[DEFERRED_WARNINGS].extend if DEFERRED_WARNINGS in context.meta else print_warnings)(texts)
+
+
 class ListOption(VariableOption):
     """An option that warns when it is repeated with different values."""
 
@@ -31,6 +36,5 @@ class ListOption(VariableOption):
         if not isinstance(value, list):
             return value, source
         if len(set(value)) > 1:
-            warn = ctx.meta[DEFERRED_WARNINGS].extend if DEFERRED_WARNINGS in ctx.meta else print_warnings
-            warn([f"only the last {self.opts[0]} is used; for several addresses, write {self.opts[0]} A,B"])
+            warn(ctx, [f"only the last {self.opts[0]} is used; for several addresses, write {self.opts[0]} A,B"])
         return value[-1], source

@@ -10,10 +10,12 @@ from collections.abc import Callable
 from typing import Any, TypeVar
 
 import click
+from click.core import ParameterSource
 
 from zephyr.cli.environment import VariableOption
-from zephyr.cli.lists import ListOption
+from zephyr.cli.lists import ListOption, warn
 from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
+from zephyr.compat.settings import IGNORED, OLD_SETTINGS, RENAMED
 from zephyr.config import (
     DEFAULTS,
     FILE_SETTINGS,
@@ -78,6 +80,9 @@ def setting_options(command: Command) -> Command:
             metavar="|".join(spec.choices) or spec.kind.upper(),
             help=spec.help,
         )(command)
+    for name in OLD_SETTINGS:
+        variable = environment_variable(name)
+        command = click.option(flag(name), name, cls=VariableOption, envvar=variable, hidden=True)(command)
     return click.option(
         "--config",
         envvar="ZEPHYR_CONFIG",
@@ -88,8 +93,26 @@ def setting_options(command: Command) -> Command:
     )(command)
 
 
+def _given_as(context: click.Context, name: str) -> str:
+    """Return the name under which a setting was given: an old one if only that is set."""
+    if context.get_parameter_source(name) is not ParameterSource.DEFAULT:
+        return name
+    return next((old for old, new in RENAMED.items() if new == name and context.params[old] is not None), name)
+
+
+def _obsolete_warning(context: click.Context, name: str) -> str:
+    source, origin = source_of(context, name)
+    subject = flag(name) if source == "flag" else f"{flag(name)} (from {origin})"
+    if name in IGNORED:
+        return f"{subject} is obsolete and ignored: {IGNORED[name]}"
+    if _given_as(context, RENAMED[name]) == name:
+        return f"{subject} is obsolete; its value is used for {flag(RENAMED[name])}"
+    return f"{subject} is obsolete and ignored: its successor {flag(RENAMED[name])} is set"
+
+
 def source_of(context: click.Context, name: str) -> tuple[str, str]:
     """Return the source of a setting's text, and the name of the flag, variable or file."""
+    name = _given_as(context, name)
     found = context.get_parameter_source(name)
     assert found is not None
     source = SOURCES[found.name]
@@ -101,11 +124,14 @@ def settings_from(context: click.Context) -> Settings:
     """Parse and check all settings of a command. Raises ConfigError."""
     values: dict[str, Any] = {}
     for name in SPECS:
-        source, origin = source_of(context, name)
+        _, origin = source_of(context, name)
         try:
-            values[name] = parse_setting(name, context.params[name])
+            values[name] = parse_setting(name, context.params[_given_as(context, name)])
         except ConfigError as error:
             # The user sees a flag, but may not know the variable or the file, so the error names those.
-            raise ConfigError(f"{error} (from {origin})" if source in ("environment", "file") else str(error)) from None
+            raise ConfigError(f"{error} (from {origin})" if origin not in ("", flag(name)) else str(error)) from None
     values |= {name: _expanded(values[name]) for name in FILE_SETTINGS}
+    if source_of(context, "shutdown_delay")[0] == "default" and values["shutdown_delay"] >= values["drain_timeout"]:
+        values["shutdown_delay"] = values["drain_timeout"] / 2
+    warn(context, [_obsolete_warning(context, name) for name in OLD_SETTINGS if context.params[name] is not None])
     return validated(Settings(**values))

@@ -1,0 +1,22 @@
+"""Commands of commit b9bd823 that have no successor. They are hidden from `--help`."""
+
+from __future__ import annotations
+
+import click
+
+from zephyr.cli.client import client_options, connect, exit_codes
+from zephyr.cli.output import print_json, print_warnings
+
+
+@click.command(hidden=True)
+@client_options
+def release(urls: list[str], timeout_s: float, output: str) -> None:
+    """Release a held ring. Only clusters of commit b9bd823 ever hold one."""
+    with exit_codes():
+        response = connect(urls, timeout_s).request("POST", "/cluster/release")
+        if response.status not in (202, 409) and (error := response.error()):
+            raise error
+    if response.status == 409:
+        print_warnings(["`zephyr views release` is obsolete and did nothing: no ring is held"])
+    if output == "json":
+        print_json({"released": response.status == 202})
