@@ -2,10 +2,11 @@
 
 import contextlib
 import json
+import sys
 
 import pytest
 from stand_in import StandIn, refused, run
-from waiting import WAIT_MAX_S, until
+from waiting import NEVER_S, WAIT_MAX_S, until
 
 from tools import releases
 from zephyr.client import Client
@@ -20,7 +21,8 @@ def target(lone_node):
 
 
 @pytest.fixture
-def copy(lone_node, capfdbinary):
+def copy(lone_node, capfdbinary, monkeypatch):
+    monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "PROGRESS_LINE_S", NEVER_S)
     return lambda source, *flags: run(capfdbinary, "copy", "--from", source, "--to", lone_node.http, *flags)
 
 
