@@ -57,6 +57,10 @@ VERSION_1 = {
     "clock probe": (op.ReadVersion(KEY, VERSION_MAX), op.Refusal(Status.CLOCK_SKEW, (NOW_MS,))),
 }
 VERSION_2 = {
+    "pull with uses": (op.Pull(b"\0\1", b"\0", b""), op.PullPage(((b"k", RECORD),), 1, b"", bytes(16), b"", (NOW_MS,))),
+    "fetch with uses": (op.Fetch((b"k",)), op.FetchPage(((b"k", RECORD),), 1, (0,))),
+    "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),
+    "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
 CASES = VERSION_1 | VERSION_2

@@ -35,7 +35,7 @@ def ring(*ids: str, replicas: int = 3):
 def empty_store(memory: int = 64 << 20, ghosts: int = 1000) -> Store:
     return Store(
         memory_bytes_max=memory, tombstone_bytes_max=1 << 20, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
-        eviction="sieve", slot_of=key_slot,
+        eviction="slru", slot_of=key_slot,
     )  # fmt: skip
 
 

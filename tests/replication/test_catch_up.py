@@ -556,7 +556,7 @@ class Loner:
             if isinstance(effect, SetPeers):
                 pages += sum(self.handle(PeerConnected(member)) for member in effect.members)
             if isinstance(effect, SendPeer) and effect.operation == Operation.PULL:
-                answer = ((), len(effect.arguments[0]) // 2, b"", self.node.catch_up._version, b"")
+                answer = ((), len(effect.arguments[0]) // 2, b"", self.node.catch_up.version, b"")
                 pages += 1 + self.handle(PeerAnswered(effect.call_id, Status.OK, answer))
         return pages
 

@@ -31,7 +31,7 @@ class Pair:
         self.sides = {node_id: Side(node_id) for node_id in ("n1", "n2")}
         self.machines = {node_id: Comparisons(node_id, side.catch_up, at(0)) for node_id, side in self.sides.items()}
         for side in self.sides.values():
-            side.catch_up.ring, side.catch_up._rings = self.ring, (self.ring,)  # As if everything had been fetched.
+            side.catch_up.ring, side.catch_up.rings = self.ring, (self.ring,)  # As if everything had been fetched.
         for key in KEYS:
             self.sides["n2"].take(key, self.sides["n1"].put(key, b"value"))
         self.calls: list[tuple[float, str, Operation]] = []

@@ -13,11 +13,12 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
-from zephyr.protocol.operations import Compare, Fetch, Pull
+from zephyr.protocol.operations import Compare, Fetch, Pull, ReportUses, RestoreCopies
 from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.ring import Ring
 from zephyr.ring.transition import SurvivingRing
 
@@ -29,12 +30,15 @@ class Repair:
         self._own_id = settings.id
         self.catch_up = CatchUp(settings.id, ring, transfers, value_max=settings.value_max)
         self.comparisons = Comparisons(settings.id, self.catch_up, now)
+        self._use_reports = UseReports(self.catch_up)
         self.departed = DepartedSlots(settings.id, transfers.store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
         services.add(Pull, lambda request, _version, _now: self.catch_up.serve(request))
         services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.serve_fetch(request))
+        services.add(ReportUses, self._use_reports.serve_report)
+        services.add(RestoreCopies, self._use_reports.serve_copies)
         services.add(Compare, lambda request, _version, now: self.comparisons.serve(request, now))
 
     @property
@@ -44,7 +48,12 @@ class Repair:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return min(self.catch_up.deadline(), self.comparisons.deadline(), self.departed.deadline())
+        return min(
+            self.catch_up.deadline(),
+            self.comparisons.deadline(),
+            self.departed.deadline(),
+            self._use_reports.deadline(),
+        )
 
     def ring_changed(
         self, new: Installed, before: Ring | SurvivingRing | None, now: Instant, *, is_drained: bool
@@ -66,5 +75,7 @@ class Repair:
             effects = self.catch_up.poll(living, now)
             if self.catch_up.is_done:
                 text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
+                if left_out := self.catch_up.transfers.left_out:
+                    text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
-        return effects + self.comparisons.poll(living, now)
+        return effects + self.comparisons.poll(living, now) + self._use_reports.poll(living, now)

@@ -205,6 +205,8 @@ class UpdateOutcome(Message):
 
 Pairs = tuple[tuple[Key, Annotated[bytes, Meta(min_length=16)]], ...]
 """Pairs of key and record, or key and version."""
+_UseTimes = tuple[_Count, ...]
+"""For each pair, unix ms of the key's last use, or 0 for never. Empty at cluster version 1."""
 
 
 class Pull(Message):
@@ -229,6 +231,7 @@ class PullPage(Message):
     ring_version: RingVersion
     ghosts: Annotated[bytes, Meta(max_length=PULL_PAGE_BYTES_MAX)]
     """26 bytes each: slot, hash of the key, version."""
+    used_ms: _UseTimes = ()
 
 
 class Fetch(_List):
@@ -242,6 +245,25 @@ class FetchPage(Message):
 
     pairs: Pairs
     done: _Count
+    used_ms: _UseTimes = ()
+
+
+class ReportUses(Message):
+    """Tell another owner that clients have just read these keys."""
+
+    keys: Annotated[tuple[Key, ...], Meta(max_length=PULL_PAGE_KEYS_MAX)]
+
+
+class MissingKeys(Message):
+    """The reported keys that the owner has no value for."""
+
+    keys: Annotated[tuple[Key, ...], Meta(max_length=PULL_PAGE_KEYS_MAX)]
+
+
+class RestoreCopies(Message):
+    """The records of missing keys. They are in use, so they displace colder entries."""
+
+    pairs: Annotated[Pairs, Meta(max_length=PULL_PAGE_KEYS_MAX)]
 
 
 class Compare(Message):
@@ -367,6 +389,8 @@ OPERATIONS: dict[int, OperationSpec] = {
     Operation.FETCH: OperationSpec(Fetch, FetchPage),
     Operation.COMPARE: OperationSpec(Compare, Differences),
     Operation.RELAY: OperationSpec(Relay, Message),
+    Operation.USED: OperationSpec(ReportUses, MissingKeys, cluster_version=2),
+    Operation.RESTORE: OperationSpec(RestoreCopies, Done, cluster_version=2),
     Operation.CLOCK: OperationSpec(ReadClock, ClockReading, cluster_version=2),
 }
 OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}

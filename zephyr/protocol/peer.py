@@ -85,6 +85,8 @@ class Operation(enum.IntEnum):
     COMPARE = 15
     RELAY = 16
     CLOCK = 17
+    USED = 19
+    RESTORE = 20
 
 
 class Status(enum.IntEnum):

@@ -118,8 +118,11 @@ class Replica:
         return self.store.apply(slot, key, record, unix_ms)
 
     def repair(self, key: bytes, record: bytes, now: Instant) -> bool:
-        """Apply a record that another owner has accepted. Return whether it is newer than what this node had."""
-        return self.store.apply(key_slot(key), key, record, self.clock.now_unix_ms(now.unix_ms), cold=True).applied
+        """Apply a record that another owner has accepted. Return whether it is newer than what this node had.
+
+        It gets room like a write, because a hint is a late write, and a read repair is for a key in use.
+        """
+        return self.store.apply(key_slot(key), key, record, self.clock.now_unix_ms(now.unix_ms)).applied
 
     def _promised(self, key: bytes, now: Instant) -> Version:
         """Return the version below which writes of a key are refused."""

@@ -13,7 +13,7 @@ least `ROUND_S` later. A member that was unreachable for a moment is compared at
 
 A change of the ring waits for one kind of comparison: if slots get fewer owners than before, the remaining owners
 compare with all former ones. Otherwise, a write that only one of them has would be lost with that owner, although the
-change was complete.
+change was complete. Only such a comparison may evict: it is the last chance for a hot key that the others have dropped.
 
 A slot with more than `LARGE_KEYS` entries always counts as different, because its digest would block the node for too
 long. Its versions are listed page by page instead.
@@ -144,6 +144,7 @@ class Comparisons:
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the slots known to differ. Without any, compare the next stretch of slots."""
+        self._transfer.is_refetch = node_id in self._awaited
         request = self._transfer.request() if self._transfer.slots else self._next_stretch(node_id, now)
         call = self._catch_up.transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
         self._call_id, self._due_s = call.call_id, call.deadline_s

@@ -21,8 +21,7 @@ The answer of a source with an older ring does not count. That source may still 
 the new owner would not see it.
 
 The work is paced: one page at a time from each source, with pauses of at least `PAUSE_S`. Slots with the fewest other
-owners come first, because they are nearest to being lost. Fetched records enter the cold end of the eviction order and
-evict nothing.
+owners come first, because they are nearest to being lost. A fetched record may displace colder entries.
 
 A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
 member is removed from the ring.
@@ -76,15 +75,15 @@ class CatchUp:
         `value_max` is the size in bytes of the largest value. It extends the timeout of a page.
         """
         self._id = node_id
-        self._call_timeout_s = CALL_TIMEOUT_S + transfer_s(value_max)
+        self.call_timeout_s = CALL_TIMEOUT_S + transfer_s(value_max)
         self.transfers = transfers
         self.ring = ring
         """The current ring. It is empty at first, because this node owned nothing before it started."""
-        self._rings: tuple[AnyRing, ...] = (ring,)
+        self.rings: tuple[AnyRing, ...] = (ring,)
         """The current ring. While it changes, the previous one comes before it."""
         self._held: tuple[AnyRing, ...] = ()
         """The rings before the last change by which this node has all data of its slots."""
-        self._version = NO_RING
+        self.version = NO_RING
         """Version of the current ring."""
         self._changed_s = -inf
         """Monotonic second of the last change of the ring or refetch."""
@@ -102,7 +101,7 @@ class CatchUp:
         for source in self._sources.values():
             if slot in source.slots:
                 return False
-        return slot < self._cursor or self._is_owner(slot, self._held) or not self._others(slot)
+        return slot < self._cursor or self._is_owner(slot, self._held) or not self.others(slot)
 
     @property
     def pending(self) -> int:
@@ -136,11 +135,11 @@ class CatchUp:
 
     def owns(self, slot: int) -> bool:
         """Return whether this node owns a slot. While the ring changes, either ring is enough."""
-        return self._is_owner(slot, self._rings)
+        return self._is_owner(slot, self.rings)
 
     def shares(self, slot: int, node_id: NodeId) -> bool:
         """Return whether this node and another one own a slot by the same ring. During a change, there are two."""
-        return any(self._id in ring.owners(slot) and node_id in ring.owners(slot) for ring in self._rings)
+        return any(self._id in ring.owners(slot) and node_id in ring.owners(slot) for ring in self.rings)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
@@ -160,14 +159,18 @@ class CatchUp:
         if not ring.has_owners_of(self.ring):
             # Until a change is settled, the members of the previous ring still have its data. No slot counts as held if
             # the slots of the previous ring were not all examined.
-            self._held = tuple(item for item in self._rings if item.members and self._cursor == SLOTS)
-            self._cursor, self._changed_s, self._pending_first = 0, now.monotonic_s, 0
-        self._version, self.ring, self._rings = version, ring, (ring,) if before is None else (before, ring)
+            self._held = tuple(item for item in self.rings if item.members and self._cursor == SLOTS)
+            self._begin_scan(now)
+        self.version, self.ring, self.rings = version, ring, (ring,) if before is None else (before, ring)
 
     def refetch(self, now: Instant) -> None:
         """Fetch all shared slots again, because this node's data is lost or may be stale."""
         self._sources, self._held = {}, ()
+        self._begin_scan(now)
+
+    def _begin_scan(self, now: Instant) -> None:
         self._cursor, self._changed_s, self._pending_first = 0, now.monotonic_s, 0
+        self.transfers.left_out = 0
 
     def _scan(self) -> None:
         """Examine the next slice of slots."""
@@ -178,7 +181,7 @@ class CatchUp:
             if not self.owns(group[0]):
                 lost.update(group)
             elif not self._is_owner(group[0], self._held):
-                gained.append((self._others(group[0]), group))
+                gained.append((self.others(group[0]), group))
         for others, group in sorted(gained, key=lambda item: len(item[0])):
             for node_id in others:
                 if node_id not in self._sources:
@@ -190,11 +193,24 @@ class CatchUp:
         self._cursor = slots.stop
         if self._cursor == SLOTS:
             self._pending_first = self.pending
+            self._stagger()
+
+    def _stagger(self) -> None:
+        """Let each member begin at another slot.
+
+        Among copies of equal or unknown standing, a node that fills up leaves out the last ones. In a rolling restart,
+        those must not be the same on all owners.
+        """
+        rank = sum(member.id < self._id for member in self.ring.members)
+        for source in self._sources.values() if rank else ():
+            slots = list(source.slots)
+            first = len(slots) * rank // len(self.ring.members)
+            source.slots = dict.fromkeys(slots[first:] + slots[:first])
 
     def _alike(self, slots: range) -> Iterable[list[int]]:
         """Group the slots that have the same owners in each ring, and therefore the same sources."""
         alike: defaultdict[tuple[tuple[NodeId, ...], ...], list[int]] = defaultdict(list)
-        columns = [ring.owners_of_range(slots) for ring in (*self._rings, *self._held)]
+        columns = [ring.owners_of_range(slots) for ring in (*self.rings, *self._held)]
         for slot, owners in enumerate(zip(*columns, strict=True), slots.start):
             alike[owners].append(slot)
         return alike.values()
@@ -206,9 +222,9 @@ class CatchUp:
                 return True
         return False
 
-    def _others(self, slot: int) -> dict[NodeId, None]:
+    def others(self, slot: int) -> dict[NodeId, None]:
         """Return the other owners of a slot, in order. While the ring changes, those by the previous one come first."""
-        return {node_id: None for ring in self._rings for node_id in ring.owners(slot) if node_id != self._id}
+        return {node_id: None for ring in self.rings for node_id in ring.owners(slot) if node_id != self._id}
 
     # --- requests to the sources ----------------------------------------------------------------------
 
@@ -222,7 +238,7 @@ class CatchUp:
             if self._cursor < SLOTS:
                 return []  # Requests wait until all slots are known, so that their pages are full.
         effects: list[Effect] = []
-        members = {member.id for ring in self._rings for member in ring.members}
+        members = {member.id for ring in self.rings for member in ring.members}
         for node_id, source in list(self._sources.items()):
             if not source.slots or node_id not in members:
                 del self._sources[node_id]
@@ -233,7 +249,7 @@ class CatchUp:
         return effects
 
     def _ask(self, node_id: NodeId, source: _Source, now: Instant) -> SendPeer:
-        source.asked_s, source.due_s = now.monotonic_s, now.monotonic_s + self._call_timeout_s
+        source.asked_s, source.due_s = now.monotonic_s, now.monotonic_s + self.call_timeout_s
         call = self.transfers.calls.open(node_id, source.request(), source.due_s, self.on_answered)
         source.call_id = call.call_id
         return call
@@ -249,7 +265,7 @@ class CatchUp:
         except ValidationError:
             source.due_s = now.monotonic_s + RETRY_S
             return
-        if is_complete and source.version < self._version:
+        if is_complete and source.version < self.version:
             source.due_s = now.monotonic_s + OLDER_RING_RETRY_S
             source.restart()
         elif is_complete:
@@ -259,4 +275,4 @@ class CatchUp:
 
     def serve(self, request: Pull) -> PullPage:
         """Answer a peer's request for a page."""
-        return self.transfers.serve_pull(request, self._version, self.owns)
+        return self.transfers.serve_pull(request, self.version, self.owns)

@@ -8,6 +8,9 @@ If the receiver has no entries in a slot, the source sends the records at once. 
 versions, and the receiver then fetches the newer records. The same pages therefore suit a new owner, a member that was
 away, and two owners that differ in one key.
 
+Each pair comes with the time of the key's last use. With the version, that is its *standing* in the eviction order, by
+which a full receiver decides whether the copy is worth a colder entry (`zephyr.store.memory`).
+
 Ghosts are copied, too, because another owner may have missed the value that expired or was evicted, and may have an
 older one. They follow the pairs of their slot, and complete it.
 
@@ -21,7 +24,7 @@ from __future__ import annotations
 import struct
 from collections import OrderedDict
 from collections.abc import Callable, Collection
-from itertools import count, groupby, islice
+from itertools import count, groupby, islice, zip_longest
 from operator import itemgetter
 
 from msgspec import ValidationError
@@ -29,9 +32,10 @@ from msgspec import ValidationError
 from zephyr.config import SLOTS
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX
 from zephyr.protocol.model import NO_RING, Instant, RingVersion
-from zephyr.protocol.operations import Fetch, FetchPage, Pairs, Pull, PullPage
+from zephyr.protocol.operations import Fetch, FetchPage, Pull, PullPage, ReportUses
 from zephyr.protocol.peer import Status
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
@@ -75,16 +79,20 @@ class TransferContext:
         self.clock = clock
         self.calls = calls
         self.records_taken = self.bytes_taken = 0
-        self._lists: OrderedDict[int, tuple[int, list[bytes]]] = OrderedDict()
+        self.left_out = self.left_out_total = 0
+        """Copies that found no room or were displaced by hotter ones: in the latest rebalancing, and in all."""
+        self._lists: OrderedDict[int, tuple[int, list[Key]]] = OrderedDict()
         """Number of the list -> (slot, its keys when the first page was filled)."""
         self._numbers = count(1)
 
-    def take(self, slot: int, key: bytes, record: bytes, now: Instant, *, is_refetch: bool) -> None:
+    def take(
+        self, slot: int, key: Key, record: bytes, now: Instant, *, is_refetch: bool, used_ms: int | None = None
+    ) -> None:
         """Store a record of another owner, if it is newer. For `is_refetch`, see `Transfer`."""
         if not self.clock.observe(record_version(record), now.unix_ms):
             return  # The version is too far ahead, and is refused as in a write.
         unix_ms = self.clock.now_unix_ms(now.unix_ms)
-        if self.store.apply(slot, key, record, unix_ms, cold=True, fetched=is_refetch).applied:
+        if self.store.apply(slot, key, record, unix_ms, cold=True, fetched=is_refetch, used_ms=used_ms).applied:
             self.records_taken += 1
             self.bytes_taken += len(key) + len(record)
 
@@ -99,12 +107,17 @@ class TransferContext:
         slots, held, mark = unpack_slots(request.slots), request.held, request.cursor
         if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
             raise ValidationError("slots, whether they are empty, and a mark")
-        page = _Page()
+        page = Page()
         done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
-        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts))
+        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._use_times(page))
+
+    def _use_times(self, page: Page) -> tuple[int, ...]:
+        if not self.calls.supports(ReportUses):
+            return ()
+        return tuple([self.store.uses.last_ms(key) for key, _ in page.pairs])
 
     def _fill(
-        self, page: _Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
+        self, page: Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
     ) -> tuple[int, bytes]:
         """Fill a page. Return the number of complete slots, and the mark for the next page."""
         number, first = _MARK.unpack(mark) if mark else (0, 0)
@@ -128,7 +141,7 @@ class TransferContext:
                 page.ghosts += b"".join([_GHOST.pack(slot, *ghost) for ghost in ghosts.items()])
         return len(slots), b""
 
-    def _remember(self, slot: int, keys: list[bytes], index: int) -> bytes:
+    def _remember(self, slot: int, keys: list[Key], index: int) -> bytes:
         """Keep the list of a slot that needs another page, and return the mark for that page."""
         number = next(self._numbers)
         self._lists[number] = slot, keys
@@ -138,13 +151,13 @@ class TransferContext:
 
     def serve_fetch(self, request: Fetch) -> FetchPage:
         """Answer a peer with the records of some keys."""
-        page, done = _Page(), 0
+        page, done = Page(), 0
         for key in request.keys:
             record = self.store.stored(key_slot(key), key)
             if record and not page.takes(key, record):
                 break
             done += 1
-        return FetchPage(tuple(page.pairs), done)
+        return FetchPage(tuple(page.pairs), done, self._use_times(page))
 
 
 class Transfer:
@@ -154,7 +167,7 @@ class Transfer:
         """Start without slots.
 
         `owns` returns whether this node accepts records of a slot. With `is_refetch`, this node fetches the slots as a
-        new owner, and also accepts records that it has expired or evicted itself.
+        new owner. It then also accepts records that it has expired or evicted itself, and makes room for hot ones.
         """
         self.slots: dict[int, None] = {}
         """Slots to fetch, in the order of the requests."""
@@ -162,14 +175,14 @@ class Transfer:
         """Version of the member's ring at the last page."""
         self._transfers = transfers
         self._owns = owns
-        self._is_refetch = is_refetch
+        self.is_refetch = is_refetch
         self._asked: tuple[int, ...] = ()
         """The slots in the current page."""
         self._held = b""
         """One byte for each of these slots: whether this node had entries in it at its first page."""
         self._done = 0
         """Number of these slots that are complete once their missing records have arrived."""
-        self.lacking: list[bytes] = []
+        self.lacking: list[Key] = []
         """Keys of that page whose records must still be fetched."""
         self._begun = _NOTHING_BEGUN
         """The slot that continues on the next page, its byte of `_held`, and the mark where the source goes on."""
@@ -203,14 +216,14 @@ class Transfer:
         done = page.done
         if not 0 < done <= len(self.lacking):
             raise ValidationError("keys")
-        self._take_pairs(page.pairs, now)
+        self._take_pairs(page, now)
         del self.lacking[:done]
 
     def _take_page(self, page: PullPage, now: Instant) -> None:
         done = page.done
         if done > len(self._asked) or len(page.ghosts) % _GHOST.size:
             raise ValidationError("slots or ghosts")
-        self._take_pairs(page.pairs, now)
+        self._take_pairs(page, now)
         self._done, self.version = done, page.ring_version
         self._begun = self._asked[done : done + 1], self._held[done : done + 1], page.cursor
         asked, observe = {*self._asked}, self._transfers.clock.observe
@@ -219,21 +232,28 @@ class Transfer:
                 trusted = {key_hash: found for _, key_hash, found in ghosts if observe(found, now.unix_ms)}
                 self._transfers.store.remember_ghosts(slot, trusted)
 
-    def _take_pairs(self, pairs: Pairs, now: Instant) -> None:
+    def _take_pairs(self, page: PullPage | FetchPage, now: Instant) -> None:
         """Store records, and note the keys of newer versions."""
-        if not all(len(found) == VERSION_BYTES or record_is_valid(found) for _, found in pairs):
+        if not all(len(found) == VERSION_BYTES or record_is_valid(found) for _, found in page.pairs):
             raise ValidationError("record")
-        store, asked = self._transfers.store, {*self._asked}
-        for key, found in pairs:
+        if len(page.used_ms) not in (0, len(page.pairs)):
+            raise ValidationError("times of use")
+        transfers, store, asked = self._transfers, self._transfers.store, {*self._asked}
+        unix_ms, lost_before = transfers.clock.now_unix_ms(now.unix_ms), store.refused + store.evictions
+        for (key, found), used_ms in zip_longest(page.pairs, page.used_ms):
             slot = key_slot(key)
             if slot not in asked or not self._owns(slot):
                 continue
+            if used_ms:
+                store.note_use(slot, key, used_ms, unix_ms)
             if len(found) > VERSION_BYTES:
-                self._transfers.take(slot, key, found, now, is_refetch=self._is_refetch)
-            elif store.lacks(slot, key, found, fetched=self._is_refetch):
+                transfers.take(slot, key, found, now, is_refetch=self.is_refetch, used_ms=used_ms)
+            elif store.lacks(slot, key, found, fetched=self.is_refetch, used_ms=used_ms):
                 self.lacking.append(key)
-            elif store.is_nearly_full:
-                store.refuse(slot, key, found)
+        if self.is_refetch:
+            lost = store.refused + store.evictions - lost_before
+            transfers.left_out += lost
+            transfers.left_out_total += lost
 
     def complete(self) -> None:
         """End the page. Its complete slots need no other one."""
@@ -246,15 +266,16 @@ class Transfer:
         self.lacking.clear()
 
 
-class _Page:
+class Page:
     """A page that is being filled. It accepts items up to its limits, and a first item of any size."""
 
     def __init__(self) -> None:
-        self.pairs: list[tuple[bytes, bytes]] = []
+        self.pairs: list[tuple[Key, bytes]] = []
         self.ghosts = bytearray()
         self._size_bytes = 0
 
-    def takes(self, key: bytes, found: bytes) -> bool:
+    def takes(self, key: Key, found: bytes) -> bool:
+        """Add a pair if it fits, and return whether it did."""
         if len(self.pairs) >= PULL_PAGE_KEYS_MAX or not self.has_room(len(key) + len(found)):
             return False
         self.pairs.append((key, found))

@@ -1,0 +1,164 @@
+"""Clusters at their memory limit keep what is in use, through kills, joins and rolling restarts."""
+
+import itertools
+from dataclasses import replace
+
+import pytest
+from simulated_cluster import IDS, Cluster
+
+from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.ring.slots import key_slot
+
+VALUE = bytes(4000)
+ROOM = 170
+"""Number of values that fit into one node."""
+
+
+class FullCluster(Cluster):
+    def __init__(self, ids=IDS, version=2, **changes):
+        super().__init__(memory=1 << 20, virtual_nodes=128, shutdown_delay=0.1, **changes)
+        self.simulation.version_max = version
+        self._numbers = itertools.count()
+        self.meanwhile = lambda: None
+        for node_id in ids:
+            self.simulation.start(node_id)
+        self.settle()
+
+    def first(self):
+        """Return the node that gets all requests."""
+        return next(node_id for node_id in sorted(self.simulation.nodes) if not self.node(node_id).readiness())
+
+    def write(self, count):
+        keys = [b"key-%d" % next(self._numbers) for _ in range(count)]
+        for key in keys:
+            self.simulation.submit(self.first(), WriteRequest(key, VALUE))
+            self.wait(0.002)
+        self.wait(0.02)
+        return keys
+
+    def read(self, keys):
+        node_id = self.first()
+        for key in keys:
+            self.simulation.submit(node_id, ReadRequest(key))
+        self.wait(0.3)
+
+    def until(self, condition):
+        for _ in range(120):
+            self.meanwhile()
+            self.wait(0.5)
+            if condition():
+                return
+        raise AssertionError(self.rings())
+
+    def settle(self):
+        def is_settled(node):
+            has_all = list(node.view.owners) == sorted(self.simulation.nodes)
+            return has_all and node.record.step == "settled" and not node.readiness()
+
+        self.until(lambda: all(is_settled(item.node) for item in self.simulation.nodes.values()))
+
+    def kill(self, node_id):
+        self.simulation.crash(node_id)
+        self.settle()
+
+    def roll(self):
+        for node_id, leaving in list(self.simulation.nodes.items()):
+            self.simulation.leave(node_id)
+            self.until(lambda leaving=leaving: leaving.stopped)
+            self.simulation.crash(node_id)
+            self.simulation.start(node_id)
+            self.settle()
+
+    def copies(self, keys):
+        """Return the numbers of copies that occur among these keys."""
+        ring = self.node(self.first()).ring
+        return {
+            sum(self.node(owner).store.stored(key_slot(key), key) is not None for owner in ring.owners(key_slot(key)))
+            for key in keys
+        }
+
+    def total(self, figure):
+        return sum(figure(item.node) for item in self.simulation.nodes.values())
+
+
+@pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
+def test_keys_that_are_read_through_one_node_stay_on_all_owners(eviction):
+    cluster = FullCluster(IDS[:3], eviction=eviction)
+    used = cluster.write(20)
+    for _ in range(6):
+        cluster.read(used)
+        cluster.write(ROOM // 3)
+    assert cluster.copies(used) == {3}
+    assert cluster.total(lambda node: node.catch_up.transfers.records_taken) == 0
+
+
+def test_an_owner_that_has_evicted_a_key_gets_it_back_when_it_is_read():
+    cluster = FullCluster(IDS[:3])
+    used = cluster.write(20)
+    for key in used:
+        now_ms = cluster.simulation.instant().unix_ms
+        cluster.node("n1").store.note_use(key_slot(key), key, now_ms, now_ms)
+    cluster.write(ROOM + 10)
+    assert cluster.copies(used) == {1}
+    cluster.read(used)
+    assert cluster.copies(used) == {3}
+
+
+@pytest.mark.thorough
+def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends():
+    cluster = FullCluster()
+    newest = cluster.write(800)[-100:]
+    for node_id in ("n4", "n5"):
+        cluster.kill(node_id)
+        assert cluster.copies(newest) == {3}
+        assert cluster.total(lambda node: node.catch_up.transfers.left_out) > ROOM / 2
+
+    def moved(node):
+        return node.store.evictions + node.catch_up.transfers.records_taken
+
+    before = cluster.total(moved)
+    cluster.wait(ROUND_S)
+    assert cluster.total(lambda node: node.comparisons.counts["same"])
+    assert cluster.total(moved) == before
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
+def test_keys_that_were_read_before_a_rolling_restart_are_still_known_to_be_in_use(eviction):
+    cluster = FullCluster(IDS[:3], eviction=eviction)
+    used = cluster.write(ROOM // 3)
+    for _ in range(3):
+        cluster.read(used)
+        cluster.write(ROOM // 2)
+    cluster.roll()
+    cluster.write(ROOM // 2)
+    assert cluster.copies(used) == {3}
+
+
+@pytest.mark.thorough
+def test_at_version_1_nodes_that_restart_with_less_room_leave_out_different_keys():
+    cluster = FullCluster(IDS[:3], version=1)
+    keys = cluster.write(2 * ROOM)[-ROOM + 10 :]
+    cluster.simulation.settings = replace(cluster.simulation.settings, memory=950_000)
+    cluster.roll()
+    assert cluster.copies(keys) == {2, 3}
+
+
+@pytest.mark.thorough
+def test_a_third_of_the_capacity_keeps_three_copies_through_a_kill_a_join_and_a_rolling_restart():
+    cluster = FullCluster()
+    used = cluster.write(len(IDS) * (1 << 20) // 3 // 3 // len(VALUE))
+    cluster.read(used)
+    cluster.write(2 * ROOM)
+    in_turn = itertools.cycle(used)
+    cluster.meanwhile = lambda: (cluster.read(itertools.islice(in_turn, 10)), cluster.write(20))
+    cluster.kill("n3")
+    assert cluster.copies(used) == {3}
+    cluster.simulation.start("n6")
+    cluster.settle()
+    assert cluster.copies(used) == {3}
+    cluster.roll()
+    assert cluster.copies(used) == {3}
+    cluster.keys = used
+    assert cluster.read_all("n1") == []

@@ -1,0 +1,141 @@
+"""Use reports: the owner that serves a read tells the key's other owners, so that they do not evict it as unused.
+
+The store collects the reads to report, each key once in a period (`zephyr.store.uses`). They leave in batches, with one
+call at a time to each owner. An owner that has evicted a reported key already asks for it, and gets a copy. All of this
+traffic is caused by reads, and ends with them.
+
+Reports are best effort: a lost one is made up for in the next period. They need cluster version 2.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Container
+from math import inf
+
+from msgspec import ValidationError
+
+from zephyr.protocol.events import Effect, PeerAnswered
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
+from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.transfer import Page
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_is_valid
+from zephyr.store.uses import UNREPORTED_MAX
+
+PAUSE_PER_MEMBER_S = 0.02
+"""Time between two batches, for each member of the ring. A larger cluster thus makes no more calls per node."""
+SORTED_MAX = 2000
+"""Limit of reads that one slice assigns to their owners, in about 1 ms."""
+
+
+class _Outbox:
+    """What waits to be sent to one owner."""
+
+    def __init__(self, keys_max: int) -> None:
+        self.used: deque[Key] = deque(maxlen=keys_max)
+        self.missing: deque[Key] = deque(maxlen=keys_max)
+        """Keys whose records the owner has asked for."""
+        self.timeout_s = -inf
+        """Monotonic second at which the call in flight is given up."""
+
+
+class UseReports:
+    """Both ends of the reports."""
+
+    def __init__(self, catch_up: CatchUp) -> None:
+        self._catch_up = catch_up
+        self._transfers = catch_up.transfers
+        self._store = catch_up.transfers.store
+        self._outboxes: dict[NodeId, _Outbox] = {}
+        self._due_s = -inf
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._due_s if self._store.uses.unreported or self._outboxes else inf
+
+    def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
+        """Assign the latest reads to the other owners, and send to those that have no call in flight."""
+        if now.monotonic_s < self.deadline():
+            return []
+        reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._catch_up.rings)
+        if members < 2 or not self._transfers.calls.supports(ReportUses):
+            reads.clear()
+        for slot, key in reads[:SORTED_MAX]:
+            for node_id in self._catch_up.others(slot):
+                if node_id not in self._outboxes:
+                    self._outboxes[node_id] = _Outbox(UNREPORTED_MAX * self._catch_up.ring.replicas // members)
+                self._outboxes[node_id].used.append(key)
+        del reads[:SORTED_MAX]
+        self._due_s = now.monotonic_s + (0 if reads else PAUSE_PER_MEMBER_S * max(members, 2))
+        effects: list[Effect] = []
+        for node_id, outbox in list(self._outboxes.items()):
+            if node_id not in living:
+                del self._outboxes[node_id]
+            elif now.monotonic_s >= outbox.timeout_s:
+                effects += self._send(node_id, outbox, now)
+        return effects
+
+    def _send(self, node_id: NodeId, outbox: _Outbox, now: Instant) -> list[Effect]:
+        """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
+        if not outbox.used and not outbox.missing:
+            del self._outboxes[node_id]
+            return []
+        request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
+        timeout_s = outbox.timeout_s = now.monotonic_s + self._catch_up.call_timeout_s
+
+        def on_answered(event: PeerAnswered, now: Instant) -> list[Effect]:
+            if self._outboxes.get(node_id) is not outbox or outbox.timeout_s != timeout_s:
+                return []
+            if isinstance(request, ReportUses):
+                reply = reply_of(event, MissingKeys)
+                if not isinstance(reply, MissingKeys):
+                    return []  # The next page waits for the timeout.
+                outbox.missing.extend(reply.keys)
+            return self._send(node_id, outbox, now)
+
+        return [self._transfers.calls.open(node_id, request, timeout_s, on_answered, is_control=False)]
+
+    def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
+        page, unix_ms = Page(), self._transfers.clock.now_unix_ms(now.unix_ms)
+        for _ in range(min(len(keys), PULL_PAGE_KEYS_MAX)):
+            slot = key_slot(keys[0])
+            record = self._store.peek(slot, keys[0], unix_ms) if self._catch_up.owns(slot) else None
+            if record and not page.takes(keys[0], record):
+                break
+            keys.popleft()
+        return RestoreCopies(tuple(page.pairs))
+
+    # --- answers to peers -----------------------------------------------------------------------------
+
+    def serve_report(self, request: ReportUses, _version: RingVersion, now: Instant) -> MissingKeys:
+        """Count the keys as used, and name those that this node should have."""
+        store, unix_ms = self._store, self._transfers.clock.now_unix_ms(now.unix_ms)
+        missing = []
+        for key in request.keys:
+            slot = key_slot(key)
+            if not store.note_use(slot, key, unix_ms, unix_ms) and self._catch_up.owns(slot):
+                missing.append(key)
+        return MissingKeys(tuple(missing))
+
+    def serve_copies(self, request: RestoreCopies, version: RingVersion, now: Instant) -> Done:
+        """Store copies of keys in use, unless the sender's ring is outdated. Raises ValidationError."""
+        if not all(record_is_valid(record) for _, record in request.pairs):
+            raise ValidationError("record")
+        for key, record in request.pairs if version >= self._catch_up.version else ():
+            slot = key_slot(key)
+            if self._catch_up.owns(slot):
+                self._transfers.take(slot, key, record, now, is_refetch=True, used_ms=now.unix_ms)
+        return Done()
+
+
+def _next_report(waiting: deque[Key]) -> ReportUses:
+    keys: list[Key] = []
+    size_bytes = 0
+    while waiting and len(keys) < PULL_PAGE_KEYS_MAX and size_bytes < PULL_PAGE_BYTES_MAX:
+        keys.append(waiting.popleft())
+        size_bytes += len(keys[-1])
+    return ReportUses(tuple(keys))
