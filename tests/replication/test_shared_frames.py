@@ -38,7 +38,7 @@ def test_the_calls_of_a_batch_to_one_peer_share_a_frame_and_each_has_its_answer(
     assert {call.operation for call in frames.values()} == {Operation.MANY}
     assert [operation for operation, _ in frames["n2"].arguments] == [Operation.WRITE] * 3
     assert completions(coordinator, frames["n3"], ((0, acknowledged()),) * 3) == {}
-    answers = ((0, acknowledged()), (0, list(acknowledged())), (int(Status.TOO_LARGE), ()))
+    answers = ((0, acknowledged()), (0, acknowledged()[:3]), (int(Status.TOO_LARGE), ()))
     ended = completions(coordinator, frames["n2"], answers)
     assert [ended[request_id].failure for request_id in begun] == [None, Failure.UNKNOWN, Failure.UNKNOWN]
     coordinator.check_invariants()
@@ -81,7 +81,9 @@ def test_a_status_that_no_peer_should_send_costs_the_calls_that_have_it(status):
     assert f"status {status}" in ended[begun[0]].detail
 
 
-@pytest.mark.parametrize("call", [(), (1,), [1, (b"key",)], (1, [b"key"]), ("1", (b"key",)), (True, (b"key",)), b"ab"])
+@pytest.mark.parametrize(
+    "call", [(), (1,), (1, b"key"), (1, ("text",)), (11, ((1, (b"key",)),)), ("1", (b"key",)), (True, (b"key",)), b"ab"]
+)
 def test_a_call_of_another_form_within_a_frame_costs_that_call(call):
     coordinator = build("n1")
     status, answers = coordinator.serve(Operation.MANY, (call, (1, (b"key",))), coordinator.replica.version, at(1))

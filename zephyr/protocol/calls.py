@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
 from itertools import count
+from operator import or_
+from types import GenericAlias
 from typing import Any, Generic, TypeAlias, TypeVar
 
-from msgspec import Struct, ValidationError
+from msgspec import Struct, ValidationError, convert, defstruct
 
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.limits import BATCH_BYTES_MAX
@@ -23,7 +26,6 @@ from zephyr.protocol.operations import (
     Message,
     Refusal,
     bad_request,
-    is_pair,
 )
 from zephyr.protocol.peer import TOLD_CALL_ID, Status
 
@@ -106,26 +108,42 @@ class Later(Struct, Generic[T]):
 Handler: TypeAlias = Callable[[M, RingVersion, Instant], Message | Refusal | Later[Any]]
 """(request, version of the caller's ring, now) -> answer. It may raise ValidationError for a malformed request."""
 
+_BATCHED_CALLS = [
+    defstruct("_Call", [("request", OPERATIONS[operation].request)], array_like=True, gc=False, tag=operation)
+    for operation in BATCHED
+]
+_WholeBatch: Any = defstruct(
+    "_WholeBatch", [("calls", GenericAlias(list, reduce(or_, _BATCHED_CALLS)))], array_like=True
+)
+"""Lets msgspec decode all calls of a batch in one step."""
+
+
+def _requests_in(calls: Fields) -> list[Message | None]:
+    """Decode the calls of a batch. None stands for one that is malformed, or may not be batched."""
+    try:
+        return [call.request for call in convert((calls,), _WholeBatch, builtin_types=(bytes,)).calls]
+    except ValidationError:
+        return [_requests_in((call,))[0] for call in calls] if len(calls) > 1 else [None]
+
 
 class Services:
     """The handler of each operation. Every request from a peer is decoded and dispatched here."""
 
     def __init__(self) -> None:
-        self._handlers: dict[int, tuple[Callable[[Fields], Message], Handler[Any]]] = {}
+        self._handlers: dict[type, Handler[Any]] = {type(None): lambda *_: bad_request("no call of a batch")}
         self.add(Batch, self._serve_batch)
 
     def add(self, request: type[M], handler: Handler[M]) -> None:
         """Register the handler of an operation."""
-        self._handlers[OPERATION_OF[request]] = request.decode, handler
+        self._handlers[request] = handler
 
     def serve(self, operation: int, arguments: Fields, ring_version: RingVersion, now: Instant) -> Answer | Later[Any]:
         """Answer a peer's request."""
-        service = self._handlers.get(operation)
-        if service is None:
+        spec = OPERATIONS.get(operation)
+        if spec is None or spec.request not in self._handlers:
             return bad_request(f"unknown operation {operation}")
-        decode, handler = service
         try:
-            result = handler(decode(arguments), ring_version, now)
+            result = self._handlers[spec.request](spec.request.decode(arguments), ring_version, now)
         except ValidationError as error:
             return bad_request(str(error)[:100])  # The text may quote the request, and strings in frames are limited.
         return (OK, result.encode()) if isinstance(result, Message) else result
@@ -133,12 +151,9 @@ class Services:
     def _serve_batch(self, batch: Batch, ring_version: RingVersion, now: Instant) -> BatchAnswers:
         answers: list[Answer] = []
         size_bytes = 0
-        for call in batch.calls:
-            if is_pair(call) and call[0] in BATCHED:
-                answer = self.serve(call[0], call[1], ring_version, now)
-                assert isinstance(answer, tuple), "batched operations are answered at once"
-            else:
-                answer = bad_request("no call that a batch may contain")
+        for request in _requests_in(batch.calls):
+            result: Any = self._handlers[type(request)](request, ring_version, now)  # Never `Later`.
+            answer = result if type(result) is Refusal else (OK, result.encode())
             payload = answer[1]
             if payload and type(payload[0]) is bytes:
                 if answers and size_bytes + len(payload[0]) > BATCH_BYTES_MAX:

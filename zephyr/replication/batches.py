@@ -8,13 +8,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from msgspec import Struct
+from msgspec import Struct, ValidationError, convert, defstruct
 
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
 from zephyr.protocol.model import UNSENT, Instant, NodeId, RingVersion
-from zephyr.protocol.operations import MALFORMED, OK, OPERATIONS, Call, Refusal, Written, decode_answer, is_pair
+from zephyr.protocol.operations import MALFORMED, OK, OPERATIONS, Call, Refusal, Written, is_pair
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.requests import Requests
 from zephyr.replication.routes import Latencies
@@ -28,7 +28,11 @@ SHARED_DEADLINE_S = 0.1
 the earliest deadline."""
 
 _MANY = int(Operation.MANY)
-_REPLIES = {int(operation): spec.reply for operation, spec in OPERATIONS.items()}
+_SUCCESSES: dict[int, Any] = {
+    int(operation): defstruct("_Success", [("reply", spec.reply)], array_like=True, gc=False, tag=OK)
+    for operation, spec in OPERATIONS.items()
+}
+"""Operation -> its answer with the status OK, which msgspec checks in one step."""
 
 
 class _Batch(Struct):
@@ -94,14 +98,16 @@ class Batches:
         for job, call, answer in zip(batch.jobs, batch.calls, _answers(event, count)):  # noqa: B905  # `strict` is slow
             if job.waiting.get(node_id) is not call:
                 continue  # The job has ended, or has begun another round.
-            reply = decode_answer(answer[0], answer[1], _REPLIES[call[0]]) if is_pair(answer) else MALFORMED
-            if type(reply) is Refusal:
+            try:
+                reply = convert(answer, _SUCCESSES[call[0]]).reply
+            except ValidationError:
+                reply = Refusal(*answer) if is_pair(answer) else MALFORMED
                 if reply.status == Status.ALONE and count > 1:
                     self.add_alone(job, node_id, call)
                     continue
                 if reply.status == Status.CLOCK_SKEW and (unix_ms := reply.detail(int)) is not None:
                     self._skew.heard(node_id, unix_ms, now, asked_s)
-            elif not has_clock and type(reply) is Written:
+            if not has_clock and type(reply) is Written:
                 has_clock = True
                 self._skew.heard(node_id, reply.unix_ms, now, asked_s)
             job.on_answer(node_id, reply, now)

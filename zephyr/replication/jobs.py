@@ -98,7 +98,7 @@ class Context:
             return None
         if is_write and self.skew.is_off:
             return refused(f"this node's clock is {abs(self.skew.ms)} ms from its peers'", Failure.CLOCK_SKEW)
-        if self.requests.unanswered_count >= REQUESTS_MAX:
+        if len(self.requests.running) >= REQUESTS_MAX and self.requests.unanswered_count >= REQUESTS_MAX:
             return refused(f"{REQUESTS_MAX} requests wait for peers", Failure.OVERLOADED)
         return None
 

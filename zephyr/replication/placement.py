@@ -44,6 +44,9 @@ class Placement:
     """Whether this node is in the first group."""
     is_alone: bool = False
     """Whether this node is the only writer."""
+    default_read_need: int = 0
+    default_write_need: int = 0
+    """`read_need` and `write_need` for requests that name no quorum."""
 
     def read_need(self, quorum: str | None = None) -> int:
         """Return how many owners must answer a read. None stands for the cluster's setting."""
@@ -107,7 +110,7 @@ class Placements:
     def _compute(self, owners: Owners, second: Owners) -> Placement:
         own_id, unreachable = self._settings.id, self._unreachable
         writers = tuple(dict.fromkeys(owners + second))
-        return Placement(
+        placement = Placement(
             self._settings,
             self._version,
             owners,
@@ -120,3 +123,5 @@ class Placements:
             is_owner=own_id in owners,
             is_alone=writers == (own_id,),
         )
+        placement.default_read_need, placement.default_write_need = placement.read_need(), placement.write_need()
+        return placement

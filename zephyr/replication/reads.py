@@ -86,7 +86,8 @@ class Read(Job[ReadRequest]):
 
     def admit(self, placement: Placement) -> Outcome | None:
         """Refuse a read with too few reachable owners."""
-        self.need = placement.read_need(self.request.quorum)
+        quorum = self.request.quorum
+        self.need = placement.read_need(quorum) if quorum else placement.default_read_need
         return self.context.refusal(placement, self.need, is_write=False)
 
     def begin(self, now: Instant) -> None:
@@ -145,7 +146,7 @@ class Read(Job[ReadRequest]):
             return
         entry = reply.entry or b""
         version, is_record = entry[:VERSION_BYTES], len(entry) not in (0, VERSION_BYTES)
-        if is_record and not record_is_valid(entry):
+        if is_record and node_id != self.context.id and not record_is_valid(entry):
             self._take_failure(node_id, MALFORMED.describe(node_id))
             return
         if version != self._version:
@@ -155,7 +156,7 @@ class Read(Job[ReadRequest]):
             if self._seen:
                 self._repair_state()
             self._version = version
-        if is_record and version > self.best[:VERSION_BYTES]:
+        if is_record and (not self.best or version > self.best[:VERSION_BYTES]):
             self.best = entry
         self._count(node_id, reply)
 

@@ -93,9 +93,12 @@ class Requests:
         if at_s < self.due_s:
             self.wake_by(at_s)
         if len(self._timers) > self._timers_max:
-            self._timers = [(job.due_s, request_id) for request_id, job in self.running.items()]
-            heapify(self._timers)
-            self._timers_max = 2 * len(self._timers) + TIMERS_SPARE
+            self._drop_stale_timers()
+
+    def _drop_stale_timers(self) -> None:
+        self._timers = [(job.due_s, request_id) for request_id, job in self.running.items()]
+        heapify(self._timers)
+        self._timers_max = 2 * len(self._timers) + TIMERS_SPARE
 
     def keep_as_tail(self, job: Job[Any], size_bytes: int) -> bool:
         """Keep an answered request until all owners have answered. Return False if there is no room for its record."""
@@ -126,6 +129,8 @@ class Requests:
 
     def deadline(self) -> float:
         """Return the monotonic second of the next timer."""
+        if len(self._timers) > 2 * len(self.running):
+            self._drop_stale_timers()
         timers = self._timers
         while timers and self._job_of(timers[0]) is None:
             heappop(timers)
@@ -135,8 +140,9 @@ class Requests:
     def poll(self, now: Instant) -> None:
         """Wake the jobs whose timers are due."""
         due = []
-        while self.deadline() <= now.monotonic_s:
+        while self._timers and self._timers[0][0] <= now.monotonic_s:
             due.append(heappop(self._timers))
+        self.due_s = self._timers[0][0] if self._timers else inf
         for timer in due:
             job = self._job_of(timer)
             if job is not None:

@@ -31,6 +31,8 @@ class Skew:
     def __init__(self) -> None:
         self.ms = 0
         """Median difference: how far this node's clock is behind. Negative if it is ahead."""
+        self.is_off = False
+        """Whether this node's clock is too far from the clocks of its peers."""
         self._differences: dict[NodeId, tuple[int, float]] = {}
         """Member -> the difference to its clock, and the monotonic second of its answer."""
         self._heard: Instant | None = None
@@ -39,11 +41,6 @@ class Skew:
         """The moment of the last answer of a peer whose clock agreed with this one."""
         self._jumped_s = inf
         """Monotonic second since which this clock has jumped against that moment."""
-
-    @property
-    def is_off(self) -> bool:
-        """Whether this node's clock is too far from the clocks of its peers."""
-        return not -SKEW_MAX_MS <= self.ms <= SKEW_MAX_MS
 
     def is_trusted(self, now: Instant) -> bool:
         """Return whether a peer's clock has agreed with this one recently, and this one has not jumped since."""
@@ -95,6 +92,7 @@ class Skew:
         self._differences = {node_id: item for node_id, item in known.items() if now.monotonic_s - item[1] < AGE_MAX_S}
         differences = [ms for ms, _ in self._differences.values()]
         self.ms = median_low([0, *differences]) if len(differences) >= PEERS_MIN else 0
+        self.is_off = abs(self.ms) > SKEW_MAX_MS
 
 
 def _has_jumped(before: Instant | None, now: Instant) -> bool:
