@@ -38,6 +38,7 @@ class One:
 
     def __init__(self, *others: str, epoch: int = EPOCH, **settings: object) -> None:
         self.swim = Swim(Settings(id="me", **settings), member("me", epoch), random.Random(1))
+        self.has_keys = "gossip_keyring" in settings
         self.reader = Envelope("dev", "reader", None, bytes)
         self.effects: list[object] = []
         self.swim.assume([member(node_id) for node_id in others], at(0))
@@ -64,7 +65,9 @@ class One:
     def hear_from(self, source: str, sender: str, *messages: object, epoch: int = EPOCH) -> list[object]:
         encoded = [encode_message(message) for message in messages]
         size_bytes = len(Envelope("dev", sender, None, bytes).seal(encoded, epoch))
-        return self.event(DatagramReceived(source, Packet(sender, epoch, messages, size_bytes)))
+        return self.event(
+            DatagramReceived(source, Packet(sender, epoch, messages, size_bytes, is_encrypted=self.has_keys))
+        )
 
     def event(self, event: object) -> list[object]:
         return self._did(self.swim.handle(event, at(self.now_s)))

@@ -7,6 +7,7 @@ import random
 import tracemalloc
 import zlib
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any
 
 import msgpack
@@ -169,7 +170,7 @@ def packed(member: Member) -> bytes:
 def test_one_of_each_message_survives_the_round_trip_in_one_packet(keyring):
     sender, receiver = pair(keyring)
     packet = sender.seal([encode_message(message) for message in ONE_OF_EACH], EPOCH)
-    assert receiver.open(packet) == Packet("n1", EPOCH, ONE_OF_EACH, len(packet))
+    assert receiver.open(packet) == Packet("n1", EPOCH, ONE_OF_EACH, len(packet), is_encrypted=bool(keyring))
 
 
 @given(message=messages, epoch=counts)
@@ -178,7 +179,7 @@ def test_any_message_survives_the_round_trip(message, epoch):
         sender, receiver = pair(keyring)
         packet = sender.seal([encode_message(message)], epoch)
         opened = receiver.open(packet)
-        assert opened == Packet("n1", epoch, (message,), len(packet))
+        assert opened == Packet("n1", epoch, (message,), len(packet), is_encrypted=bool(keyring))
         assert type(opened.messages[0]) is type(message), "tuples of two types may be equal"
 
 
@@ -196,7 +197,7 @@ def test_any_stream_survives_the_round_trip(sync, message, epoch):
     for keyring in (None, KEYRING):
         sender, receiver = pair(keyring)
         data = sender.seal_stream([encode_message(sync), encode_message(message)], epoch)
-        assert receiver.open_stream(data) == Packet("n1", epoch, (sync, message), len(data))
+        assert receiver.open_stream(data) == Packet("n1", epoch, (sync, message), len(data), is_encrypted=bool(keyring))
 
 
 def test_a_member_of_whole_weight_comes_back_with_a_float():
@@ -391,7 +392,7 @@ def test_a_node_hears_another_life_of_its_own_id_so_that_a_name_conflict_is_seen
     nack = [encode_message(Nack(1))]
     node.seal(nack, EPOCH)
     packet = duplicate.seal(nack, EPOCH + 1)
-    assert node.open(packet) == Packet("n1", EPOCH + 1, (Nack(1),), len(packet))
+    assert node.open(packet) == Packet("n1", EPOCH + 1, (Nack(1),), len(packet), is_encrypted=bool(keyring))
 
 
 @KEYRINGS
@@ -848,3 +849,21 @@ def test_each_packet_takes_fresh_random_bytes_for_its_nonce():
     packets = [sender.seal([encode_message(Nack(1))], EPOCH) for _ in range(3)]
     assert taken == [12, 12, 12]
     assert [packet[3:15] for packet in packets] == [bytes((i,)) * 12 for i in (1, 2, 3)]
+
+
+def test_neighbouring_steps_from_plaintext_to_a_key_hear_each_other_and_others_do_not():
+    key = line(NEW)
+    texts = f"Plaintext # for now\r\n{key[:20]}\r\n{key[20:]}", f"{key}\nplaintext", key
+    steps = [None, *map(Keyring.parse, texts)]
+    nack = [encode_message(Nack(1))]
+    for one, other in [*pairwise(steps), *pairwise(steps[::-1])]:
+        assert envelope("n2", other).open(envelope("n1", one).seal(nack, EPOCH)).is_encrypted == (one in steps[2:])
+    assert cause_of(envelope("n2", steps[3]).open, envelope("n1", steps[1]).seal(nack, EPOCH)) == "plaintext"
+    with pytest.raises(ConfigError, match="no key in it"):
+        Keyring.parse("plaintext")
+
+
+def test_a_plaintext_packet_does_not_move_the_replay_window():
+    receiver, nack = envelope("n2", Keyring((OLD,), accepts_plaintext=True)), [encode_message(Nack(1))]
+    receiver.open(envelope("n1").seal(nack, COUNT_MAX))
+    assert receiver.open(envelope("n1", KEYRING).seal(nack, EPOCH))

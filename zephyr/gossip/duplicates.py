@@ -59,13 +59,13 @@ class Duplicates:
             return True
         return member.epoch < self._own.member.epoch and member.epoch not in self.silent_lives
 
-    def report(self, source: Address, now: Instant) -> None:
+    def report(self, packet: Packet, source: Address, now: Instant) -> None:
         """Report the later life of an id to an earlier one.
 
         The report goes by TCP, because the address may be forged. A cluster with keys needs no report: there, the
         answer to the earlier life has the later life's data in full.
         """
-        if now.monotonic_s >= self._reported_s + DUPLICATE_REPORT_S and not self._outbox.has_keys:
+        if now.monotonic_s >= self._reported_s + DUPLICATE_REPORT_S and not packet.is_encrypted:
             self._reported_s = now.monotonic_s
             self._outbox.sync_with(source, DUPLICATE_REPORT_S)
 

@@ -241,7 +241,7 @@ class Envelope:
 
     def _protected(self, kind: int, body: bytes) -> bytes:
         keyring, schema = self.keyring, _schema(self._identity())
-        if keyring is None:
+        if keyring is None or keyring.sends_plaintext:
             unchecked = bytes((MAGIC, schema, kind)) + body
             return unchecked + zlib.crc32(unchecked).to_bytes(CHECKSUM_BYTES, "big")
         header, nonce = bytes((MAGIC, schema, kind | _ENCRYPTED)), self._random_bytes(NONCE_BYTES)
@@ -257,12 +257,12 @@ class Envelope:
         if data[0] != MAGIC or data[1] not in _HEAD_FIELDS or kind not in kinds:
             raise _refused_header(data)
         keyring = self.keyring
-        if keyring is not None:
-            if not kind & _ENCRYPTED:
-                raise WireError("plaintext")
-            return _decrypted(data, keyring.ciphers, data[:_HEADER_BYTES] + self._cluster.encode())
         if kind & _ENCRYPTED:
-            raise WireError("encrypted")
+            if keyring is None:
+                raise WireError("encrypted")
+            return _decrypted(data, keyring.ciphers, data[:_HEADER_BYTES] + self._cluster.encode())
+        if keyring is not None and not keyring.accepts_plaintext:
+            raise WireError("plaintext")
         if zlib.crc32(data[:-CHECKSUM_BYTES]) != int.from_bytes(data[-CHECKSUM_BYTES:], "big"):
             raise WireError("checksum")
         return data[_HEADER_BYTES:-CHECKSUM_BYTES]
@@ -282,9 +282,10 @@ class Envelope:
             raise ForeignClusterError(sender, ids, identity.ids)
         if sender == self._sender and epoch == self._epoch:
             raise WireError("own")
-        if self.keyring is not None and not self._window.admit(sender, epoch, sequence):
+        is_encrypted = bool(data[2] & _ENCRYPTED)
+        if is_encrypted and not self._window.admit(sender, epoch, sequence):
             raise WireError("replayed", f"packet {sequence} of {sender}")
-        return Packet(sender, epoch, messages, len(data), ids)
+        return Packet(sender, epoch, messages, len(data), ids, is_encrypted)
 
 
 def _schema(identity: Identity) -> int:

@@ -100,7 +100,7 @@ class Lives:
         stay dead after it missed an accusation, or restarted with its clock set back.
         """
         if epoch < record.member.epoch and record.state != "left":
-            self._duplicates.report(source or record.member.gossip, now)
+            self._duplicates.report(packet, source or record.member.gossip, now)
             self._outbox.answer(packet, source, [record.alive()])
         elif record.state != "alive":
             self._outbox.answer(packet, source, [record.accusation(self._own.member.id)], with_broadcasts=True)

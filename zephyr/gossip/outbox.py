@@ -52,8 +52,6 @@ class Outbox:
         """Room left for answers to the packet that is being handled, if its sender is unknown."""
         self.is_started = False
         """Broadcasts wait until the machine starts."""
-        self.has_keys = bool(settings.gossip_keyring)
-        """Whether packets are encrypted. Then every sender is known, and its address is not forged."""
         self._pace = GOSSIP_PACES[settings.gossip_profile]
         self._room_bytes = packet_room_bytes(settings.cluster, me)
         self._names = settings.cluster, me
@@ -105,7 +103,7 @@ class Outbox:
         source = source or home
         if not source:
             return
-        if self.has_keys or (record is not None and record.member.epoch == packet.epoch):
+        if packet.is_encrypted or (record is not None and record.member.epoch == packet.epoch):
             self.send(source, messages, with_broadcasts=with_broadcasts and source == home)
             return
         size_bytes = self._plain_overhead_bytes

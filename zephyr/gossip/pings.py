@@ -64,7 +64,7 @@ class Pings:
             answer = [encode_message(Ack(message.sequence, b"", 0))]
             if record is not None and record.member.epoch > packet.epoch:
                 answer.append(record.alive())
-                self._duplicates.report(source, now)
+                self._duplicates.report(packet, source, now)
             self._outbox.answer(packet, source, answer)
             return
         answer = [self.ack(message.sequence)]

@@ -150,3 +150,5 @@ class Packet(NamedTuple):
     size_bytes: int = 0
     """Size of the whole packet as it arrived."""
     cluster_ids: tuple[ClusterId, ...] = ()
+    is_encrypted: bool = False
+    """Whether the sender has proved that it has a key."""

@@ -10,6 +10,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from zephyr.errors import ConfigError
 from zephyr.text.readers import parse_base64, unquoted
 
+PLAINTEXT = "plaintext"
+"""The line that stands for "no key". A running cluster turns encryption on by rotating away from it."""
 KEY_BYTES = 32
 KEYS_MAX = 16
 """Limit of keys. A rotation needs two, and each key increases the cost of refusing a foreign packet."""
@@ -27,6 +29,10 @@ class Keyring:
 
     keys: tuple[bytes, ...] = field(repr=False)
     """1 to `KEYS_MAX` keys of `KEY_BYTES`."""
+    accepts_plaintext: bool = field(default=False, repr=False)
+    """Whether the file has the line `PLAINTEXT`."""
+    sends_plaintext: bool = field(default=False, repr=False)
+    """Whether that line comes before all keys."""
     ciphers: tuple[AESGCM, ...] = field(init=False, repr=False, compare=False)
     """One cipher for each key, in the same order."""
 
@@ -42,13 +48,17 @@ class Keyring:
         Raises ConfigError with one sentence that names the line, but never shows the key.
         """
         keys: dict[bytes, None] = {}
+        accepts_plaintext = sends_plaintext = False
         for number, content in _key_texts(text):
+            if content.lower() == PLAINTEXT:
+                accepts_plaintext, sends_plaintext = True, sends_plaintext or not keys
+                continue
             keys[_parse_key(content, number)] = None
             if len(keys) > KEYS_MAX:
                 raise ConfigError(f"gossip keyring, line {number}: more than {KEYS_MAX} keys")
         if not keys:
             raise ConfigError("gossip keyring: no key in it; one base64 key of 32 bytes a line is expected")
-        return cls(tuple(keys))
+        return cls(tuple(keys), accepts_plaintext, sends_plaintext)
 
 
 def _key_texts(text: str) -> Iterator[tuple[int, str]]:
@@ -58,7 +68,7 @@ def _key_texts(text: str) -> Iterator[tuple[int, str]]:
     for number, line in enumerate([*text.splitlines(), ""], start=1):
         content = line.lstrip("\ufeff").partition("#")[0].strip()  # Joined files have a byte order mark each.
         content = unquoted(content)  # Base64 has no quotes, so this cannot alter a key.
-        if key and (not content or len(key + content) > key_characters):
+        if key and (not content or PLAINTEXT in (key.lower(), content.lower()) or len(key + content) > key_characters):
             yield first, key
             key = ""
         first, key = (first if key else number), key + content
