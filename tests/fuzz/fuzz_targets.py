@@ -31,6 +31,7 @@ from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import STREAM_BYTES_MAX, Envelope
+from zephyr.peer.tls import PeerKeys, Session
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
 from zephyr.protocol.identity import Identity
@@ -117,12 +118,12 @@ def key_file(data: bytes) -> bool:
         keyring = Keyring.parse(readers.decode_text(data, errors="replace"))
     except (readers.UnclearError, ConfigError):
         return False
-    assert Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()) == keyring
+    assert Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()).keys == keyring.keys
     return True
 
 
 KEY = bytes(range(224, 256))
-KEY_SEEDS = [b"\xef\xbb\xbf# keys\r\n%b # new\n\n%b\n%b" % (base64.b64encode(KEY), b"_" * 22, b"A" * 21)]
+KEY_SEEDS = [b"\xef\xbb\xbf# keys\r\nplaintext\n%b # new\n\n%b\n%b" % (base64.b64encode(KEY), b"_" * 22, b"A" * 21)]
 KEYRING = Keyring((KEY,))
 ENCRYPTED, STREAM, COMPRESSED, DEFLATE, UNSEALED, VERSION_2 = 1, 2, 4, 8, 16, 32
 
@@ -176,6 +177,26 @@ FRAMES = [
     peer_wire.encode_reply(1, 0, (None, True, 1.5, {"a": -1})),
     peer_wire.encode_goodbye("leaving"),
 ]
+
+
+PEER_KEYS = PeerKeys("dev", bool)
+PEER_KEYS.load(KEYRING)
+
+
+def peer_tls(data: bytes) -> bool:
+    """A handshake cannot be replayed, so no input may yield plaintext."""
+    session = Session(PEER_KEYS, lambda _data: None)
+    try:
+        assert session.receive(data[:3]) + session.receive(data[3:]) == b""
+    except WireError:
+        return False
+    return True
+
+
+def client_hellos() -> list[bytes]:
+    written: list[bytes] = []
+    Session(PEER_KEYS, written.append, PEER_KEYS.name_for(MEMBER))
+    return written
 
 
 def frames_of(*pieces: bytes) -> list[type] | None:
@@ -270,6 +291,7 @@ TARGETS = {
     "key-file": FuzzTarget(key_file, KEY_SEEDS, 128 << 10),
     "gossip": FuzzTarget(gossip, gossip_seeds(), STREAM_BYTES_MAX - 64),
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
+    "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
     "ring-record": FuzzTarget(ring_record, ring_seeds(), RING_RECORD_BYTES_MAX),
     "registration": FuzzTarget(registration, [encode_registration(MEMBER, (3, 8))], VALUE_BYTES_MAX),
 }

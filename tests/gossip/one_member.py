@@ -38,7 +38,7 @@ class One:
 
     def __init__(self, *others: str, epoch: int = EPOCH, **settings: object) -> None:
         self.swim = Swim(Settings(id="me", **settings), member("me", epoch), random.Random(1))
-        self.has_keys = "gossip_keyring" in settings
+        self.has_keys = bool(settings.get("gossip_keyring"))
         self.reader = Envelope("dev", "reader", None, bytes)
         self.effects: list[object] = []
         self.swim.assume([member(node_id) for node_id in others], at(0))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from unittest.mock import Mock
 
 import pytest
 from msgspec.structs import replace as changed
@@ -376,12 +377,12 @@ async def test_a_link_that_is_not_kept_is_made_again_after_it_was_lost(world, mo
 
 
 def test_the_kept_links_hardly_change_when_a_member_comes():
-    transport = PeerTransport(Settings(id="n0"), None, random.Random(1))
+    transport = PeerTransport(Settings(id="n0"), Mock(), random.Random(1))
     ids = [f"n{number}" for number in range(1, 101)]
     before = transport._kept(dict.fromkeys(ids))
     after = transport._kept(dict.fromkeys([*ids, "n101"]))
     assert len(before) == len(after) == LINKS_KEPT
     assert len(before - after) <= 1
-    other = PeerTransport(Settings(id="n101"), None, random.Random(1))
+    other = PeerTransport(Settings(id="n101"), Mock(), random.Random(1))
     assert other._kept(dict.fromkeys(ids)) != before
     assert transport._kept(dict.fromkeys(ids[:64])) == set(ids[:64])

@@ -18,6 +18,7 @@ from zephyr.peer.connection import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
+from zephyr.protocol.identity import Identity
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
 from zephyr.protocol.operations import Relay
@@ -83,6 +84,8 @@ class Node:
         self.connections: list[Member | tuple[NodeId, str]] = []
         self.refusals: list[tuple[NodeId, int]] = []
         self.call_id = 0
+        self.identity = Identity()
+        self.serves_version_1 = False
         self.in_call = False
         self.pauses = Pauses()
         self.transport = self._transport()
@@ -97,6 +100,8 @@ class Node:
             dispatch=self._dispatch,
             next_call_id=count(1 << 32).__next__,
             pauses=self.pauses,
+            cluster=lambda: self.identity,
+            serves_version_1=lambda: self.serves_version_1,
         )
         return PeerTransport(self.settings, host, random.Random(7))
 

@@ -16,12 +16,15 @@ has a new one.
 A link that is up sends requests at once. Requests wait while a link dials for the first time, or for the first time
 after it was up. After a failed attempt, requests fail at once until the link is up again.
 
+A link changes its key without losing a call. It dials a *successor* beside its connection, and switches when that is
+up. The former connection is *retired*: it stays open until its calls have ended.
+
 Invariants:
 
 - Each call ends in exactly one `replied` or `failed`, or silently after its deadline.
 - `failed(..., sent=False)` means that no byte of the request reached the socket.
 - Requests in flight and unsent bytes are limited, so a slow or dead peer affects only its own requests.
-- A link ignores all reports from connections other than its current one.
+- A link ignores all reports from connections other than these three.
 """
 
 from __future__ import annotations
@@ -33,7 +36,9 @@ from typing import Any
 
 from zephyr.config import parse_address
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, Connection, Shared
+from zephyr.peer.tls import Session
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused, SendPeer
+from zephyr.protocol.keyring import PLAINTEXT
 from zephyr.protocol.model import Member
 from zephyr.protocol.peer import ALLOWANCE_MS_MAX, LENGTH_BYTES, TOLD_CALL_ID, Frame, Hello, Reply, encode_request
 from zephyr.system.clock import monotonic_s
@@ -106,11 +111,13 @@ class _LinkConnection(Connection):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
-        if self._link.connection is not self:
+        if self not in (self._link.connection, self._link.successor):
             self.cut("not wanted any more")
         elif transport.get_extra_info("sockname") == transport.get_extra_info("peername"):
             # TCP connects a socket to itself if the dialled port is free and becomes the local port.
             self.cut("nobody listens there")
+        elif self.open and (key := self.shared.keys.name_for(self._link.member)) != PLAINTEXT:
+            self.session = Session(self.shared.keys, self.write_raw, key)
         self.write(self.shared.hello())
 
     def take(self, frames: list[Frame]) -> None:
@@ -143,7 +150,10 @@ class Link:
     def __init__(self, shared: Shared, member: Member) -> None:
         self.member = member
         self.connection: _LinkConnection | None = None
-        """The connection that is up, or the attempt to make one. The link ignores reports from any other one."""
+        """The connection that is up, or the attempt to make one."""
+        self.successor: _LinkConnection | None = None
+        self._retired: dict[_LinkConnection, set[int]] = {}
+        """Former connections, each with the calls that were sent on it."""
         self._shared = shared
         self._kept = False
         self._failures = 0
@@ -190,8 +200,9 @@ class Link:
 
         The host gets no report about the link, which rests from then on.
         """
-        connection, self.connection = self.connection, None
-        if connection is not None:
+        connections = self.connection, self.successor, *self._retired
+        self.connection, self.successor, self._retired = None, None, {}
+        for connection in filter(None, connections):
             connection.dialling.cancel()
             connection.leave(reason)
         self._fail_all("stopping" if self._shared.stopping else "lost", reason)
@@ -253,6 +264,18 @@ class Link:
         is_idle = not self._kept and not self._in_flight and now_s - self._used_s > LINK_IDLE_S
         if is_idle and self.connection is not None and self.connection.greeted:
             self.close("idle")
+        for retired, call_ids in self._retired.items():
+            if call_ids.isdisjoint(self._in_flight):
+                retired.leave("another key is in use now")
+        self._dial_successor()
+
+    def _dial_successor(self) -> None:
+        shared, connection = self._shared, self.connection
+        if connection is None or not connection.greeted or self.successor is not None:
+            return
+        if connection.key != shared.keys.name_for(self.member):
+            self.successor = _LinkConnection(shared, self)
+            self.successor.dialling = spawn(shared.loop, self.successor.dial(0.0), shared.tasks)
 
     # --- from the connection ------------------------------------------------------------------------
 
@@ -260,6 +283,12 @@ class Link:
         """Send the requests that waited, except for those that are too large for this peer."""
         shared = self._shared
         shared.counters.connections["up"] += 1
+        if connection is self.successor:
+            assert self.connection is not None
+            self._retired[self.connection] = self._in_flight.keys() - self._unsent.keys()
+            self.connection, self.successor = connection, None
+            self.flush(connection)
+            return
         self._ended_epoch = None
         self._reason = ""
         self._used_s = connection.up_since_s
@@ -280,9 +309,16 @@ class Link:
 
     def lost(self, connection: _LinkConnection, reason: str, *, refused: bool = False) -> None:
         """Handle a connection that ended or could not be made: fail its calls, report it, and retry."""
+        shared = self._shared
+        for call_id in self._retired.pop(connection, set()).intersection(self._in_flight):
+            self._forget(call_id)
+            shared.fail(call_id, "lost", reason, sent=True)
+        if self.successor is not None and connection in (self.connection, self.successor):
+            successor, self.successor = self.successor, None  # The next sweep may dial another one.
+            successor.dialling.cancel()
+            successor.cut(reason)
         if self.connection is not connection:
             return
-        shared = self._shared
         was_up = connection.greeted
         if was_up and not connection.deliberate:
             self._ended_epoch = self.member.epoch

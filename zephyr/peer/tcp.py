@@ -40,6 +40,7 @@ from zephyr.peer.connection import (
 from zephyr.peer.link import Link
 from zephyr.protocol.calls import Later
 from zephyr.protocol.events import SendPeer
+from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Address, Member, NodeId
 from zephyr.protocol.operations import Answer, Refusal, Relay
@@ -127,6 +128,13 @@ class PeerTransport(Shared):
             if node_id not in self._links:
                 self._links[node_id] = Link(self, member)
             self._links[node_id].follow(member, kept=node_id in kept)
+
+    def set_keyring(self, keyring: Keyring) -> None:
+        """Move the links to the first key, and close the connections whose key is gone."""
+        self.keys.load(keyring)
+        if self._sweep_timer is not None and not self.stopping:
+            self._sweep_timer.cancel()
+            self._sweep_timer = self.loop.call_later(0, self._sweep)
 
     def _kept(self, by_id: dict[NodeId, Member]) -> frozenset[NodeId]:
         """Return the peers whose links stay open.
@@ -231,6 +239,8 @@ class PeerTransport(Shared):
         for link in self._links.values():
             link.sweep(now_s)
         for connection in list(self.connections):
-            if connection.open and connection.greeted:  # The cluster's id or version may have changed since.
+            if (
+                connection.open and connection.greeted
+            ):  # The keys, the cluster's id or its version may have changed since.
                 connection.admit(connection.greeted)
         self._sweep_timer = self.loop.call_later(SWEEP_INTERVAL_S, self._sweep)

@@ -20,6 +20,7 @@ from zephyr.protocol.model import Member
 
 HANDSHAKE_RECORD = 0x16
 """First byte of TLS. A plaintext connection begins with the length of a hello, whose first byte is 0."""
+FINGERPRINT_CHARACTERS = 8
 RECORD_HEADER_BYTES = 5
 RECORD_BYTES_MAX = 1 << 14
 PIECE_BYTES = 1 << 16
@@ -56,6 +57,13 @@ class PeerKeys:
         derived = [derive_credentials(key, self._cluster) for key in keyring.keys]
         self._keyring, self.credentials = keyring, {item.name: item for item in derived}
 
+    def fingerprints(self) -> list[str]:
+        """Return the start of each key's public name, the sending one first. Operators compare keyrings by them."""
+        names = [name[:FINGERPRINT_CHARACTERS] for name in self.credentials]
+        if self._keyring is not None and self._keyring.accepts_plaintext:
+            names.insert(0 if self._keyring.sends_plaintext else len(names), PLAINTEXT)
+        return names
+
     def plaintext_reason(self) -> str:
         """Return why this node accepts plaintext, or an empty string if it does not."""
         if self._keyring is None:
@@ -81,6 +89,8 @@ class Session:
     def __init__(self, keys: PeerKeys, write: Callable[[bytes], None], name: str = "") -> None:
         """With the `name` of a key, begin a handshake. Without, wait for one. `write` passes bytes to the socket."""
         self.name = name
+        self.is_in_record = False
+        """Whether the last bytes ended inside a record."""
         self._keys = keys
         self._write = write
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -110,7 +120,7 @@ class Session:
         tls = self._tls or self._accept(data)
         if tls is None:
             return b""
-        pieces = []
+        pieces, self.is_in_record = [], False
         try:
             if self._early is not None:
                 tls.do_handshake()
@@ -122,7 +132,7 @@ class Session:
                 if not pieces[-1]:
                     raise WireError("tls", "the other side closed the session")
         except ssl.SSLWantReadError:
-            pass
+            self.is_in_record = True
         except ssl.SSLError as error:
             reason = error.reason or "failed"
             raise WireError("tls", _EXPLANATIONS.get(reason, reason.lower().replace("_", " "))) from None

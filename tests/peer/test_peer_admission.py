@@ -1,0 +1,192 @@
+"""Who may use a peer port: keys and their rotation, cluster ids, and versions."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import ssl
+
+import pytest
+from msgspec.structs import replace
+from transports import VALUE_MAX, polled, request
+
+from zephyr.errors import WireError
+from zephyr.peer.authority import derive_credentials
+from zephyr.peer.tls import PeerKeys, Session
+from zephyr.protocol.identity import Identity
+from zephyr.protocol.keyring import PLAINTEXT, Keyring
+from zephyr.protocol.model import Member
+from zephyr.protocol.peer import Hello, Operation, Status, encode_hello
+
+OLD, NEW = bytes(range(32)), bytes(range(32, 64))
+LOCKED = Keyring((OLD,))
+HELLO_1 = encode_hello(Hello(3, 4, "dev", 1 << 20, Member("s1", "h:1", "h:1", "h:1", 1, protocol=(3, 4))))
+
+
+@pytest.fixture(autouse=True)
+def quick_sweeps(monkeypatch):
+    monkeypatch.setattr("zephyr.peer.tcp.SWEEP_INTERVAL_S", 0.01)
+
+
+async def nodes(world, *keyrings):
+    started = [await world.node(f"n{number}") for number in range(1, len(keyrings) + 1)]
+    for node, keyring in zip(started, keyrings, strict=True):
+        if keyring:
+            node.transport.set_keyring(keyring)
+    return started
+
+
+def keys_in_use(node):
+    return [connection.key for connection in node.transport.connections]
+
+
+async def test_values_of_any_size_travel_over_tls_1_3(world):
+    one, two = await nodes(world, LOCKED, Keyring((NEW, OLD)))
+    await one.join(two)
+    for size in (0, 16_384, 70_000, VALUE_MAX):
+        value = os.urandom(size)
+        await one.call("n2", Operation.WRITE, b"key", value)
+        assert await one.call("n2", Operation.READ, b"key") == (Status.OK, (value,))
+    assert [item.session._tls.version() for item in two.transport.connections] == ["TLSv1.3"]
+
+
+@pytest.mark.parametrize(
+    ("caller", "callee", "reason"),
+    [
+        (None, LOCKED, "accepts only TLS"),
+        (Keyring((OLD,), accepts_plaintext=True), None, "does not speak TLS"),
+        (Keyring((NEW, OLD), accepts_plaintext=True), Keyring((OLD,), accepts_plaintext=True), "lacks the first key"),
+    ],
+)
+async def test_a_failed_handshake_is_explained_and_never_falls_back(world, monkeypatch, caller, callee, reason):
+    monkeypatch.setattr("zephyr.peer.link.RECONNECT_DELAYS_S", (0.0, 0.01))
+    one, two = await nodes(world, caller, callee)
+    one.set_peers(two.member)
+    why, is_sent = await one.failure(one.send("n2", Operation.READ, b"key"))
+    assert reason in why
+    await polled(lambda: two.transport.counters.wire_errors.total() >= 3)
+    assert (is_sent, two.served, one.connected_ids()) == (False, [], set())
+
+
+def exchange(client_context=None):
+    """Run a handshake byte by byte, and return what the server reads."""
+    caller, callee = PeerKeys("dev", bool), PeerKeys("dev", bool)
+    callee.load(Keyring((NEW, OLD)))
+    real = derive_credentials(OLD, "dev")
+    caller.credentials = {real.name: real._replace(client=client_context or real.client)}
+    up, down, read = bytearray(), bytearray(), b""
+    client, server = Session(caller, up.extend, real.name), Session(callee, down.extend)
+    client.send(b"hello")
+    while up or down:
+        read += server.receive(bytes([up.pop(0)])) if up else client.receive(bytes([down.pop(0)]))
+    return read
+
+
+def test_the_server_reads_only_from_a_client_with_a_certificate_of_its_key_and_cluster():
+    assert exchange() == b"hello"
+    outdated = derive_credentials(OLD, "dev").client
+    outdated.minimum_version = outdated.maximum_version = ssl.TLSVersion.TLSv1_2
+    others = derive_credentials(bytes(32), "dev").client, derive_credentials(OLD, "other").client
+    for context in (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), outdated, *others):
+        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        with pytest.raises(WireError, match="tls"):
+            exchange(context)
+
+
+def test_every_release_derives_the_same_authority():
+    credentials = derive_credentials(OLD, "dev")
+    assert credentials.name == "dc583f35d3330e1bb1955bfe.zephyrcache.invalid"
+    assert (
+        "cab92a44a074e7f65b59195e2ba387c0a9f56d79b93dc4ca956b1d946e37746a"
+        in credentials.server.get_ca_certs(True)[0].hex()
+    )
+
+
+async def test_no_call_fails_from_plaintext_to_one_key_and_on_to_the_next(world):
+    one, two = await nodes(world, None, None)
+    await one.join(two)
+    held = []
+    two.transport.host = replace(two.transport.host, serve=lambda *_: held.append(asyncio.Future()) or held[-1])
+    locking = Keyring((OLD,), True, True), Keyring((OLD,), accepts_plaintext=True), LOCKED
+    for keyring in (*locking, Keyring((OLD, NEW)), Keyring((NEW, OLD)), Keyring((NEW,))):
+        call = asyncio.create_task(one.call("n2", Operation.READ, b"key"))
+        await polled(lambda: held)
+        for node in (one, two):
+            node.transport.set_keyring(keyring)
+        key = PLAINTEXT if keyring.sends_plaintext else derive_credentials(keyring.keys[0], "dev").name
+        await polled(lambda key=key: one.transport._links["n2"].connection.key == key)
+        await asyncio.sleep(0.03)  # Sweeps pass while the call is open.
+        held.pop().set_result((Status.OK, ()))
+        assert await call == (Status.OK, ())
+        await polled(lambda key=key: keys_in_use(two) == [key])
+    assert one.connections == [two.member]
+
+
+async def test_a_link_keeps_its_key_until_the_peer_has_the_new_one(world):
+    one, two = await nodes(world, LOCKED, LOCKED)
+    await one.join(two)
+    one.transport.set_keyring(Keyring((NEW, OLD)))
+    await polled(lambda: one.transport.counters.wire_errors["tls"] >= 2)
+    await one.call("n2", Operation.READ, b"key")
+    two.transport.set_keyring(Keyring((OLD, NEW)))
+    await polled(lambda: keys_in_use(two) == [one.transport.keys.name_for(two.member)])
+    assert not one.disconnections()
+
+
+@pytest.mark.parametrize("side", [0, 1])
+async def test_removing_a_key_closes_its_links(world, side):
+    one, two = both = await nodes(world, LOCKED, LOCKED)
+    await one.join(two)
+    both[side].transport.set_keyring(Keyring((NEW,)))
+    await polled(one.disconnections)
+    assert "removed from the keyring" in one.disconnections()[0]
+
+
+async def test_plaintext_is_served_and_dialled_only_as_long_as_the_cluster_has_version_1(world):
+    [node] = await nodes(world, LOCKED)
+    node.serves_version_1, keys, old = True, node.transport.keys, replace(node.member, protocol=(3, 4))
+    assert keys.name_for(old) == PLAINTEXT != keys.name_for(node.member)
+    raw = await world.raw(node)
+    raw.writer.write(HELLO_1 + request(1, b"key"))
+    assert (await raw.frames(2))[1].status == Status.OK
+    node.serves_version_1 = False
+    assert "only TLS" in (await raw.rest())[0].reason
+    assert keys.name_for(old) != PLAINTEXT
+
+
+async def test_stalled_handshakes_are_bounded_in_number_and_lock_no_member_out(world, monkeypatch):
+    monkeypatch.setattr("zephyr.peer.connection.UNGREETED_MAX", 3)
+    one, two = await nodes(world, LOCKED, LOCKED)
+    stalled = [await world.raw(two) for _ in range(10)]
+    stalled[-1].writer.write(b"\x16\x03\x01\x02\x00")
+    await one.join(two)
+    assert [await raw.rest() for raw in stalled[:8]] == [[]] * 8
+    assert len(two.transport.connections) == 3
+
+
+async def test_a_stalled_handshake_is_closed_in_time(world, monkeypatch):
+    monkeypatch.setattr("zephyr.peer.connection.HELLO_TIMEOUT_S", 0.05)
+    [node] = await nodes(world, LOCKED)
+    raw = await world.raw(node)
+    raw.writer.write(b"\x16\x03\x01\x02\x00")
+    await raw.rest()
+    await polled(lambda: not node.transport.connections)
+
+
+async def test_a_link_ends_and_stays_refused_when_one_side_learns_that_it_has_another_cluster_id(world):
+    one, two = await nodes(world, None, None)
+    one.identity = Identity(2, ("a" * 16,), trusts_strangers=False)
+    await one.join(two)
+    two.identity = Identity(2, ("b" * 16,), trusts_strangers=False)
+    reason = f"cluster id {'b' * 16} here, {'a' * 16} there"
+    await polled(lambda: one.disconnections() == [f"said goodbye: {reason}", f"turned away: {reason}"])
+    assert two.transport.counters.connections["foreign-id"] >= 2
+
+
+async def test_a_node_of_version_1_is_refused_at_version_2_with_the_requests_behind_its_hello(world):
+    [node] = await nodes(world, None)
+    node.identity = Identity(2)
+    raw = await world.raw(node)
+    raw.writer.write(HELLO_1 + request(1, b"key"))
+    assert [frame.reason for frame in await raw.rest()] == ["protocol 5 to 5 here, 3 to 4 there"]
+    assert not node.served
