@@ -33,6 +33,10 @@ for method in METHODS:
     spread = Side(f"{method} through all of eight nodes", EIGHT, Http(method))
     row(f"eight-spread-{method.lower()}", spread, three, by_cpu=True)
 
+for method in METHODS:
+    locked = Side(f"{method}, three nodes with peer TLS", Nodes(3, has_keyring=True), Http(method))
+    headline(f"peer-tls-{method.lower()}", locked, replace(QUORUM[method], label="no TLS"), by_cpu=True, goal=1.2)
+
 READ_ONE = Side("GET ?r=1, three nodes", THREE, Http("GET", query="?r=1"))
 for suffix, label, nodes in (("", "one replica on three nodes", Nodes(3, replicas=1)), ("-alone", "one node", Nodes())):
     for name, side, goal in (("put", QUORUM["PUT"], 0.35), ("get", QUORUM["GET"], 0.5), ("get-one", READ_ONE, 0.9)):

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
@@ -15,7 +17,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 from bench.clusters import process_cpu_s
 from bench.rows import OPTIONS, NotMeasurableError
@@ -125,6 +127,7 @@ class Nodes:
     """Whether it runs the commit of `--against` instead of the working tree."""
     etcd: str = "none"
     memory: str = "256MiB"
+    has_keyring: bool = False
     arguments: tuple[str, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
 
@@ -135,12 +138,13 @@ class Nodes:
         except releases.ReleaseError as error:
             raise NotMeasurableError(str(error)) from None
         seeds = [f"127.0.0.1:{free_port()}" for _ in range(self.count + self.departed)]
+        keyring = ["--gossip-keyring", _keyring().name] if self.has_keyring else []
         for number, gossip in enumerate(seeds, 1):
             command = [
                 *program, "node", "--id", f"n{number}", "--cluster", f"bench-{seeds[0].rpartition(':')[2]}",
                 "--http", "127.0.0.1:{http}", "--peer", f"127.0.0.1:{free_port()}", "--gossip", gossip,
                 "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
-                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *self.arguments,
+                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *keyring, *self.arguments,
             ]  # fmt: skip
             servers.append(Server(command, self.headers))
         _wait_healthy(servers)
@@ -149,6 +153,13 @@ class Nodes:
             servers[-1].process.wait(START_MAX_S)
             servers.pop().stop()
             _wait_healthy(servers)
+
+
+@functools.cache
+def _keyring() -> IO[bytes]:
+    file = tempfile.NamedTemporaryFile(buffering=0)  # noqa: SIM115  # the nodes watch it until the run ends
+    file.write(base64.b64encode(os.urandom(32)))
+    return file
 
 
 @dataclass(frozen=True)

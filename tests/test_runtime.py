@@ -121,7 +121,7 @@ WRITE_TO_THE_LOG = """
 import logging
 from zephyr.config import Settings
 from zephyr.telemetry.log import configure_logging, log_file
-from zephyr.runtime.runtime import log
+from zephyr.runtime.cluster_keys import log
 configure_logging(Settings(log_format="json"), "n1")
 log.info("own", detail="d")
 logging.getLogger("some.package").warning("foreign %s", "line")

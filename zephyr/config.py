@@ -141,7 +141,10 @@ class Settings:
         "lan", "text", "Gossip timing: lan for a network, local for one machine.", choices=("lan", "local")
     )
     gossip_keyring: str = _setting(
-        "", "text", "File of base64 keys of 32 bytes, one per line. The first key encrypts gossip, all keys decrypt it."
+        "",
+        "text",
+        "File of base64 keys of 32 bytes, one per line. They lock the gossip and peer ports: the first key is used, "
+        "and all are accepted. Reloaded when it changes.",
     )
     exit_suspicion: float = _setting(
         0.25,

@@ -61,6 +61,7 @@ VERSION_2 = {
     "fetch with uses": (op.Fetch((b"k",)), op.FetchPage(((b"k", RECORD),), 1, (0,))),
     "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),
     "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
+    "page": (op.ReadPage("/info"), op.PageText(b"{}")),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
 CASES = VERSION_1 | VERSION_2

@@ -115,19 +115,31 @@ async def test_a_serving_cluster_is_locked_and_rotates_its_key_without_a_failed_
         assert not [key for key in (OLD_KEY, NEW_KEY) if key[:12] in shown or base64.b64decode(key)[:8].hex() in shown]
 
 
-@pytest.mark.parametrize("etcd", [True, False], ids=["etcd", "no-etcd"])
-async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_ports(start_cluster, keyring, etcd):
-    cluster = await start_cluster(3, "--gossip-keyring", str(keyring), etcd=etcd, program=old_program())
+async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_ports(start_cluster, keyring, new_node):
+    cluster = await start_cluster(3, "--gossip-keyring", str(keyring), etcd=False, program=old_program())
     first = cluster.nodes[0]
     async with Upgrade(cluster, keys=500) as upgrade:
-        await upgrade.roll(NEW)
+        # The hardest start: with neither etcd nor seeds, only gossip shows that the others know no TLS.
+        arguments, at = cluster.arguments, cluster.arguments.index("--join")
+        cluster.arguments = arguments[:at] + arguments[at + 2 :]
+        await upgrade.roll(NEW, first)
+        cluster.arguments = arguments
+        await upgrade.roll(NEW, *cluster.nodes[1:])
         await wait_notice(cluster, "plaintext is still accepted")
         assert await ways_in(cluster, first) == ["peer"]
-        await upgrade.roll(old_program(), first)
-        await upgrade.roll(NEW, first)
         await upgrade.finish()
         await wait_notice(cluster, "plaintext", is_present=False)
-        assert [await ways_in(cluster, node) for node in cluster.nodes] == [[]] * 3
+
+        late = new_node(3)
+        late.program = old_program()
+        cluster.start(late)
+        try:
+            await until(lambda: "accepts only TLS" in late.log.read_text(), "an old node with the key is refused")
+            assert [await ways_in(cluster, node) for node in cluster.nodes] == [[]] * 3
+            await upgrade.traffic.make_progress()
+            assert (await cluster.json(first, "/cluster/health"))["ring"]["owners"] == 3
+        finally:
+            late.kill()
 
 
 @pytest.mark.networks

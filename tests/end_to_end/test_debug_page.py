@@ -125,7 +125,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     for observer in ("n1", "n2", "n3", "n5"):
         await expect(cell(page, observer, 4)).to_have_text(re.compile("dead"))
     figure("the matrix shows that all know", time.monotonic() - began_s)
-    await expect(cell(page, "n4", 1)).to_have_text("did not answer: connection refused")
+    await expect(cell(page, "n4", 1)).to_contain_text("did not answer: no member reaches n4")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("^R"))
     await expect(verdict(page)).to_contain_text("n4: gossip says dead")
     await expect(verdict(page)).to_contain_text("etcd still holds its lease; it leaves the ring after 5 s")

@@ -124,11 +124,14 @@ async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start
     old, new = (base64.b64encode(os.urandom(32)).decode() for _ in range(2))
     keyring.write_text(f"# the first encrypts\n{old}\n")
     cluster = await start_cluster(3, "--log-format", "json", "--gossip-keyring", str(keyring), etcd=False)
-    for step, keys in enumerate(([old, new], [new, old], [new]), 1):
+    for keys in ([old, new], [new, old], [new]):
+        read = {node.log: node.log.read_text().count('"keys": ') for node in cluster.nodes}
         keyring.write_text("\n".join(keys))
         for node in cluster.nodes:
             node.process.send_signal(signal.SIGHUP)
-            await until(lambda log=node.log, step=step: log.read_text().count('"keys": ') >= step, "it read its keys")
+            await until(
+                lambda log=node.log, read=read: log.read_text().count('"keys": ') > read[log], "it read its keys"
+            )
         await asyncio.sleep(1.5)  # Each member is probed with the present keys.
     keyring.write_text("nonsense")
     cluster.nodes[0].process.send_signal(signal.SIGHUP)

@@ -298,7 +298,7 @@ async def test_a_member_whose_port_is_blocked_answers_on_its_own_connection(worl
     n2.set_peers()
     await polled(lambda: not n1.transport.callers)
     reason, _ = await n1.failure(n1.send("n2", Operation.PULL, b"slots"))
-    assert reason == "no member reaches n2"
+    assert reason.startswith("no member reaches n2: ")
 
 
 async def test_a_member_of_the_former_protocol_gets_no_request_on_its_own_connection(world):
@@ -308,7 +308,7 @@ async def test_a_member_of_the_former_protocol_gets_no_request_on_its_own_connec
     n1.set_peers(changed(old.member, peer=CLOSED_PORT))
     await world.changes.until(n1.disconnections)
     reason, _ = await n1.failure(n1.send("n2", Operation.PULL, b"slots"))
-    assert reason == "no member reaches n2"
+    assert reason.startswith("no member reaches n2: ")
     assert old.disconnections() == []
 
 
@@ -317,7 +317,7 @@ async def test_a_third_member_passes_on_what_two_others_copy_from_each_other(wor
     n1.set_peers(changed(n2.member, peer=CLOSED_PORT), n3.member)
     await world.changes.until(lambda: n1.disconnections() and "n3" in n1.connected_ids())
     reason, _ = await n1.failure(n1.send("n2", Operation.PULL, b"slots"))
-    assert reason == "no member reaches n2"
+    assert reason.startswith("no member reaches n2: ")
 
     await n3.join(n2)
     assert await n1.call("n2", Operation.PULL, b"slots") == (Status.OK, ("n2 got", b"slots"))
@@ -336,7 +336,7 @@ async def test_a_relayed_request_ends_when_its_receiver_dies(world):
     call_id = n1.send("n2", Operation.PULL, b"slots")
     await world.changes.until(lambda: silent.requests)
     silent.accepted[0].abort()
-    assert await n1.failure(call_id) == ("no member reaches n2", False)
+    assert await n1.failure(call_id) == (f"no member reaches n2: {n1.disconnections()[0]}", False)
     assert not n3.transport.detours
 
 

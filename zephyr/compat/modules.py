@@ -94,7 +94,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "replication.survey": ("replication.scan", "replication.explain"),
     "replication.transfer": ("replication.repair.transfer",),
     "request_counts": ("telemetry.request_counts",),
-    "runtime": ("runtime.runtime",),
+    "runtime": ("runtime.runtime", "runtime.cluster_keys"),
     "signals": ("system.signals",),
     "tasks": ("system.tasks",),
     "tracing": ("telemetry.tracing",),

@@ -213,7 +213,7 @@ class Link:
         call_id = effect.call_id
         connection = self.connection or self._connect()
         if not connection.takes_requests:
-            if not shared.take_detour(effect):
+            if not shared.take_detour(effect, self._reason):
                 shared.fail(call_id, "unreachable", self._reason)
             return
         self._used_s = now_s = monotonic_s()

@@ -62,6 +62,7 @@ LINKS_KEPT = 16
 """With more peers, this number of links is kept open. A hash selects them."""
 
 COPYING = frozenset({Operation.PULL, Operation.FETCH, Operation.COMPARE})
+DETOURED = COPYING | {Operation.PAGE}
 """Operations that take another way if the link is broken."""
 HELPERS_MAX = 3
 """Limit of members that are asked to pass a request on. The core repeats it, and then asks others."""
@@ -164,14 +165,14 @@ class PeerTransport(Shared):
 
     # --- detours --------------------------------------------------------------------------------------
 
-    def take_detour(self, effect: SendPeer) -> bool:
-        """Try all ways to a member, one after the other, if the request copies data."""
-        if effect.operation not in COPYING or self.stopping:
+    def take_detour(self, effect: SendPeer, reason: str) -> bool:
+        """Try all ways to a member, one after the other, if the request copies data or reads a status page."""
+        if effect.operation not in DETOURED or self.stopping:
             return False
-        spawn(self.loop, self._try_all_ways(effect), self.tasks)
+        spawn(self.loop, self._try_all_ways(effect, reason), self.tasks)
         return True
 
-    async def _try_all_ways(self, effect: SendPeer) -> None:
+    async def _try_all_ways(self, effect: SendPeer, reason: str) -> None:
         request = replace(effect, ring_version=effect.ring_version or self.host.ring_version())
         answer = await self._ask(self.callers.get(effect.node_id), request)
         relayed = Relay(effect.node_id, effect.operation, effect.arguments).encode()
@@ -181,7 +182,7 @@ class PeerTransport(Shared):
             if answer[0] == Status.UNREACHABLE and not self.stopping:
                 answer = await self._ask(helper, request)
         if answer[0] == Status.UNREACHABLE:
-            self.fail(effect.call_id, "unreachable", f"no member reaches {effect.node_id}")
+            self.fail(effect.call_id, "unreachable", f"no member reaches {effect.node_id}: {reason}")
         else:
             self.host.replied(effect.call_id, *answer)
 
@@ -204,7 +205,7 @@ class PeerTransport(Shared):
         node_id, operation = request.node_id, request.operation
         link = self._links.get(node_id)
         way = (link.wake() if link is not None else None) or self.callers.get(node_id)
-        if way is None or operation not in COPYING:
+        if way is None or operation not in DETOURED:
             return _NO_WAY
         until_s = monotonic_s() + RELAY_TIMEOUT_S + transfer_s(self.settings.value_max)
         call = SendPeer(node_id, 0, operation, request.arguments, until_s, ring_version)

@@ -350,6 +350,18 @@ class Broadcasts(Message):
     packet: bytes
 
 
+class ReadPage(Message):
+    """Ask a member for one of its status pages (`zephyr.api.admin.peer_pages`)."""
+
+    path: str
+
+
+class PageText(Message):
+    """A status page."""
+
+    json: bytes
+
+
 class Relay(Message):
     """A call for a member that the caller cannot reach. The answer is that member's (`zephyr.peer.tcp`)."""
 
@@ -392,6 +404,7 @@ OPERATIONS: dict[int, OperationSpec] = {
     Operation.USED: OperationSpec(ReportUses, MissingKeys, cluster_version=2),
     Operation.RESTORE: OperationSpec(RestoreCopies, Done, cluster_version=2),
     Operation.CLOCK: OperationSpec(ReadClock, ClockReading, cluster_version=2),
+    Operation.PAGE: OperationSpec(ReadPage, PageText, cluster_version=2),
 }
 OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}
 BATCHED = frozenset(int(operation) for operation, spec in OPERATIONS.items() if spec.is_batched)

@@ -87,6 +87,7 @@ class Operation(enum.IntEnum):
     CLOCK = 17
     USED = 19
     RESTORE = 20
+    PAGE = 21
 
 
 class Status(enum.IntEnum):

@@ -6,6 +6,7 @@ import structlog
 
 from zephyr.config import Settings
 from zephyr.gossip.envelope import Envelope
+from zephyr.node.node import Node
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.keyring import Keyring
 from zephyr.system.watched_files import WatchedFiles
@@ -56,6 +57,19 @@ class ClusterKeys:
     def _on_change(self, keyring: Keyring) -> None:
         self._apply(keyring)
         log.info("keyring", keys=len(keyring.keys), fingerprints=",".join(self._peers.keys.fingerprints()))
+
+
+def serves_version_1(node: Node) -> bool:
+    """Return whether a node must allow for peers of cluster version 1, which know no TLS.
+
+    The ring record decides. Gossip counts only for a node that has yet to find its cluster. So neither an old node nor
+    a replayed packet of one can unlock a cluster that has finished its upgrade.
+    """
+    record = node.record
+    if record is not None and record.cluster_version == 1:
+        return True
+    is_searching = record is None or (record.number == 1 and record.ids == (node.member.id,))
+    return is_searching and any(item.is_live and item.member.version_max == 1 for item in node.swim.statuses().values())
 
 
 def read_keyring(settings: Settings) -> Keyring | None:

@@ -25,7 +25,7 @@ from zephyr.errors import ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
-from zephyr.runtime.runtime import read_keyring
+from zephyr.runtime.cluster_keys import read_keyring
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
 from zephyr.system.addresses import announce, open_socket, preferred
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes

@@ -16,7 +16,6 @@ import os
 import random
 import signal
 from collections.abc import Callable, Sequence
-from pathlib import Path
 from typing import Any
 
 import structlog
@@ -60,7 +59,6 @@ from zephyr.protocol.events import (
     WatchKeys,
 )
 from zephyr.protocol.identity import Identity
-from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import checked_member
 from zephyr.protocol.model import (
     Address,
@@ -79,6 +77,7 @@ from zephyr.protocol.model import (
     WriteRequest,
 )
 from zephyr.protocol.operations import Broadcasts, Done, Relay, call_of
+from zephyr.runtime.cluster_keys import ClusterKeys, serves_version_1
 from zephyr.runtime.driver import Driver, now
 from zephyr.runtime.faults import end_at_once, on_loop_error
 from zephyr.runtime.memory_guard import MemoryGuard
@@ -87,10 +86,9 @@ from zephyr.system import signals
 from zephyr.system.addresses import announce, moved
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import PAUSE_MIN_S, Pauses
-from zephyr.system.tasks import in_thread, spawn
+from zephyr.system.tasks import spawn
 from zephyr.telemetry.log import configure_logging, log_file, log_metrics, output_queued
 from zephyr.telemetry.metrics import Metrics
-from zephyr.text.readers import FILE_BYTES_MAX, decode_text
 
 LAG_PERIOD_S = 0.1
 """Period of the measurements of the event loop's lag."""
@@ -117,7 +115,6 @@ class Runtime:
         self._pauses = Pauses()
         self._stop: asyncio.Future[Stop] | None = None
         self._is_draining = False
-        self._reload_wanted = asyncio.Event()
         self.etcd: EtcdClient | None = None
 
     async def run(self) -> int:
@@ -145,15 +142,15 @@ class Runtime:
             dispatch=self.driver.dispatch,
             pauses=self._pauses,
             cluster=lambda: self.node.swim.identity,
+            serves_version_1=lambda: serves_version_1(self.node),
         )
         self.peers = PeerTransport(settings, host, self._rng)
         await self.peers.bind()
         stack.push_async_callback(self.peers.close)
-        self.envelope = Envelope(
-            settings.cluster, settings.id, read_keyring(settings), os.urandom, self._packet_identity
-        )
+        envelope = Envelope(settings.cluster, settings.id, None, os.urandom, self._packet_identity)
+        self.keys = ClusterKeys(settings, envelope, self.peers)
         gossip_host = GossipHost(dispatch=self.driver.dispatch, epoch=lambda: self.node.member.epoch)
-        self.gossip = GossipTransport(settings, self.envelope, gossip_host)
+        self.gossip = GossipTransport(settings, envelope, gossip_host)
         await self.gossip.bind()
         stack.push_async_callback(self.gossip.close)
         self.metrics = Metrics()
@@ -165,7 +162,12 @@ class Runtime:
         bound = {"http": self.api.bound_address, "peer": self.peers.address, "gossip": self.gossip.address}
         announced = await announce(settings, bound)
         self.node = Node(settings, self._member(announced), self._rng, now())
-        self.metrics.sources += [self.peers.counters.metrics, self.gossip.counters.metrics, log_metrics]
+        self.metrics.sources += [
+            self.peers.counters.metrics,
+            self.gossip.counters.metrics,
+            self.keys.metrics,
+            log_metrics,
+        ]
         self.metrics.saturation |= {"peers": self.peers.queue_share, "bodies": self.api.bodies_share}
         if settings.etcd:
             keyspace = Keyspace(settings.cluster)
@@ -178,10 +180,12 @@ class Runtime:
         await self.peers.start()
         self.gossip.start()
         memory = MemoryGuard(settings, self.node.store)
-        for work in (memory.run(), self._measure_lag(), self._end_when_moved(announced), self._reload_keyring()):
+        for work in (memory.run(), self._measure_lag(), self._end_when_moved(announced), self.keys.watch()):
             stack.callback(spawn(self._loop, work, set()).cancel)
         stack.enter_context(signals.handled_by(lambda number: self._loop.call_soon_threadsafe(self._on_signal, number)))
         self.api.serve(self.node)
+        self.api.pages.keyring_status = self.keys.status
+        self.api.pages.use_peer_links(self.peers.send)
         log.info(
             "started", id=settings.id, version=__version__, http=self.node.member.http, peer=self.node.member.peer,
             etcd=",".join(settings.etcd) or "none",
@@ -215,7 +219,7 @@ class Runtime:
     def _on_signal(self, number: int) -> None:
         """Follow the table in `zephyr.system.signals`."""
         if number == signal.SIGHUP:
-            self._reload_wanted.set()
+            self.keys.reload()
             if self.etcd is not None:
                 self.etcd.reload_certificates()
         elif not self._is_draining:
@@ -230,17 +234,6 @@ class Runtime:
         self._loop.call_later(serve_s, self.api.stop_accepting)
         self._loop.call_later(self.settings.drain_timeout, self._end, Stop(0, "the drain time-out passed"))
         self.driver.dispatch(LeaveRequested(serve_s))
-
-    async def _reload_keyring(self) -> None:
-        """Read the keys again after each SIGHUP. If the file is unusable, the old keys remain in use."""
-        while await self._reload_wanted.wait():
-            self._reload_wanted.clear()
-            try:
-                keyring = self.envelope.keyring = await in_thread(lambda: read_keyring(self.settings))
-            except ConfigError as error:
-                log.error("keyring", detail=str(error))  # noqa: TRY400  # the message says it all
-            else:
-                log.info("keyring", keys=len(keyring.keys) if keyring else 0)
 
     # --- the backend of the API -----------------------------------------------------------------------
 
@@ -332,22 +325,6 @@ class Runtime:
                 self.driver.distrust_timer()
                 was_told = lag_s >= LAG_TOLD_S
                 self.driver.dispatch(LoopLagged(lag_s))
-
-
-def read_keyring(settings: Settings) -> Keyring | None:
-    """Read the file of `--gossip-keyring`. Raises ConfigError with a message of one line."""
-    if not settings.gossip_keyring:
-        return None
-    try:
-        with Path(settings.gossip_keyring).open("rb") as file:
-            text = decode_text(file.read(FILE_BYTES_MAX + 1), errors="replace")
-    except (OSError, ValueError) as error:
-        reason = error.strerror if isinstance(error, OSError) else error
-        raise ConfigError(f"--gossip-keyring: cannot read {settings.gossip_keyring}: {reason}") from None
-    try:
-        return Keyring.parse(text)
-    except ConfigError as error:
-        raise ConfigError(f"--gossip-keyring: {settings.gossip_keyring}: {error}") from None
 
 
 def run(settings: Settings, shared_http: Address = "") -> int:

@@ -203,6 +203,8 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Peer connections opened, accepted, rejected or dropped.", "event", series_max=4
         ),
         "zephyr_peer_bytes": _counter("Peer traffic in bytes.", "direction", series_max=2),
+        "zephyr_peer_plaintext_accepted": _gauge("1 while the peer port accepts connections without TLS."),
+        "zephyr_keyring_unusable": _gauge("1 while the keyring file is invalid, and the node keeps its earlier keys."),
         "zephyr_peer_wire_errors": _counter(
             "Peer connections dropped for protocol errors.", "cause", series_max=16
         ),

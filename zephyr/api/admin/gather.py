@@ -5,6 +5,8 @@ A browser can therefore show the whole cluster with requests to a single node.
 The node asks all members for `/debug/views` and `/info` at the same time. This module chooses the members to ask,
 limits the time and the size of their answers, and selects the parts to pass on.
 
+It uses the peer links, and HTTP only for members whose release cannot serve pages there.
+
 It does not trust the answers:
 
 - Addresses come only from the member list, and redirects are not followed.
@@ -28,9 +30,11 @@ import aiohttp
 from yarl import URL
 
 from zephyr.api.admin.health import doubts
+from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.http.openapi import CERTIFICATE, INFO, VIEWS
 from zephyr.config import format_address, parse_address
-from zephyr.protocol.model import Address, ClusterView, MemberView, NodeId
+from zephyr.protocol.model import Address, ClusterView, Member, MemberView, NodeId
+from zephyr.protocol.operations import PageText, Refusal
 from zephyr.system.clock import monotonic_s
 
 PEERS_MAX = 64
@@ -66,6 +70,7 @@ class Gatherer:
     """Asks the other members for one node. Call `close` at the end."""
 
     def __init__(self, node_id: NodeId) -> None:
+        self.links: PeerPages | None = None
         self._node_id = node_id
         self._session: aiohttp.ClientSession | None = None
         self._running: asyncio.Task[Gathered] | None = None
@@ -85,10 +90,12 @@ class Gatherer:
 
     async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Document | None:
         """Return the accuser's report on a member's death, or None if it is not available now."""
+        member = next((row.member for row in view.members if row.member.id == accuser), None)
+        if member is None:
+            return None
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
-                address = _http_of(view, accuser)
-                document = await self._get(address, f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
+                document = await self._get(member, f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
         except (_NoAnswerError, TimeoutError):
             return None
         # Only the report of the accuser itself has a cause.
@@ -108,7 +115,7 @@ class Gatherer:
         asked, left_out = _chosen(view, self._node_id)
         mine = {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
         try:
-            said = await asyncio.gather(*(self._ask(row.member.id, row.member.http) for row in asked))
+            said = await asyncio.gather(*(self._ask(row.member) for row in asked))
             # Each part became JSON when it arrived. With many members, all at once would block the loop.
             said = sorted([(mine, json.dumps(mine)), *said], key=lambda entry: entry[0]["id"])
             now_unix_ms, took_ms = mine["views"]["now_unix_ms"], _ms_since(began_s)
@@ -118,17 +125,17 @@ class Gatherer:
         finally:
             self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * len(asked))
 
-    async def _ask(self, node_id: NodeId, address: Address) -> tuple[Document, str]:
+    async def _ask(self, member: Member) -> tuple[Document, str]:
         """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
         began_s = monotonic_s()
-        said = _silence(node_id, address)
+        said = _silence(member.id, member.http)
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
-                views = await self._get(address, "/debug/views", VIEWS)
-                if views["node"] != node_id:
+                views = await self._get(member, "/debug/views", VIEWS)
+                if views["node"] != member.id:
                     raise _NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
                 said |= {"answered": True, "views": views}
-                said["info"] = await self._get(address, "/info", INFO)
+                said["info"] = await self._get(member, "/info", INFO)
         except (TimeoutError, _NoAnswerError) as error:
             if not said["answered"]:
                 said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
@@ -139,8 +146,21 @@ class Gatherer:
             views["members"] = [row for row in views["members"] if row["id"] in doubted]
         return said, text
 
-    async def _get(self, address: Address, path: str, schema: Document) -> Document:
+    async def _get(self, member: Member, path: str, schema: Document) -> Document:
         """Return the parts of a page that match this schema. Raises `_NoAnswerError` or TimeoutError."""
+        if self.links is not None and self.links.reaches(member):
+            body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
+        else:
+            body = await self._get_by_http(member.http, path)
+        try:
+            document = json.loads(body)
+        except (ValueError, RecursionError):
+            document = None
+        if not isinstance(document, dict):
+            raise _NoAnswerError("its answer cannot be read")
+        return _taken(document, schema)  # type: ignore[no-any-return]  # an object's schema gives an object
+
+    async def _get_by_http(self, address: Address, path: str) -> bytes:
         try:
             host, port = parse_address(address)
             url = URL(f"http://{format_address(host, port)}{path}", encoded=True)
@@ -157,13 +177,7 @@ class Gatherer:
                         raise _NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
         except aiohttp.ClientError as error:
             raise _NoAnswerError(_told(error)) from None
-        try:
-            document = json.loads(body)
-        except (ValueError, RecursionError):
-            document = None
-        if not isinstance(document, dict):
-            raise _NoAnswerError("its answer cannot be read")
-        return _taken(document, schema)  # type: ignore[no-any-return]  # an object's schema gives an object
+        return bytes(body)
 
     def _opened(self) -> aiohttp.ClientSession:
         """Return the session. It is created at the first use, inside the running loop."""
@@ -180,6 +194,14 @@ class Gatherer:
 
 class _NoAnswerError(Exception):
     """A member gave no usable answer. The text is the reason in a few words."""
+
+
+def _body_of(page: PageText | Refusal) -> bytes:
+    if isinstance(page, Refusal):
+        raise _NoAnswerError((page.detail(str) or "its answer cannot be read")[:TEXT_CHARACTERS_MAX])
+    if len(page.json) > ANSWER_BYTES_MAX:
+        raise _NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
+    return page.json
 
 
 def _chosen(view: ClusterView, node_id: NodeId) -> tuple[list[MemberView], list[NodeId]]:

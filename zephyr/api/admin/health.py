@@ -32,7 +32,7 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "node": node_id,
         "healthy": not problems,
         "problems": problems,
-        "notices": list(_notices(own)),
+        "notices": [*_notices(own), *_of_keyrings(answered)],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
         "copies_missing": sum(copying.values()),
         "copying": copying,
@@ -58,6 +58,25 @@ def _notices(own: Said) -> Iterable[str]:
     upgrade = own["views"]["upgrade"]
     if upgrade["state"] not in ("finished", None) and own["views"]["ring"]["owners"]:
         yield upgrade["summary"]
+
+
+def _of_keyrings(answered: Iterable[Said]) -> Iterable[str]:
+    """Yield what is left to do when locking the cluster or rotating a key. Without any keyring, that is nothing."""
+    by_keys: dict[str, list[NodeId]] = {}
+    by_reason: dict[str, list[NodeId]] = {}
+    for node in answered:
+        keyring = _info(node).get("keyring", {})
+        if keyring.get("plaintext") is None:  # An older release.
+            continue
+        by_keys.setdefault(" ".join(keyring["fingerprints"]), []).append(node["id"])
+        by_reason.setdefault(keyring["plaintext"], []).append(node["id"])
+        if keyring["problem"]:
+            yield f"{node['id']} keeps its earlier keys: {keyring['problem']}"
+    if len(by_keys) > 1:
+        yield "the keyrings differ: " + "; ".join(f"[{keys}] on {', '.join(ids)}" for keys, ids in by_keys.items())
+    for reason, ids in by_reason.items():
+        if reason and any(by_keys):
+            yield f"plaintext is still accepted from peers on {', '.join(ids)}: {reason}"
 
 
 def _info(node: Said) -> dict[str, Any]:

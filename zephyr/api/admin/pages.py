@@ -22,6 +22,7 @@ from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
+from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.backend import Backend
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
@@ -35,7 +36,7 @@ from zephyr.api.limits import checked_key
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
-from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, UpgradeRequested
+from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, SendPeer, UpgradeRequested
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
@@ -71,6 +72,7 @@ class Pages:
     node: Node | None = None
     """None while the node is starting."""
     is_draining: bool = False
+    keyring_status: Callable[[], dict[str, object]] = lambda: {"fingerprints": [], "plaintext": "", "problem": ""}
     streams: dict[Page, asyncio.Event] = field(default_factory=dict)
     """The endless answers in progress. Each has an event that wakes it."""
 
@@ -220,8 +222,23 @@ class Pages:
             return self._json(told)
         return await self._certificate(request)
 
+    def use_peer_links(self, send: Callable[[SendPeer], None]) -> None:
+        """Exchange status pages with other members over the peer links."""
+        self.gatherer.links = PeerPages(self.served_node(), send, self._page_for_peer)
+
+    def _page_for_peer(self, path: str) -> dict[str, Any] | None:
+        match path.split("/"):
+            case ["", "info"]:
+                return self._own_info()
+            case ["", "debug", "views"]:
+                return self._own_views()
+            case ["", "debug", "certificate", node_id] if held := self.served_node().death_certificate(node_id):
+                return debug.certificate_page(held)
+        return None
+
     def _own_info(self) -> dict[str, Any]:
-        return debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+        page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+        return {**page, "keyring": self.keyring_status()}
 
     def _own_views(self) -> dict[str, Any]:
         return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())

@@ -448,6 +448,7 @@ INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
+    keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
 )  # fmt: skip
 """The part of `/info` that other nodes pass on."""
 CERTIFICATE = _object(
