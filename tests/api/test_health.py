@@ -132,3 +132,16 @@ def test_a_ring_record_of_a_newer_release_is_a_problem():
     own, reason = said("n1"), str(NewerRecordError(0, "cluster version 3"))
     own["views"]["etcd"]["reason"] = reason
     assert health_page("n1", [own], [])["problems"] == [f"n1: {reason}"]
+
+
+def test_an_unfinished_change_of_the_keyring_is_a_notice_and_an_open_cluster_has_none():
+    locked, unlocked = {"fingerprints": ["aa"], "plaintext": ""}, {"plaintext": "no keyring"}
+    nodes = [said("n1", keyring=locked | {"problem": "broken"}), said("n2", keyring=unlocked), said("n3")]
+    found = health_page("n1", nodes, [])
+    assert found["healthy"]
+    assert found["notices"][-3:] == [
+        "n1 keeps its earlier keys: broken",
+        "the keyrings differ: [aa] on n1; [] on n2",
+        "plaintext is still accepted from peers on n2: no keyring",
+    ]
+    assert page(keyring=unlocked)["notices"] == page(keyring=locked)["notices"] == page()["notices"]
