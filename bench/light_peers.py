@@ -24,7 +24,7 @@ from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.swim import Swim
 from zephyr.gossip.transport import GossipTransport
-from zephyr.peer.connection import PeerHost
+from zephyr.peer.host import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import (
     Effect,

@@ -18,7 +18,7 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 from zephyr.config import Settings
 from zephyr.gossip.endpoint import GossipCounters
 from zephyr.node import Node
-from zephyr.peer.connection import PeerCounters
+from zephyr.peer.host import PeerCounters
 from zephyr.protocol.events import Started, TimerFired
 from zephyr.protocol.model import Authority, Instant, Member, WriteRequest
 from zephyr.ring.ring import build_ring

@@ -12,7 +12,7 @@ from zephyr.gossip.codec import encode_message
 from zephyr.gossip.endpoint import GossipHost
 from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.transport import GossipTransport
-from zephyr.peer.connection import PeerHost
+from zephyr.peer.host import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import OpenStream, SendDatagram
 from zephyr.protocol.gossip import Ping

@@ -183,7 +183,7 @@ def test_an_ack_carries_the_ring_of_its_sender():
     address, ping = one.ping()
     one.hear("a", Ack(ping.sequence, b"ring" * 4 + b"\1", 0))
     record = one.swim.table.members["a"]
-    assert (record.ring_version, record.is_copying) == (b"ring" * 4, True)
+    assert record.payload == b"ring" * 4 + b"\1"
     assert address == "a:2"
 
 

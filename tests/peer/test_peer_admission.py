@@ -155,7 +155,7 @@ async def test_plaintext_is_served_and_dialled_only_as_long_as_the_cluster_has_v
 
 
 async def test_stalled_handshakes_are_bounded_in_number_and_lock_no_member_out(world, monkeypatch):
-    monkeypatch.setattr("zephyr.peer.connection.UNGREETED_MAX", 3)
+    monkeypatch.setattr("zephyr.peer.served.UNGREETED_MAX", 3)
     one, two = await nodes(world, LOCKED, LOCKED)
     stalled = [await world.raw(two) for _ in range(10)]
     stalled[-1].writer.write(b"\x16\x03\x01\x02\x00")

@@ -101,7 +101,7 @@ async def test_a_caller_that_does_not_read_its_answers_is_not_read_from(world):
 
 async def test_requests_that_waited_too_long_behind_unread_answers_are_dropped(world, monkeypatch):
     now_s = monotonic_s()
-    monkeypatch.setattr("zephyr.peer.connection.monotonic_s", lambda: now_s)
+    monkeypatch.setattr("zephyr.peer.served.monotonic_s", lambda: now_s)
     n1 = await world.node("n1")
     n1.records[b"big"] = bytes(VALUE_MAX)
     raw = await world.raw(n1, receive_buffer=1 << 14)
@@ -146,7 +146,7 @@ async def test_a_request_that_was_queued_before_its_sender_was_paused_is_not_sen
 
 
 async def test_many_requests_of_one_caller_are_served_in_slices(world, monkeypatch):
-    monkeypatch.setattr("zephyr.peer.connection.SERVED_SLICE", 10)
+    monkeypatch.setattr("zephyr.peer.served.SERVED_SLICE", 10)
     n1, n2, n3 = [await world.node(node_id) for node_id in ("n1", "n2", "n3")]
     await n1.join(n2)
     await n3.join(n2)
@@ -193,7 +193,7 @@ async def test_an_answer_longer_than_the_caller_reads_becomes_too_large(world):
 
 
 async def test_served_connections_are_bounded(world, monkeypatch):
-    monkeypatch.setattr("zephyr.peer.connection.SERVED_CONNECTIONS_MAX", 2)
+    monkeypatch.setattr("zephyr.peer.served.SERVED_CONNECTIONS_MAX", 2)
     n1 = await world.node("n1")
     first, _second, third = [await world.raw(n1) for _ in range(3)]
     assert await third.rest() == [Goodbye("2 connections are open here, no more")]

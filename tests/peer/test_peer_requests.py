@@ -6,8 +6,9 @@ from msgspec.structs import replace as changed
 from transports import VALUE_MAX, VERSION, polled
 from waiting import WAIT_MAX_S
 
-from zephyr.peer.connection import Connection, ServedConnection
+from zephyr.peer.connection import Connection
 from zephyr.peer.link import _LinkConnection
+from zephyr.peer.served import ServedConnection
 from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Operation, Status
 from zephyr.system.clock import monotonic_s
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace as changed
 from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings, parse_address
-from zephyr.peer.connection import PeerHost
+from zephyr.peer.host import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer

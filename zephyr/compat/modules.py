@@ -79,6 +79,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "model": ("protocol.model",),
     "node": ("node.node",),
     "pauses": ("system.pauses",),
+    "peer.connection": ("peer.host", "peer.served"),
     "peer.wire": ("protocol.peer",),
     "process": ("local.process",),
     "readers": ("text.readers",),

@@ -333,11 +333,6 @@ class Swim:
         return self._neighbors.joined
 
     @property
-    def ring_report_count(self) -> int:
-        """See `payload_count`."""
-        return self.table.payload_count
-
-    @property
     def size(self) -> int:
         """Number of members that are alive or suspected, this node included."""
         return self.table.size
@@ -502,22 +497,3 @@ class Swim:
 
     def _merge(self, packet: Packet | None, now: Instant) -> None:
         self._push_pull.merge(packet, now)
-
-    # Until membership sets `ack_payload` itself.
-    @property
-    def ring_version(self) -> bytes:
-        """The ring in the payload."""
-        return self.ack_payload[:16]
-
-    @ring_version.setter
-    def ring_version(self, version: bytes) -> None:
-        self.ack_payload = version + bytes([self.is_copying])
-
-    @property
-    def is_copying(self) -> bool:
-        """The flag in the payload."""
-        return self.ack_payload[16:17] == b"\x01"
-
-    @is_copying.setter
-    def is_copying(self, is_copying: bool) -> None:
-        self.ack_payload = self.ring_version and self.ring_version + bytes([is_copying])

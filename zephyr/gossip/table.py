@@ -64,21 +64,6 @@ class MemberStatus(NamedTuple):
         """Whether its process is known to have exited. A member that is merely silent may still serve others."""
         return self.state == "left" or (self.state == "dead" and self.is_exit_seen)
 
-    @property
-    def ring_version(self) -> bytes:
-        """Version of the ring that the member reported last."""
-        return self.payload[:16]
-
-    @property
-    def ring_version_s(self) -> float:
-        """See `payload_s`."""
-        return self.payload_s
-
-    @property
-    def is_copying(self) -> bool:
-        """Whether the member still had data to copy."""
-        return self.payload[16:17] == b"\x01"
-
 
 class Record:
     """This node's knowledge of one other member."""
@@ -166,21 +151,6 @@ class Record:
             return False
         self.member, self.alive_message = replace(self.member, extensions=source.extensions), None
         return True
-
-    @property
-    def ring_version(self) -> bytes:
-        """Version of the ring that the member reported last."""
-        return self.payload[:16]
-
-    @property
-    def ring_version_s(self) -> float:
-        """See `payload_s`."""
-        return self.payload_s
-
-    @property
-    def is_copying(self) -> bool:
-        """Whether the member still had data to copy."""
-        return self.payload[16:17] == b"\x01"
 
     def clear_exit(self) -> None:
         """Drop all exit evidence, because the process has shown that it runs."""

@@ -30,14 +30,10 @@ from typing import Any
 from msgspec.structs import replace
 
 from zephyr.config import Settings, format_address
-from zephyr.peer.connection import (
-    SERVED_CONNECTIONS_MAX,
-    Connection,
-    PeerHost,
-    ServedConnection,
-    Shared,
-)
+from zephyr.peer.connection import Connection, Shared
+from zephyr.peer.host import PeerHost
 from zephyr.peer.link import Link
+from zephyr.peer.served import SERVED_CONNECTIONS_MAX, ServedConnection
 from zephyr.protocol.calls import Later
 from zephyr.protocol.events import SendPeer
 from zephyr.protocol.keyring import Keyring

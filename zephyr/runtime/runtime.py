@@ -33,7 +33,8 @@ from zephyr.gossip.envelope import Envelope
 from zephyr.gossip.transport import GossipTransport
 from zephyr.membership.proposals import JOIN_WAIT_MAX_S
 from zephyr.node import Node
-from zephyr.peer.connection import HELLO_TIMEOUT_S, PeerHost
+from zephyr.peer.connection import HELLO_TIMEOUT_S
+from zephyr.peer.host import PeerHost
 from zephyr.peer.link import CONNECT_TIMEOUT_S
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.events import (
