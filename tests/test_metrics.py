@@ -346,7 +346,7 @@ def test_promtool_has_no_objection_to_a_name_or_a_type():
 
 def test_two_registries_do_not_know_each_other():
     one, other = Metrics(), Metrics()
-    one.requests.batch_hits = 5
+    one.requests.hits = 5
     assert samples(other)["zephyr_hits_total"] == 0
 
 

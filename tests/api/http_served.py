@@ -12,7 +12,7 @@ import json
 import random
 import socket
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -20,8 +20,10 @@ import pytest
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
+from zephyr.protocol.model import AnyRequest, ExplainRequest
+from zephyr.api.admission import Admission
+from zephyr.api.connection import Step
 from zephyr.api.http.conditions import is_met
-from zephyr.api.http.connection import Step
 from zephyr.api.http.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
@@ -56,7 +58,7 @@ from zephyr.telemetry.metrics import Metrics
 
 DEADLINE_S = WAIT_MAX_S
 """Limit for every wait of these tests, far above the usual time."""
-PATIENT = HttpLimits(header_s=NEVER_S, body_progress_s=NEVER_S, stall_s=NEVER_S, linger_s=NEVER_S)
+PATIENT = HttpLimits(header_s=NEVER_S, body_progress_s=NEVER_S, stall_s=NEVER_S, hoard_s=NEVER_S, linger_s=NEVER_S)
 """No timer closes a connection while a test waits for something else to close it."""
 QUICK = HttpLimits(
     header_s=0.3, body_progress_s=0.3, body_s=0.9, idle_s=0.5, stall_s=0.5, answer_s=2.0, linger_s=0.5, close_s=0.3
@@ -93,8 +95,7 @@ class FakeNode:
     def __init__(self) -> None:
         self.records: dict[bytes, bytes] = {}
         self.asked: list[Request] = []
-        self.waves: list[list[Request]] = []
-        """Requests that arrived together, as in a batch."""
+        self.waiting: list[asyncio.Task] = []
         self.scanned: list[ScanRequest] = []
         self.flushed: list[FlushRequest] = []
         self.dispatched: list[EvictionRequested] = []
@@ -103,17 +104,24 @@ class FakeNode:
         self.gate: asyncio.Event | None = None
         """Closed: requests wait for it."""
 
-    def submit(self, request: Request, now: Instant) -> Outcome | Awaitable[Outcome]:
-        del now
-        self.asked.append(request)
-        if self.failing is not None:
-            raise self.failing
-        return self.decide(request) if self.gate is None else self.decide_later(request, self.gate)
-
-    def submit_all(self, requests: Sequence[ReadRequest | WriteRequest]) -> list[Outcome] | Awaitable[list[Outcome]]:
-        self.waves.append(list(requests))
-        outcomes = [self.submit(request, now()) for request in requests]
-        return outcomes if self.gate is None else asyncio.gather(*outcomes)
+    def submit(self, request: AnyRequest, _now: Instant, done: Callable[[int, Any], None]) -> Outcome | int:
+        if isinstance(request, FlushRequest):
+            return self.flush(request)
+        if isinstance(request, ScanRequest):
+            work = self.scan(request)
+        elif isinstance(request, ExplainRequest):
+            work = self.explain(request.key)
+        else:
+            self.asked.append(request)
+            if self.failing is not None:
+                raise self.failing
+            if self.gate is None:
+                return self.decide(request)
+            work = self.decide_later(request, self.gate)
+        request_id, task = len(self.waiting), asyncio.ensure_future(work)
+        task.add_done_callback(lambda _: task.cancelled() or done(request_id, task.result()))
+        self.waiting.append(task)
+        return request_id
 
     async def decide_later(self, request: Request, gate: asyncio.Event) -> Outcome:
         await gate.wait()
@@ -271,6 +279,10 @@ class Served:
     def address(self) -> tuple[str, int]:
         return parse_address(self.api.bound_address)
 
+    @property
+    def admission(self) -> Admission:
+        return self.api.commands.admission
+
     async def connect(self, receive_buffer_bytes: int = 0) -> Client:
         sock = socket.socket()
         if receive_buffer_bytes:
@@ -290,16 +302,16 @@ class Served:
         return self.is_any_in("body", "rest")
 
     def is_reading_headers(self) -> bool:
-        return any(connection._parser.is_in_headers for connection in self.api.connections.open)
+        return any(connection._parser.is_in_headers for connection in self.api.listener.open)
 
     def is_reading_paused(self) -> bool:
-        return any(not connection.transport.is_reading() for connection in self.api.connections.open)
+        return any(not connection.transport.is_reading() for connection in self.api.listener.open)
 
     def is_any_in(self, *steps: Step) -> bool:
-        return any(connection.step in steps for connection in self.api.connections.open)
+        return any(connection.step in steps for connection in self.api.listener.open)
 
     def is_every_connection_gone(self) -> bool:
-        return not (self.api.connections.open or self.api.connections.closing)
+        return not (self.api.listener.open or self.api.listener.closing)
 
     def open(self) -> int:
         assert self.metrics.connections is not None

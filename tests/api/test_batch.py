@@ -13,9 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from zephyr.api import batch as order
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
-from zephyr.api.http.batch import Batch
+from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses, entity_tag
 from zephyr.api.http.targets import Target, key_text
@@ -44,13 +45,13 @@ def delete(key: str) -> dict[str, Any]:
     return {"op": "delete", "key": key}
 
 
-def read(body: Any, query: bytes = b"", contract: Requests = REQUESTS) -> Batch:
-    operations = Batch(contract, Target(b"/batch", query), TIMEOUT_S)
+def read(body: Any, query: bytes = b"", contract: Requests = REQUESTS) -> JsonBatch:
+    operations = JsonBatch(contract, Target(b"/batch", query), TIMEOUT_S)
     operations.read(body if isinstance(body, bytes) else json.dumps(body).encode())
     return operations
 
 
-def rows_of(operations: Batch) -> list[dict[str, Any]]:
+def rows_of(operations: JsonBatch) -> list[dict[str, Any]]:
     response = operations.response(RESPONSES)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
@@ -61,6 +62,11 @@ def rows_of(operations: Batch) -> list[dict[str, Any]]:
     return rows
 
 
+def take(operations: JsonBatch, outcomes: Sequence[Outcome]) -> None:
+    for index, outcome in reversed(list(enumerate(outcomes))):
+        operations.batch.take(index, outcome)
+
+
 class Store:
     """Carries operations out, in the order in which they come."""
 
@@ -69,11 +75,12 @@ class Store:
         self.clock = HybridLogicalClock("n1")
         self.waves: list[list[bytes]] = []
 
-    def carry_out(self, operations: Batch) -> list[dict[str, Any]]:
-        while requests := operations.due(0):
-            assert len({request.key for request in requests}) == len(requests) <= batch.AT_ONCE_MAX
+    def carry_out(self, operations: JsonBatch) -> list[dict[str, Any]]:
+        while not operations.batch.is_complete:
+            requests = operations.batch.due(0)
+            assert len({request.key for request in requests}) == len(requests) <= order.AT_ONCE_MAX
             self.waves.append([request.key for request in requests])
-            operations.take([self.outcome(request) for request in requests])
+            take(operations, [self.outcome(request) for request in requests])
         return rows_of(operations)
 
     def outcome(self, request: ReadRequest | WriteRequest) -> Outcome:
@@ -101,7 +108,7 @@ def test_operations_become_requests():
         put("d", ttl=30),
         delete("%00"),
     ]
-    assert read(body, b"r=1&w=all&sloppy=true").due(0) == [
+    assert read(body, b"r=1&w=all&sloppy=true").batch.due(0) == [
         ReadRequest(b"a/b", "1"),
         WriteRequest("é+".encode(), b"\x00\xff", b"text/plain", 1500, "all", is_sloppy=True),
         WriteRequest(b"c", b"", b"", 604_800_000, "all", is_sloppy=True),
@@ -227,7 +234,7 @@ def test_reading_a_batch_takes_memory_in_proportion_to_its_size(start, repeated,
     tracemalloc.start()
     try:
         with contextlib.suppress(RefusedError):
-            assert read(body).due(0) == []
+            assert read(body).batch.due(0) == []
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -240,7 +247,7 @@ def test_a_long_batch_of_strings_is_read():
     body = b"[" + b",".join(b'{"op": "put", "key": "%d", "value": "%b"}' % (n, b"QUFB" * 1500) for n in range(999))
     operations = read(body + b', "' + strings.encode() + b'"]', contract=large)
     assert len(body) > 6_000_000
-    assert [len(request.value or b"") for request in operations.due(0)] == [4500] * batch.AT_ONCE_MAX
+    assert [len(request.value or b"") for request in operations.batch.due(0)] == [4500] * order.AT_ONCE_MAX
 
 
 def test_a_batch_has_its_bounds():
@@ -260,7 +267,7 @@ def test_a_batch_has_its_bounds():
 )
 def test_a_query_that_cannot_be_obeyed_is_refused(query):
     with pytest.raises(RefusedError) as refused:
-        Batch(REQUESTS, Target(b"/batch", query), TIMEOUT_S)
+        JsonBatch(REQUESTS, Target(b"/batch", query), TIMEOUT_S)
     assert refused.value.problem.status == 400
 
 
@@ -313,16 +320,16 @@ def test_a_batch_answers_what_its_operations_would_one_by_one(items):
     [(b"", 0, None), (b"", 58.0, None), (b"", 59.0, 1.0), (b"timeout=5", 0, 5.0), (b"timeout=5", 4.5, 0.5)],
 )
 def test_an_operation_has_the_clusters_deadline_or_what_is_left_of_the_batchs(query, elapsed_s, timeout_s):
-    (request,) = read([get("a")], query).due(elapsed_s)
+    (request,) = read([get("a")], query).batch.due(elapsed_s)
     assert request.timeout_s == timeout_s
 
 
 def test_an_operation_that_has_not_begun_at_the_deadline_is_not_applied():
     operations = read([put("a"), get("a"), delete("a"), get("b")], b"timeout=1")
-    first = operations.due(0)
+    first = operations.batch.due(0)
     assert [request.key for request in first] == [b"a", b"b"]
-    operations.take([Outcome(version=bytes(16)), Outcome()])
-    assert operations.due(1.0) == []
+    take(operations, [Outcome(version=bytes(16)), Outcome()])
+    assert operations.batch.due(1.0) == []
     rows = rows_of(operations)
     assert [row["status"] for row in rows] == [201, 503, 503, 404]
     assert (rows[1]["type"], rows[1]["retryable"]) == ("urn:zephyr:problem:unavailable", True)
@@ -333,9 +340,9 @@ def test_an_operation_that_has_not_begun_at_the_deadline_is_not_applied():
 
 def answered(items: Sequence[Any], *outcomes: Outcome) -> list[dict[str, Any]]:
     operations = read(list(items))
-    assert len(operations.due(0)) == len(outcomes)
-    operations.take(outcomes)
-    assert operations.due(0) == []
+    assert len(operations.batch.due(0)) == len(outcomes)
+    take(operations, outcomes)
+    assert operations.batch.due(0) == []
     return rows_of(operations)
 
 
@@ -374,22 +381,21 @@ def test_the_key_of_a_malformed_operation_is_shown_where_it_has_one():
     assert [row["key"] for row in rows_of(read(items))] == ["a%", "1", None, None, None]
 
 
-def test_hits_and_misses_are_those_of_the_gets():
-    operations = read([get("a"), put("a"), get("a"), delete("a"), get("a"), get("b")])
-    Store().carry_out(operations)
-    assert (operations.hits, operations.misses) == (1, 3)
+def test_a_wave_ends_when_its_values_fill_the_room():
+    assert len(read([put(key, bytes(1000)) for key in "abcde"]).batch.due(0, room_bytes=2500)) == 3
+    assert len(read([get(key) for key in "abcde"]).batch.due(0, room_bytes=2500, read_bytes=5000)) == 1
 
 
 def test_values_that_do_not_fit_into_one_answer_are_to_be_read_by_themselves(monkeypatch):
-    monkeypatch.setattr(batch, "VALUES_BYTES_MAX", 2500)
-    monkeypatch.setattr(batch, "AT_ONCE_MAX", 4)
+    monkeypatch.setattr(order, "VALUES_BYTES_MAX", 2500)
+    monkeypatch.setattr(order, "AT_ONCE_MAX", 4)
     store = Store()
     store.carry_out(read([put(str(number), b"x" * 1000) for number in range(8)]))
     store.waves.clear()
     rows = store.carry_out(read([*[get(str(number)) for number in range(8)], put("8"), delete("0")]))
     assert [row["status"] for row in rows] == [200, 200, 413, 413, 413, 413, 413, 413, 201, 204]
     assert rows[2]["type"] == rows[7]["type"] == "urn:zephyr:problem:answer-too-large"
-    assert store.waves == [[b"0", b"1", b"2", b"3"], [b"0", b"8"]], "a read whose value does not fit is not sent"
+    assert store.waves == [[b"0", b"1", b"2", b"3"], [b"0"], [b"8"]], "a read whose value does not fit is not sent"
 
 
 def test_the_escapes_of_a_text_count_towards_the_size_of_an_answer(monkeypatch):

@@ -7,10 +7,13 @@ from email.utils import format_datetime
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
+from http_served import FakeNode, now
 from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.api import errors
+from zephyr.api.admission import Caller
+from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.headers import parse_conditions, parse_content_type
@@ -24,6 +27,8 @@ from zephyr.config import Settings
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.system.pauses import Pauses
+from zephyr.telemetry.metrics import Metrics
 
 REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
 RESPONSES = Responses(Settings(id="n1"))
@@ -638,8 +643,9 @@ def test_an_increment_is_answered_with_the_new_number():
 def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, value_bytes, timeout_s):
     answers = Requests(Settings(id="n1", request_timeout=2.0))
     write = answers.write_request("PUT", Target(b"/kv/a", query))
-    answers.take_value(write, bytes(value_bytes))
-    assert len(write.value) == value_bytes
+    write.value = bytes(value_bytes)
+    commands = Commands(Settings(id="n1", value_max=64 << 20), FakeNode(), now, Metrics(), Pauses())
+    commands.submit(Caller(commands.admission.heavy), write, now(), print)
     assert write.timeout_s == timeout_s
 
 

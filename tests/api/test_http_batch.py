@@ -38,7 +38,7 @@ async def test_a_batch_is_answered_row_by_row():
         ]  # fmt: skip
         read = await client.ask("GET", "/kv/a%2F")
         assert read.headers["etag"] == rows[0]["etag"] == rows[1]["etag"]
-        assert [len(wave) for wave in served.node.waves] == [2, 1]
+        assert [request.key for request in served.node.asked] == [b"a/", b"b", b"a/", b"a/"]
         assert (served.metrics.requests.hits, served.metrics.requests.misses) == (2, 1)
         client.send(b"POST /batch HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n2\r\n[]\r\n0\r\n\r\n")
         answer = await client.answer()
@@ -92,7 +92,7 @@ async def test_a_batch_of_the_largest_size_is_taken():
         client = await served.connect()
         answer = await client.ask("POST", "/batch", body)
         assert [row["status"] for row in json.loads(answer.body)] == [201] * 6
-        assert served.api.connections.bodies_bytes == 0
+        assert served.admission.bodies.used_bytes == 0
         assert (await client.ask("POST", "/batch", body + b" ")).status == 413
 
 

@@ -188,7 +188,7 @@ async def test_a_body_in_a_transfer_coding_that_is_not_undone_is_refused():
 
 @on_both_loops
 async def test_clients_that_vanish_within_their_bodies_leave_no_memory_behind():
-    async with serving(HttpLimits()) as served:
+    async with serving(HttpLimits(), memory=1 << 30) as served:
         gc.collect()
         gc.disable()  # It would run at unknown times, and hardly ever in a large heap.
         tracemalloc.start()

@@ -19,7 +19,8 @@ from http_served import DEADLINE_S, QUICK, FakeNode, Served, now, on_both_loops,
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S
 
-from zephyr.api.http.server import CONTINUE, HttpApi, HttpLimits
+from zephyr.api.http.connection import CONTINUE
+from zephyr.api.http.server import HttpApi, HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.model import Failure, Instant, Outcome
@@ -107,12 +108,11 @@ async def test_malformed_http_is_answered_with_400_and_the_connection_is_closed(
 async def test_an_offer_to_change_the_protocol_is_declined_and_the_connection_goes_on():
     offer = {"Connection": "Upgrade, HTTP2-Settings", "Upgrade": "h2c", "HTTP2_Settings": "AAEAAEAAAAIAAAAB"}
     async with serving() as served:
-        for _ in ("parsed", "plain"):  # A header block is remembered from its first request on.
-            client = await served.connect()
-            for body in (b"value", b"x" * 100_000, b""):
-                assert (await client.ask("PUT", "/kv/a", body, **offer)).status in {201, 204}
-                answer = await client.ask("GET", "/kv/a", **offer)
-                assert (answer.status, answer.body, answer.closes) == (200, body, False)
+        client = await served.connect()
+        for body in (b"value", b"x" * 100_000, b""):
+            assert (await client.ask("PUT", "/kv/a", body, **offer)).status in {201, 204}
+            answer = await client.ask("GET", "/kv/a", **offer)
+            assert (answer.status, answer.body, answer.closes) == (200, body, False)
         head = b"PUT /kv/a HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: h2c\r\n"
         head += b"Transfer-Encoding: chunked\r\n\r\n"
         client.send(head + b"3\r\nab")
@@ -326,26 +326,6 @@ async def test_a_body_that_drips_is_cut_by_the_limit_of_the_whole():
 
 
 @on_both_loops
-async def test_unfinished_bodies_share_one_bound_and_release_it():
-    async with serving(HttpLimits(bodies_bytes_max=3000)) as served:
-        slow = [await served.connect() for _ in range(2)]
-        for client in slow:
-            client.send(b"PUT /kv/slow HTTP/1.1\r\nHost: h\r\nContent-Length: 2000\r\n\r\n" + bytes(1400))
-        await until(lambda: served.api.connections.bodies_bytes == 2800, "both are being received")
-        other = await served.connect()
-        other.send(b"PUT /kv/b HTTP/1.1\r\nHost: h\r\nContent-Length: 1000\r\n\r\n" + bytes(500))
-        refused = await other.answer("PUT")
-        assert (refused.status, refused.problem, refused.headers["retry-after"]) == (429, "too-many-bodies", "1")
-        slow[1].close()
-        await until(lambda: served.api.connections.bodies_bytes == 1400, "the closed request holds no memory any more")
-        slow[0].send(bytes(600))
-        assert (await slow[0].answer("PUT")).status == 201
-        await until(lambda: served.api.connections.bodies_bytes == 0, "everything is released")
-        again = await served.connect()
-        assert (await again.ask("PUT", "/kv/b", bytes(1000))).status == 201
-
-
-@on_both_loops
 async def test_a_refused_body_whose_small_rest_never_comes_is_let_go():
     async with serving(QUICK) as served:
         client = await served.connect()
@@ -404,7 +384,7 @@ async def test_clients_that_vanish_within_their_answers_leave_no_memory_behind()
             for client in clients:
                 client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
             await until(lambda: len(served.node.asked) == 4, "all have asked")
-            await until(lambda: tracemalloc.get_traced_memory()[0] > before_bytes + (30 << 20), "the answers wait")
+            await until(lambda: tracemalloc.get_traced_memory()[0] > before_bytes + (8 << 20), "an answer waits")
             for client in clients:
                 client.writer.transport.abort()
             await until(lambda: served.open() == 0, "they are gone")
@@ -570,6 +550,7 @@ def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
             # A connection that its client gave up may be accepted late.
             await until(served.is_every_connection_gone, "every handler has ended")
             assert await (await served.connect()).is_usable()
+            assert served.admission.bodies.held == served.admission.responses.held == {}
 
     with structlog.testing.capture_logs() as logs, asyncio.Runner(loop_factory=loop_factory) as runner:
         runner.run(run())
@@ -718,17 +699,16 @@ async def test_a_stream_of_a_client_that_is_gone_does_not_begin():
 @on_both_loops
 async def test_the_idle_timeout_also_holds_after_a_first_request_that_was_answered_at_once():
     async with serving(HttpLimits(idle_s=0.2, header_s=NEVER_S)) as served:
-        for _ in range(2):  # The header block is remembered from its first request on.
-            client = await served.connect()
-            assert (await client.ask("GET", "/kv/a")).status == 404
-            assert await client.ended() == b""
+        client = await served.connect()
+        assert (await client.ask("GET", "/kv/a")).status == 404
+        assert await client.ended() == b""
 
 
 @on_both_loops
 async def test_an_unread_100_continue_holds_up_the_next_request_like_any_unread_answer():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(
-            "zephyr.api.http.server.CONTINUE", CONTINUE * 400_000
+            "zephyr.api.http.connection.CONTINUE", CONTINUE * 400_000
         )  # The real one only waits if buffers are full.
         async with serving() as served:
             client = await served.connect(receive_buffer_bytes=4096)

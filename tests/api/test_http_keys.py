@@ -334,7 +334,7 @@ async def test_a_page_of_another_origin_changes_nothing():
             for marks in FOREIGN:
                 answer = await client.ask(method, target, b"[]", **marks)
                 assert (answer.status, answer.problem) == (403, "cross-origin"), (method, target, marks)
-        assert served.node.asked == served.node.waves == served.node.dispatched == []
+        assert served.node.asked == served.node.dispatched == []
         for marks in FOREIGN:
             assert (await client.ask("GET", "/livez", **marks)).status == 200
 

@@ -13,8 +13,7 @@ import schemathesis
 from zephyr.api import errors
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
-from zephyr.api.http import batch, openapi
-from zephyr.api.http import server as http
+from zephyr.api.http import batch, exchanges, openapi
 from zephyr.api.http.parameters import PARAMETERS
 from zephyr.api.http.server import HttpApi
 from zephyr.api.http.targets import KV_METHODS, KV_PREFIX, PAGE_METHODS
@@ -29,7 +28,7 @@ OPERATIONS = {
     for method, operation in methods.items()
     if method != "parameters"
 }
-NEVER_MEANT = {errors.INTERNAL_ERROR, errors.METHOD_NOT_ALLOWED, batch.BAD_OPERATION, batch.ANSWER_TOO_LARGE}
+NEVER_MEANT = {errors.INTERNAL_ERROR, errors.METHOD_NOT_ALLOWED, batch.BAD_OPERATION, errors.ANSWER_TOO_LARGE}
 """Problems that the document leaves out: a fault of the program, a refused method, and those of rows of a batch."""
 
 
@@ -65,9 +64,9 @@ def test_every_path_is_described_and_no_other(free_standing_api):
     files = {path.decode() for path in set(assets()) - {PAGE_PATH}}
     routes = {(route.method, route.resource.canonical) for route in free_standing_api.pages.application.router.routes()}
     expected = {(method, path) for method, path in routes if path not in files}
-    expected |= {(method, http.SCAN_PATH.decode()) for method in PAGE_METHODS}
+    expected |= {(method, exchanges.SCAN_PATH.decode()) for method in PAGE_METHODS}
     expected |= {(method, "/kv/{key}") for method in KV_METHODS}
-    expected |= {("DELETE", KV_PREFIX.decode()), ("POST", http.BATCH_PATH.decode())}
+    expected |= {("DELETE", KV_PREFIX.decode()), ("POST", exchanges.BATCH_PATH.decode())}
     assert set(OPERATIONS) == expected
 
 

@@ -10,7 +10,9 @@ UPGRADE = b"Connection: Upgrade\r\nUpgrade: h2c\r\n"
 
 
 def parsed(data: bytes) -> list[Request]:
-    return Parser(32 << 10, 128).feed(data)
+    parser = Parser(32 << 10, 128)
+    parser.feed(data)
+    return list(parser.requests)
 
 
 def put(headers: bytes, body: bytes = b"") -> bytes:
@@ -32,7 +34,7 @@ def test_blanks_around_a_header_value_are_not_part_of_it(name, value):
 def test_every_spelling_of_a_length_is_the_same_number(form, body, offer):
     (request,) = parsed(put(offer + b"Content-Length: %b\r\n" % (form % len(body)), body))
     assert (request.is_whole, request.take_body()) == (True, body)
-    assert int(request.headers["Content-Length"]) == len(body)
+    assert request.length == len(body)
 
 
 def test_http_1_0_with_a_transfer_coding_closes_its_connection():

@@ -11,8 +11,9 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.http import scan
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
-from zephyr.api.http.scan import Scan, cursor_text, parse_cursor
-from zephyr.api.http.targets import Target, key_text
+from zephyr.api.http.scan import cursor_text, parse_cursor
+from zephyr.api.http.targets import key_text
+from zephyr.api.scan import ROUNDS_MAX, Scan
 from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import Failure, ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
@@ -23,7 +24,7 @@ TIMEOUT_S = 2.0
 
 
 def listing(query: bytes = b"") -> Scan:
-    return Scan(REQUESTS, Target(b"/scan", query), TIMEOUT_S)
+    return Scan(scan.scan_request(REQUESTS.options("/scan", query)), TIMEOUT_S)
 
 
 def after(key: bytes) -> ScanCursor:
@@ -35,7 +36,7 @@ def base64url(raw: bytes) -> str:
 
 
 def document(answered: Scan) -> dict:
-    response = answered.response(RESPONSES)
+    response = scan.scan_response(RESPONSES, answered)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
     assert dict(response.headers)[b"Cache-Control"] == b"no-store"
@@ -164,7 +165,7 @@ def test_a_rare_prefix_is_looked_for_a_bounded_while():
     while listed.due(0) is not None:
         rounds += 1
         listed.take(ScanPage(cursor=ScanCursor(rounds, b"")))
-    assert rounds == scan.ROUNDS_MAX
+    assert rounds == ROUNDS_MAX
     assert document(listed) == {"keys": [], "cursor": cursor_text(ScanCursor(rounds, b""))}
 
 

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.api.errors import RefusedError
-from zephyr.api.http.batch import Batch
+from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.parameters import lenient_parameter
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.targets import Target
@@ -96,9 +96,9 @@ async def test_a_plan_takes_a_list_of_members():
 
 
 def requests_of(body) -> list[ReadRequest | WriteRequest]:
-    operations = Batch(REQUESTS, Target(b"/batch", b""), 2.0)
+    operations = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0)
     operations.read(body if isinstance(body, bytes) else json.dumps([body]).encode())
-    return operations.due(0)
+    return operations.batch.due(0)
 
 
 @pytest.mark.parametrize(

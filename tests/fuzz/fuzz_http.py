@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import atexit
 import functools
+from unittest.mock import patch
 
 from api.http_served import FakeNode, a_lonely_node, now
 
-from zephyr.api.http.connection import Connection
 from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
 from zephyr.telemetry.metrics import Metrics
@@ -32,6 +32,9 @@ class Transport(asyncio.Transport):
     def get_write_buffer_size(self) -> int:
         return 0
 
+    def is_reading(self) -> bool:
+        return True
+
     def ignore(self, **limits) -> None:
         pass
 
@@ -41,7 +44,7 @@ class Transport(asyncio.Transport):
 
 async def exchange(api: HttpApi, *pieces: bytes) -> list[int]:
     """Send the pieces and half-close. Check the responses, and return their statuses."""
-    transport, connection = Transport(), Connection(api.connections)
+    transport, connection = Transport(), api.connection()
     connection.connection_made(transport)
     for piece in filter(None, pieces):
         if not transport.is_closing():
@@ -75,10 +78,7 @@ async def converse(api: HttpApi, backend: FakeNode, data: bytes) -> bool:
     asyncio.get_running_loop().set_exception_handler(lambda _, context: escaped.append(context))
     # Forget earlier inputs, so that a finding can be reproduced from its own file.
     backend.__init__()
-    api._reads.clear()
-    api._writes.clear()
     statuses = await exchange(api, data)
-    await exchange(api, data)  # The headers are known now, so this may take the path without llhttp.
     await exchange(api, data[: len(data) // 2], data[len(data) // 2 :])
     await exchange(api, b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
     assert not escaped
@@ -87,7 +87,8 @@ async def converse(api: HttpApi, backend: FakeNode, data: bytes) -> bool:
 
 def http(data: bytes) -> bool:
     loop, api, backend = server()
-    return loop.run_until_complete(converse(api, backend, data))
+    with patch("zephyr.api.connection.OUTPUT_BYTES_MAX", 0):  # Each response is a write of its own.
+        return loop.run_until_complete(converse(api, backend, data))
 
 
 def request(line: bytes, *headers: bytes, body: bytes = b"") -> bytes:

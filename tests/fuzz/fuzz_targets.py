@@ -22,7 +22,7 @@ from msgspec import ValidationError
 
 from zephyr import config
 from zephyr.api.errors import RefusedError
-from zephyr.api.http.batch import Batch
+from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
@@ -51,13 +51,14 @@ SETTING_OF_KIND = {spec.kind: name for name, spec in config.SPECS.items()}
 
 
 def batch(data: bytes) -> bool:
-    operations, backend = Batch(REQUESTS, Target(b"/batch", b""), 2.0), FakeNode()
+    operations, backend = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0), FakeNode()
     try:
         operations.read(data)
     except RefusedError:
         return False
-    while requests := operations.due(0):
-        operations.take([backend.decide(request) for request in requests])
+    while not operations.batch.is_complete:
+        for index, request in enumerate(operations.batch.due(0)):
+            operations.batch.take(index, backend.decide(request))
     rows = json.loads(operations.response(RESPONSES).body)
     assert len(rows) == len(json.loads(data, parse_int=float))
     return all(row["status"] < 400 for row in rows)

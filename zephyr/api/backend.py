@@ -1,48 +1,24 @@
-"""The interface between the HTTP adapter and the node.
-
-The runtime implements it, and the tests have a simple version of their own.
-"""
+"""The interface between the command layer and the node. The runtime's driver implements it."""
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Sequence
-from typing import Protocol
+import asyncio
+from collections.abc import Callable
+from typing import Any, Protocol
 
-from zephyr.protocol.model import (
-    Explanation,
-    FlushRequest,
-    Instant,
-    Outcome,
-    ReadRequest,
-    Request,
-    ScanPage,
-    ScanRequest,
-    WriteRequest,
-)
+from zephyr.protocol.model import AnyRequest, Instant, Outcome
 
 
 class Backend(Protocol):
-    """Carries out the requests of clients, each within its own deadline or the cluster's."""
+    """Runs the requests of clients, each within its own deadline or the cluster's."""
 
-    def submit(self, request: Request, now: Instant) -> Outcome | Awaitable[Outcome]:
-        """Start one request at the current time. Return its outcome, or an awaitable."""
+    def submit(self, request: AnyRequest, now: Instant, done: Callable[[int, Any], None]) -> Outcome | int:
+        """Start a request. Return its outcome, or an id that `done` gets later together with the result."""
         ...
 
-    def submit_all(self, requests: Sequence[ReadRequest | WriteRequest]) -> list[Outcome] | Awaitable[list[Outcome]]:
-        """Start requests for different keys together. Return their outcomes in the same order, or an awaitable."""
-        ...
 
-    def flush(self, request: FlushRequest) -> Outcome | Awaitable[Outcome]:
-        """Remove all keys with a prefix. The request ends when no owner can answer with one of them."""
-        ...
-
-    def scan(self, request: ScanRequest) -> Awaitable[ScanPage]:
-        """List keys from the cursor on.
-
-        A page may have fewer keys than requested, or none, if its cursor says where to continue.
-        """
-        ...
-
-    def explain(self, key: bytes) -> Awaitable[Explanation]:
-        """Ask each node that may have an entry of a key for its state."""
-        ...
+async def ask(backend: Backend, request: AnyRequest, now: Instant) -> Any:
+    """Return the result of a request: a `ScanPage`, an `Explanation` or an `Outcome`."""
+    later: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+    result = backend.submit(request, now, lambda _id, late: later.set_result(late))
+    return result if isinstance(result, Outcome) else await asyncio.shield(later)

@@ -47,12 +47,14 @@ CANNOT_DRAIN = Problem("cannot-drain", 409, "That member cannot be drained now")
 CANNOT_UPGRADE = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
 PRECONDITION_FAILED = Problem("precondition-failed", 412, "The current value does not meet the condition")
 VALUE_TOO_LARGE = Problem("value-too-large", 413, "The value is too large")
+ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
 KEY_TOO_LONG = Problem("key-too-long", 414, "The key is too long")
 UNSUPPORTED_ENCODING = Problem("unsupported-encoding", 415, "The encoding of the body is not supported")
 EXPECTATION_FAILED = Problem("expectation-failed", 417, "The expectation cannot be met")
 TOO_MANY_BODIES = Problem(
     "too-many-bodies", 429, "The node is receiving too much at once; nothing was done", retryable=True
 )
+OVERLOADED = Problem("overloaded", 429, "The node is overloaded", retryable=True)
 HEADERS_TOO_LARGE = Problem("headers-too-large", 431, "The header block is too large")
 INTERNAL_ERROR = Problem("internal-error", 500, "The node failed to answer")
 NOT_SUPPORTED = Problem("not-supported", 501, "This is not supported yet")
@@ -78,7 +80,7 @@ FAILURES: dict[Failure, Problem] = {
         Problem("unavailable", 503, "Too few replicas can be reached; nothing was applied", retryable=True),
         Problem("outcome-unknown", 504, "Too few replicas answered in time; the outcome is unknown", retryable=True),
         Problem("memory-bound", 507, "The item is larger than the memory bound"),
-        Problem("overloaded", 429, "The node is overloaded", retryable=True),
+        OVERLOADED,
         Problem("clock-skew", 503, "The clocks of the nodes differ too much; nothing was applied", retryable=True),
         PRECONDITION_FAILED,
         Problem("conflict", 409, "Another write won the race", retryable=True),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.config import KEY_BYTES_MAX
@@ -24,3 +25,14 @@ def checked_key(key: bytes) -> bytes:
     if len(key) > KEY_BYTES_MAX:
         raise RefusedError(errors.KEY_TOO_LONG, f"the key has {len(key)} bytes, the most is {KEY_BYTES_MAX}")
     return key
+
+
+def check_value_length(value_bytes_max: int, value_bytes: int) -> None:
+    """Refuse a value that is too large, before or while it is read."""
+    if value_bytes > value_bytes_max:
+        raise RefusedError(errors.VALUE_TOO_LARGE, f"the most is {value_bytes_max} bytes")
+
+
+def request_bytes(request: WriteRequest | UpdateRequest) -> int:
+    """Return the size of the data that a request sends to each owner."""
+    return len(request.key) + len(request.value or b"")

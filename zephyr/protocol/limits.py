@@ -137,6 +137,10 @@ STORE_SHARE_MIN = 3 / 4
 LARGEST_VALUES_AT_ONCE = 4
 """Each buffer has room for this many values of the largest size, because several clients may write them at the same
 time."""
+CLIENT_BATCH_BYTES_MAX = 8 << 20
+"""Limit of a client's batch."""
+CLIENT_BATCH_VALUES_BYTES_MAX = 16 << 20
+"""Limit of the values that one batch reads. A value beyond it must be read by its own request."""
 
 assert HINTS_OF_TARGET_SHARE <= HINTS_SHARE
 assert TOMBSTONES_SHARE + HINTS_SHARE <= STORE_SHARE_MIN / 2, "half of the store is left to values in any case"
@@ -154,6 +158,12 @@ class MemoryShares(NamedTuple):
     """The number of ghosts, not their bytes."""
     buffer: int
     """Size of each buffer of values."""
+    bodies: int
+    """Requests of clients, from their first large piece to their response."""
+    responses: int
+    """Values that clients have asked for and not yet taken."""
+    peer_queue: int
+    """Calls that one peer has not taken yet. Any one request fits, so it cannot overload an idle cluster."""
 
 
 def memory_shares(settings: Settings) -> MemoryShares:
@@ -168,4 +178,7 @@ def memory_shares(settings: Settings) -> MemoryShares:
         hints_of_target=int(memory * HINTS_OF_TARGET_SHARE),
         ghosts_max=int(memory * GHOSTS_SHARE / GHOST_BYTES),
         buffer=buffer,
+        bodies=max(buffer, CLIENT_BATCH_BYTES_MAX),
+        responses=max(buffer, CLIENT_BATCH_VALUES_BYTES_MAX),
+        peer_queue=max(buffer, CLIENT_BATCH_BYTES_MAX + SHARED_BYTES_MAX),
     )

@@ -19,7 +19,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from zephyr.api.http.server import LISTEN_BACKLOG
+from zephyr.api.listener import LISTEN_BACKLOG
 from zephyr.config import LISTENERS, Settings, parse_address
 from zephyr.errors import ConfigError
 from zephyr.etcd.client import EtcdClient

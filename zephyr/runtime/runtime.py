@@ -15,7 +15,7 @@ import contextlib
 import os
 import random
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from typing import Any
 
 import structlog
@@ -63,19 +63,9 @@ from zephyr.protocol.identity import Identity
 from zephyr.protocol.member import checked_member
 from zephyr.protocol.model import (
     Address,
-    AnyRequest,
-    ExplainRequest,
-    Explanation,
-    FlushRequest,
     Instant,
     Member,
-    Outcome,
-    ReadRequest,
-    Request,
     RingVersion,
-    ScanPage,
-    ScanRequest,
-    WriteRequest,
 )
 from zephyr.protocol.operations import Broadcasts, Done, Relay, call_of
 from zephyr.runtime.cluster_keys import ClusterKeys, serves_version_1
@@ -156,7 +146,12 @@ class Runtime:
         stack.push_async_callback(self.gossip.close)
         self.metrics = Metrics()
         self.api = HttpApi(
-            settings, backend=self, dispatch=self.driver.dispatch, now=now, metrics=self.metrics, pauses=self._pauses
+            settings,
+            backend=self.driver,
+            dispatch=self.driver.dispatch,
+            now=now,
+            metrics=self.metrics,
+            pauses=self._pauses,
         )
         await self.api.bind(self._shared_http)
         stack.push_async_callback(self.api.close)
@@ -169,7 +164,7 @@ class Runtime:
             self.keys.metrics,
             log_metrics,
         ]
-        self.metrics.saturation |= {"peers": self.peers.queue_share, "bodies": self.api.bodies_share}
+        self.metrics.saturation |= {"peers": self.peers.queue_share}
         if settings.etcd:
             keyspace = Keyspace(settings.cluster)
             self.etcd = EtcdClient(settings, keyspace.range_start, keyspace.range_end, self.driver.dispatch, self._rng)
@@ -235,38 +230,6 @@ class Runtime:
         self._loop.call_later(serve_s, self.api.stop_accepting)
         self._loop.call_later(self.settings.drain_timeout, self._end, Stop(0, "the drain time-out passed"))
         self.driver.dispatch(LeaveRequested(serve_s))
-
-    # --- the backend of the API -----------------------------------------------------------------------
-
-    def submit(self, request: Request, _now: Instant) -> Outcome | asyncio.Future[Outcome]:
-        """Begin a client's request."""
-        future = self._ask(request)
-        return future.result() if future.done() else future
-
-    def submit_all(self, requests: Sequence[ReadRequest | WriteRequest]) -> asyncio.Future[list[Outcome]]:
-        """Begin many requests at once."""
-        return asyncio.gather(*map(self._ask, requests))
-
-    def scan(self, request: ScanRequest) -> asyncio.Future[ScanPage]:
-        """Return a page of keys."""
-        return self._ask(request)
-
-    def explain(self, key: bytes) -> asyncio.Future[Explanation]:
-        """Ask every member for its entry of a key."""
-        return self._ask(ExplainRequest(key))
-
-    def flush(self, request: FlushRequest) -> asyncio.Future[Outcome]:
-        """Remove all keys with a prefix."""
-        return self._ask(request)
-
-    def _ask(self, request: AnyRequest) -> asyncio.Future[Any]:
-        future: asyncio.Future[Any] = self._loop.create_future()
-        result = self.driver.submit(
-            request, now(), lambda _id, late: None if future.done() else future.set_result(late)
-        )
-        if isinstance(result, Outcome):
-            future.set_result(result)
-        return future
 
     # --- adapters -------------------------------------------------------------------------------------
 

@@ -29,13 +29,15 @@ pauses of its life would add up."""
 class Pauses:
     """The total length of the pauses of this process. It counts from the first `tick` on."""
 
-    __slots__ = ("_awake_s", "_total_s", "caught_up_s", "polled_s")
+    __slots__ = ("_awake_s", "_total_s", "caught_up_s", "is_recent", "polled_s")
 
     def __init__(self) -> None:
         self._awake_s = inf
         self._total_s = 0.0
         self.polled_s = 0.0
         """The reading from before the loop last polled all sockets."""
+        self.is_recent = False
+        """Whether the loop has yet to poll after a known pause. Otherwise a `Backlog` that holds nothing stays so."""
         self.caught_up_s = 0.0
         """The reading of `CATCH_UP_MAX_S` ago."""
 
@@ -48,14 +50,14 @@ class Pauses:
         """Return the reading at this monotonic second, including a pause that has only just ended."""
         if now_s - self._awake_s > PAUSE_MIN_S:
             self._total_s += now_s - self._awake_s
-            self._awake_s = now_s
+            self._awake_s, self.is_recent = now_s, True
             loop = asyncio.get_running_loop()
             loop.call_soon(loop.call_soon, self._on_polled, self._total_s)  # The loop polls between the two callbacks.
             loop.call_later(CATCH_UP_MAX_S, self._on_caught_up, self._total_s)
         return self._total_s
 
     def _on_polled(self, total_s: float) -> None:
-        self.polled_s = total_s
+        self.polled_s, self.is_recent = total_s, total_s < self._total_s
 
     def _on_caught_up(self, total_s: float) -> None:
         self.caught_up_s = total_s
@@ -76,7 +78,7 @@ class Backlog:
 
     def attach(self, transport: asyncio.BaseTransport) -> None:
         """Follow the socket of a connection that has just been made."""
-        self._descriptor = partial(_descriptor_of, transport)
+        self._descriptor = partial(descriptor_of, transport)
         self.update()
 
     @property
@@ -99,7 +101,7 @@ class Backlog:
         return bool(poller.poll(0))
 
 
-def _descriptor_of(transport: asyncio.BaseTransport) -> int:
+def descriptor_of(transport: asyncio.BaseTransport) -> int:
     """Return the file descriptor of a connection, or -1 once it is closing."""
     socket = None if transport.is_closing() else transport.get_extra_info("socket")
     return -1 if socket is None else int(socket.fileno())

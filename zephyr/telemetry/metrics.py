@@ -100,8 +100,15 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_unconfirmed": _counter(
             "Requests delayed or rejected because this node's ownership was not confirmed."
         ),
+        "zephyr_queued_requests": _gauge("Client requests waiting for admission, by queue.", "queue", series_max=4),
+        "zephyr_queue_delay_seconds": _gauge(
+            "Time for which the oldest request has waited for admission, by queue.", "queue", series_max=4
+        ),
+        "zephyr_requests_shed": _counter(
+            "Client requests refused or dropped while they waited for admission, by cause.", "cause", series_max=3
+        ),
         "zephyr_saturation_ratio": _gauge(
-            "Utilisation of each bounded resource. At 1, this node rejects requests.", "resource", series_max=8
+            "Utilisation of each bounded resource. At 1, this node delays or rejects requests.", "resource", series_max=8
         ),
     },
     "Data and memory": {

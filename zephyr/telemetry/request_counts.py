@@ -6,6 +6,8 @@ cost ten times as much. `zephyr.telemetry.metrics` turns them into metrics at ea
 
 from __future__ import annotations
 
+from bisect import bisect_left
+from collections import Counter
 from collections.abc import Iterator
 from itertools import accumulate
 from math import inf
@@ -38,9 +40,11 @@ class RequestCounts:
     """The counts of one process."""
 
     def __init__(self) -> None:
-        self.batch_hits = 0
-        """Number of reads in batches that found a value."""
-        self.batch_misses = 0
+        self.hits = 0
+        """Number of clients' reads that found a value."""
+        self.misses = 0
+        self.shed = Counter(dict.fromkeys(("overload", "deadline", "disconnected"), 0))
+        """Work that left a queue without being started, by cause."""
         self._statuses = [[0] * STATUS_MAX for _ in OPERATIONS]
         self._buckets = [[0] * len(_BOUNDS_S) for _ in OPERATIONS]
         self._sums_s = [0.0] * len(OPERATIONS)
@@ -48,24 +52,8 @@ class RequestCounts:
     def observe(self, operation: int, status: int, duration_s: float) -> None:
         """Count one answered request."""
         self._statuses[operation][status] += 1
-        bucket = 0
-        while duration_s > _BOUNDS_S[bucket]:  # A binary search takes longer, because most requests are fast.
-            bucket += 1
-        self._buckets[operation][bucket] += 1
+        self._buckets[operation][bisect_left(_BOUNDS_S, duration_s)] += 1
         self._sums_s[operation] += duration_s
-
-    @property
-    def hits(self) -> int:
-        """Number of clients' reads that found a value. The answers to single reads show it by their status."""
-        return self.batch_hits + sum(self._reads(status) for status in (200, 304, 412))
-
-    @property
-    def misses(self) -> int:
-        """Number of clients' reads that found none."""
-        return self.batch_misses + self._reads(404)
-
-    def _reads(self, status: int) -> int:
-        return self._statuses[GET][status] + self._statuses[HEAD][status]
 
     def by_operation(self) -> dict[str, int]:
         """Return the number of answered requests by operation."""

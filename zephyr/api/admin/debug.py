@@ -60,6 +60,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "hints": {**repair.hints, "pending": repair.hints_pending},
         "requests_in_flight": status.requests.in_flight,
         "requests": counts.by_operation(),
+        "shed": dict(counts.shed),
         "hits": counts.hits,
         "misses": counts.misses,
         "durations": counts.by_duration(),

@@ -1,6 +1,6 @@
 """Pages: all paths of a node except requests for keys. This is an ordinary aiohttp application.
 
-Its client is a `Page` (`zephyr.api.http.connection`). Like a proxy, a page stands between this application and the
+Its client is a `Page` (`zephyr.api.http.page`). Like a proxy, a page stands between this application and the
 client's connection.
 """
 
@@ -23,21 +23,22 @@ from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.peer_pages import PeerPages
-from zephyr.api.backend import Backend
+from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
-from zephyr.api.http.connection import CLOSE, HttpLimits, Page
 from zephyr.api.http.headers import parse_event_id
+from zephyr.api.http.limits import HttpLimits
+from zephyr.api.http.page import Page
 from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_unix_ms
 from zephyr.api.http.response import Response
-from zephyr.api.http.responses import Responses
+from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
 from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, SendPeer, UpgradeRequested
-from zephyr.protocol.model import Instant, NodeId
+from zephyr.protocol.model import ExplainRequest, Instant, NodeId
 from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
@@ -313,7 +314,7 @@ class Pages:
     async def _explain(self, request: web.Request) -> web.Response:
         key = parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
         self.served_node()
-        explanation = await self.backend.explain(key)
+        explanation = await ask(self.backend, ExplainRequest(key), self.now())
         if explanation.failure is not None:
             raise RefusedError(errors.FAILURES[explanation.failure], explanation.detail)
         return self._json(debug.explain_page(explanation))

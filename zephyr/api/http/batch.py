@@ -1,10 +1,5 @@
-"""Many operations in one request: read them from JSON, put them in order, and write their results as JSON.
+"""`POST /batch`: reads operations from JSON, and writes their results as JSON. `zephyr.api.batch` orders them.
 
-This module does not carry out the operations. The caller asks `due` for the next ones, starts them, and passes the
-outcomes to `take`. The module is pure: it does no I/O and never waits.
-
-- Operations on the same key run one after another, in the order of the batch. Operations on different keys run at the
-  same time.
 - The answer has one row for each operation, in the same order.
 - A malformed operation only fails its own row. A body that is not a list of operations fails the whole request.
 """
@@ -20,6 +15,9 @@ from typing import Any, TypeAlias
 
 import msgspec
 
+from zephyr.api.batch import TOO_LARGE, VALUES_BYTES_MAX, Batch, Result
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
+from zephyr.protocol.model import Request
 from zephyr.api import errors
 from zephyr.api.errors import Problem, RefusedError, shown
 from zephyr.api.http.headers import parse_content_type
@@ -35,13 +33,8 @@ from zephyr.store.record import record_content_type, record_value, record_versio
 from zephyr.text import readers
 
 OPERATIONS_MAX = 1000
-BODY_BYTES_MAX = 8 << 20
+BODY_BYTES_MAX = CLIENT_BATCH_BYTES_MAX
 """Limit of the size of a request."""
-VALUES_BYTES_MAX = 16 << 20
-"""Limit of the values in one answer, before base64. A value beyond it must be read by its own request."""
-AT_ONCE_MAX = 128
-"""Limit of operations that start together, in one frame to each peer. They take about 2 ms of the event loop. With the
-largest values of the default size, 128 MiB are in flight."""
 FIELDS = {
     "get": {"op", "key", "as"},
     "delete": {"op", "key"},
@@ -59,13 +52,9 @@ TOKENS_MAX = 64 * OPERATIONS_MAX
 million nested lists would block the loop for 0.1 s, and take a hundred times their size in memory."""
 
 BATCH_TOO_LARGE = Problem("batch-too-large", 413, "The batch is too large")
-ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
 BAD_OPERATION = Problem("bad-operation", 400, "The operation cannot be read")
 
-_TOO_LARGE = errors.problem_members(ANSWER_TOO_LARGE, "read it by itself")
 _SYNONYMS = {"set": "put", "del": "delete"}
-_Operation: TypeAlias = tuple[int, ReadRequest | WriteRequest]
-"""The place of an operation in the batch, and its request."""
 
 
 class _Number(msgspec.Struct, gc=False):
@@ -80,8 +69,8 @@ def check_length(body_bytes: int) -> None:
         raise RefusedError(BATCH_TOO_LARGE, f"the most is {BODY_BYTES_MAX} bytes")
 
 
-class Batch:
-    """One client's batch."""
+class JsonBatch:
+    """One client's batch, and the rows of its response."""
 
     def __init__(self, requests: Requests, target: Target, timeout_s: float) -> None:
         """Read the query. `timeout_s` is the cluster's deadline of one operation.
@@ -90,19 +79,13 @@ class Batch:
         """
         self._options = requests.options("/batch", target.query)
         self._requests = requests
-        self.timeout_s = self._options.timeout or timeout_s
-        """The client's deadline for the whole batch, or else the cluster's for each operation."""
+        self.batch = Batch(self._options.timeout, timeout_s)
+        """The operations that are well-formed."""
         self._rows: list[bytes] = []
-        self._waiting: defaultdict[bytes, list[_Operation]] = defaultdict(list)
-        """Operations that have not started by key, in their order."""
-        self._running: dict[bytes, _Operation] = {}
-        """Started operations by key."""
+        """Until the response, only malformed operations have their rows."""
         self._text_places: set[int] = set()
         """Places of the gets that ask for text."""
         self._values_bytes = 0
-        self.hits = 0
-        """Number of gets that found a value."""
-        self.misses = 0
 
     # --- the request --------------------------------------------------------------------------------
 
@@ -120,7 +103,7 @@ class Batch:
                 request = self._request(item)
                 if "as" in item and _word("as", item["as"], FORMS) == "text":
                     self._text_places.add(place)
-                self._waiting[request.key].append((place, request))
+                self.batch.add(request)
             except RefusedError as refused:
                 problem = refused.problem if refused.problem is errors.VALUE_TOO_LARGE else BAD_OPERATION
                 self._rows[place] = _row(_shown_key(item), errors.problem_members(problem, refused.detail))
@@ -149,42 +132,28 @@ class Batch:
                 write.ttl_ms = _ttl_ms(item["ttl"])
         return write
 
-    # --- the operations -----------------------------------------------------------------------------
+    # --- the response -------------------------------------------------------------------------------
 
-    def due(self, elapsed_s: float) -> list[ReadRequest | WriteRequest]:
-        """Return the operations to start together, `elapsed_s` after the batch began. Empty when all rows are complete.
+    def response(self, responses: Responses) -> Response:
+        """Return the response, once the batch is complete."""
+        assert self.batch.is_complete
+        results = zip(self.batch.requests, self.batch.results, strict=True)
+        rows = [row or self._result_row(place, *next(results)) for place, row in enumerate(self._rows)] or [b""]
+        rows[0] = b"[" + rows[0]  # The brackets go in before the join, which saves a copy of the whole.
+        rows[-1] += b"]\n"
+        return responses.page(b",\n".join(rows), b"application/json")
 
-        Each of them has a different key. The caller must pass all their outcomes to `take` before the next call.
-        """
-        assert not self._running
-        # Without `timeout`, each operation still has the cluster's deadline.
-        remaining_s = (self._options.timeout or TIMEOUT_S_MAX) - elapsed_s
-        is_usual = self._options.timeout is None and remaining_s >= self.timeout_s
-        for key, operations in self._waiting.items():
-            while operations and key not in self._running and len(self._running) < AT_ONCE_MAX:
-                place, request = operations.pop(0)
-                if remaining_s <= 0:
-                    unavailable = errors.FAILURES[Failure.UNAVAILABLE]
-                    self._finish(place, key, errors.problem_members(unavailable, "the time of the batch was over"))
-                elif isinstance(request, ReadRequest) and self._values_bytes >= VALUES_BYTES_MAX:
-                    self._finish(place, key, _TOO_LARGE)
-                else:
-                    request.timeout_s = None if is_usual else remaining_s
-                    self._running[key] = place, request
-        return [request for _, request in self._running.values()]
+    def _result_row(self, place: int, request: Request, result: Result) -> bytes:
+        if isinstance(result, RefusedError):
+            return _row(key_text(request.key), errors.problem_members(result.problem, result.detail))
+        members = self._result(place, request, result)
+        if result.hinted:  # These have the names of the headers for `/kv/`.
+            members["hinted"] = list(result.hinted)
+        if result.is_unconfirmed:
+            members["authority"] = "unconfirmed"
+        return _row(key_text(request.key), members)
 
-    def take(self, outcomes: Sequence[Outcome]) -> None:
-        """Store the outcomes of the started operations, in the same order."""
-        running, self._running = self._running, {}
-        for (key, (place, request)), outcome in zip(running.items(), outcomes, strict=True):
-            members: dict[str, Any] = {}  # They have the names of the headers for `/kv/`.
-            if outcome.hinted:
-                members["hinted"] = list(outcome.hinted)
-            if outcome.is_unconfirmed:
-                members["authority"] = "unconfirmed"
-            self._finish(place, key, members | self._result(place, request, outcome))
-
-    def _result(self, place: int, request: ReadRequest | WriteRequest, outcome: Outcome) -> dict[str, Any]:
+    def _result(self, place: int, request: Request, outcome: Outcome) -> dict[str, Any]:
         """Return the status of an operation, and the other members of its row that depend on the status."""
         if outcome.failure is not None:
             problem = errors.FAILURES[outcome.failure]
@@ -194,19 +163,17 @@ class Batch:
                 return {"status": 204}
             return {"status": 204 if outcome.existed else 201, "etag": entity_tag(outcome.version).decode()}
         if outcome.record is None:
-            self.misses += 1
             return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
-        self.hits += 1
         value = record_value(outcome.record)
         is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
         text = _json_text(value) if is_text_wanted else None
         self._values_bytes += len(value if text is None else text)  # Escapes can make a text six times as long.
         if self._values_bytes > VALUES_BYTES_MAX:
-            return _TOO_LARGE
+            return errors.problem_members(TOO_LARGE.problem, TOO_LARGE.detail)
         content_type, _, kept = record_content_type(outcome.record).partition(b"\r\nContent-Encoding: ")
         found: dict[str, Any] = {
             "status": 200,
-            "value": b64encode(value).decode() if text is None else None,
+            "value": value if text is None else None,  # msgspec writes bytes as base64.
             "etag": entity_tag(record_version(outcome.record)).decode(),
             "content_type": content_type.partition(b"\r\n")[0].decode(errors="replace"),
         }
@@ -215,17 +182,6 @@ class Batch:
         if kept:
             found["content_encoding"] = kept.partition(b"\r\n")[0].decode()
         return found
-
-    def _finish(self, place: int, key: bytes, members: dict[str, Any]) -> None:
-        self._rows[place] = _row(key_text(key), members)
-
-    # --- the answer ---------------------------------------------------------------------------------
-
-    def response(self, responses: Responses) -> Response:
-        """Return the answer, after all operations have their rows."""
-        assert all(self._rows)
-        return responses.page(b"[%b]\n" % b",\n".join(self._rows), b"application/json")
-
 
 def _items(body: bytes) -> list[Any]:
     """Read a JSON list. Raises `RefusedError` (400)."""

@@ -19,6 +19,7 @@ from zephyr.store.record import (
 )
 
 _CONTROL_CHARACTER = re.compile(rb"[\x00-\x08\x0a-\x1f\x7f]")
+_CONDITIONAL = frozenset(("If-Match", "If-None-Match", "If-Unmodified-Since", "Content-Range", "Transfer-Encoding"))
 _NUMBER = re.compile(r"[0-9]{1,15}")
 _CODINGS = re.compile(r"[A-Za-z0-9_-]+([ \t]*,[ \t]*[A-Za-z0-9_-]+)*")
 
@@ -29,7 +30,7 @@ def check_origin(method: str, headers: Mapping[str, str]) -> None:
     Browsers since 2023 send `Sec-Fetch-Site`. Older ones send `Origin`. It has the same host as `Host` if the page is
     from this node. Programs send neither header.
     """
-    if method in PAGE_METHODS:
+    if method in PAGE_METHODS or ("Sec-Fetch-Site" not in headers and "Origin" not in headers):
         return
     site = headers.get("Sec-Fetch-Site")
     if site is not None:
@@ -83,6 +84,8 @@ def parse_conditions(method: str, headers: Mapping[str, str]) -> tuple[Condition
     that the node does not support. `If-Modified-Since` is ignored. A full answer to such a read is always correct, and
     a date in whole seconds cannot distinguish two writes.
     """
+    if _CONDITIONAL.isdisjoint(headers):
+        return ()
     if "If-Unmodified-Since" in headers and "If-Match" not in headers:  # RFC 9110, section 13.1.4
         raise RefusedError(errors.NOT_SUPPORTED, "a date cannot tell two writes apart: use If-Match")
     if method in {"PUT", "POST"}:
@@ -121,7 +124,7 @@ def parse_content(headers: Mapping[str, str]) -> bytes:
 
     These lines are the `Content-Encoding`, and those of `zephyr.api.http.cache_control`. Raises `RefusedError` (400).
     """
-    content_type = parse_content_type(headers.get("Content-Type", "").encode("latin-1"))
+    content_type = parse_content_type(headers["Content-Type"].encode("latin-1")) if "Content-Type" in headers else b""
     lines = b""
     encoding = headers.get("Content-Encoding", "")
     if encoding:

@@ -15,6 +15,7 @@ from msgspec import Meta
 
 from zephyr import __version__
 from zephyr.api import errors
+from zephyr.api.batch import VALUES_BYTES_MAX
 from zephyr.api.errors import FAILURES, Problem
 from zephyr.api.http import batch, cache_control, scan
 from zephyr.api.http.parameters import PARAMETERS, Options
@@ -132,7 +133,7 @@ def _many_values() -> dict[str, Json]:
         "required": True,
         "description": f"At most {batch.OPERATIONS_MAX} operations and {batch.BODY_BYTES_MAX} bytes. Operations on "
         "one key are done in their order; a malformed one has status 400 of its own. The query holds for all; "
-        f"`timeout` for the whole. Values of more than {batch.VALUES_BYTES_MAX} bytes in all are not answered.",
+        f"`timeout` for the whole. Values of more than {VALUES_BYTES_MAX} bytes in all are not answered.",
         "content": _content({"application/json": operations}),
     }
     rows = _json("A row for each operation, in the same order.", [_ref("schemas", "BatchRow")])
@@ -142,7 +143,7 @@ def _many_values() -> dict[str, Json]:
         "/batch": {
             "post": _operation(
                 "many", "batch", "Many operations at once", {"200": rows}, errors.CROSS_ORIGIN, errors.BAD_PARAMETER,
-                errors.NOT_READY, errors.UNSUPPORTED_ENCODING, batch.BATCH_TOO_LARGE, *_WITH_BODY,
+                errors.NOT_READY, errors.UNSUPPORTED_ENCODING, batch.BATCH_TOO_LARGE, errors.OVERLOADED, *_WITH_BODY,
                 parameters=PARAMETERS["/batch"], requestBody=body,
             )
         },

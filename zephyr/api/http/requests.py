@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from zephyr.api.limits import check_value_length
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError, shown
 from zephyr.api.http.parameters import (
@@ -49,8 +50,7 @@ class Requests:
 
     def __init__(self, settings: Settings) -> None:
         self._replicas = settings.replicas
-        self._value_bytes_max = settings.value_max
-        self._request_timeout_s = settings.request_timeout
+        self.check_length = partial(check_value_length, settings.value_max)
         self.options = functools.lru_cache(maxsize=1024)(self._parse_options)  # Clients repeat their queries.
         self._parsers: dict[str, Callable[[str], Any]] = {
             "r": partial(self._quorum, "r"),
@@ -72,7 +72,7 @@ class Requests:
     def write_request(
         self, method: str, target: Target, content_type: bytes = b"", conditions: tuple[Condition, ...] = ()
     ) -> WriteRequest | UpdateRequest:
-        """Read a PUT, POST, DELETE or PATCH under `/kv/`. Its value follows in `take_value`.
+        """Read a PUT, POST, DELETE or PATCH under `/kv/`, without its value.
 
         `content_type` is the result of `parse_content`. Raises `RefusedError`.
         """
@@ -150,14 +150,3 @@ class Requests:
             raise RefusedError(errors.BAD_PARAMETER, "the query has a stray &: remove it, or write %26 in a prefix")
         return options.prefix, options.timeout or FLUSH_TIMEOUT_S
 
-    def check_length(self, value_bytes: int) -> None:
-        """Refuse a value that is too large (413), before or while it is read."""
-        if value_bytes > self._value_bytes_max:
-            raise RefusedError(errors.VALUE_TOO_LARGE, f"the most is {self._value_bytes_max} bytes")
-
-    def take_value(self, write: WriteRequest | UpdateRequest, value: bytes) -> None:
-        """Complete a write with its value. A large value gets more time, unless the client set its own deadline."""
-        write.value = value
-        more_s = transfer_s(len(value))
-        if more_s and write.timeout_s is None:
-            write.timeout_s = self._request_timeout_s + more_s

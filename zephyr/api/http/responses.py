@@ -56,6 +56,18 @@ class Responses:
     def __init__(self, settings: Settings) -> None:
         self._origin = b"%bX-Zephyr-Coordinator: %b\r\n" % (_NOSNIFF, settings.id.encode())
         self._own_origin = self._origin + b"X-Zephyr-Replicas: 1/1\r\n"
+        self._heads: dict[int, bytes] = {}
+        """Status -> status line and date."""
+        self._heads_ms = -1000
+        """Unix ms at which their second began."""
+
+    def encoded(self, response: Response, unix_ms: int, connection_header: bytes, body: bytes) -> bytes:
+        """Return the status line and the headers of a response at this time, followed by `body`."""
+        if not 0 <= unix_ms - self._heads_ms < 1000:  # The clock may also have been set back.
+            self._heads_ms = unix_ms // 1000 * 1000
+            date = b"Date: %b\r\n" % http_date(unix_ms // 1000)
+            self._heads = {status: line + date for status, line in STATUS_LINES.items()}
+        return b"".join((self._heads[response.status], response.lines, connection_header, b"\r\n", body))
 
     def outcome_of_read(self, outcome: Outcome, now_unix_ms: int, conditions: tuple[Condition, ...] = ()) -> Response:
         """Answer a GET or HEAD with 200, 304, 404, 412 or a failure. For an absent key, conditions do not count."""
@@ -63,7 +75,7 @@ class Responses:
         if record is None:
             if outcome.failure is not None:
                 return self._failed(outcome.failure, outcome)
-            return self.problem(errors.NOT_FOUND, "no value is stored under this key", self._origin_of(outcome))
+            return self.problem(errors.NOT_FOUND, _NO_VALUE, self._origin_of(outcome))
         version, lifetime = record[:VERSION_BYTES], b""
         if record[FLAGS_AT]:
             content_type, freshness, lifetime, value = _described(record, now_unix_ms)
@@ -118,7 +130,7 @@ class Responses:
 
     def problem(self, problem: Problem, detail: str, origin: bytes = b"") -> Response:
         """Build the answer for an error. `detail` is one sentence for a person."""
-        body = json.dumps(errors.problem_members(problem, detail)).encode()
+        body = _MISS if detail is _NO_VALUE else _problem_body(problem, detail)
         lines = _CONTENT % (b"application/problem+json", len(body)) + (origin or self._origin)
         if problem.status in errors.WAIT_STATUSES:
             lines += b"Retry-After: %d\r\n" % problem.retry_after_s
@@ -145,6 +157,7 @@ class Responses:
         return self.problem(problem, outcome.detail or problem.title, self._origin_of(outcome))
 
 
+CLOSE: Final = b"Connection: close\r\n"
 STATUS_LINES = {status.value: f"HTTP/1.1 {status.value} {status.phrase}\r\n".encode() for status in HTTPStatus}
 """Status -> first line of the answer."""
 _CONTENT: Final = b"Content-Type: %b\r\nContent-Length: %d\r\nCache-Control: no-store\r\n"
@@ -157,6 +170,15 @@ _FOUND: Final = (
 )
 """Headers of a value. From the ETag on, they are also those of an answer that the value has not changed."""
 _CR = ord("\r")
+
+
+def _problem_body(problem: Problem, detail: str) -> bytes:
+    return json.dumps(errors.problem_members(problem, detail)).encode()
+
+
+_NO_VALUE: Final = "no value is stored under this key"
+_MISS: Final = _problem_body(errors.NOT_FOUND, _NO_VALUE)
+"""A miss is ordinary traffic for a cache, so its body is encoded once."""
 
 
 def _described(record: bytes, now_unix_ms: int) -> tuple[bytes, bytes, bytes, bytes]:

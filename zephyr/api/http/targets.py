@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import re
 from binascii import a2b_qp
-from typing import Final, NamedTuple
+from typing import Final
 from urllib.parse import quote_from_bytes
+
+from msgspec import Struct
 
 from zephyr.api import errors
 from zephyr.api.errors import Problem, RefusedError
@@ -28,7 +30,7 @@ _PERCENT_MALFORMED = re.compile(rb"%(?![0-9A-Fa-f]{2})")
 _AUTHORITY = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*://[^/?]*")
 
 
-class Target(NamedTuple):
+class Target(Struct, frozen=True, gc=False):
     """A request target, split into path and query, but not decoded."""
 
     path: bytes
@@ -44,7 +46,7 @@ def parse_target(target: bytes) -> Target:
     """
     if _HASH in target:
         raise RefusedError(errors.MALFORMED, "a request target holds no '#'; in a key it is written %23")
-    if not target.startswith(b"/") and (authority := _AUTHORITY.match(target)):
+    if target[:1] != b"/" and (authority := _AUTHORITY.match(target)):
         target = target[authority.end() :]
         target = target if target.startswith(b"/") else b"/" + target
     path, _, query = target.partition(b"?")
@@ -57,6 +59,8 @@ def parse_key(path: bytes, prefix: bytes = KV_PREFIX) -> bytes:
     Raises `RefusedError`: 404 for an empty key, 400 for a malformed `%`, 414 for more than `KEY_BYTES_MAX` bytes.
     """
     key = path[len(prefix) :]
+    if _PERCENT not in key:
+        return checked_key(key)
     if len(key) > 3 * KEY_BYTES_MAX:  # Too long in any spelling, so it is not worth decoding.
         raise RefusedError(errors.KEY_TOO_LONG, f"the key has more than {KEY_BYTES_MAX} bytes")
     return checked_key(percent_decoded(key, errors.BAD_KEY, "the key"))

@@ -1,0 +1,114 @@
+"""Gates and budgets on a clock that the test moves: who waits, who goes first, and who is refused."""
+
+import asyncio
+from collections import Counter
+
+import pytest
+from http_served import until
+
+from zephyr.api import errors, queues
+from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, SLICE_S, STUCK_S, Budget, Gate, Stage, Waiter, Window
+
+
+class World:
+    def __init__(self):
+        self.now_s, self.is_held = 100.0, False
+        self.shed, self.started, self.refused = Counter(), [], []
+        self.gate = Gate(self.shed, Window(2, 1000), 4, lambda _stage: self.is_held)
+        self.budget = Budget(self.shed, 100, "memory", errors.OVERLOADED)
+
+    def waiter(self, name, timeout_s=2.0, size_bytes=0, cost_s=0.0):
+        def resume():
+            self.started.append(name)
+            self.now_s += cost_s
+
+        return Waiter(
+            name, lambda: False, resume, lambda _: self.refused.append(name), self.now_s, timeout_s, size_bytes
+        )
+
+
+@pytest.fixture
+def world(monkeypatch):
+    made = World()
+    monkeypatch.setattr(queues, "monotonic_s", lambda: made.now_s)
+    return made
+
+
+async def test_a_gate_closes_after_its_slice_until_the_loop_has_turned(world):
+    assert world.gate.is_open(Stage.NEW, 0.0)
+    assert world.gate.is_open(Stage.NEW, SLICE_S / 2)
+    assert not world.gate.is_open(Stage.NEW, SLICE_S)
+    await asyncio.sleep(0)
+    assert world.gate.is_open(Stage.NEW, SLICE_S)
+
+
+@pytest.mark.parametrize(("cost_s", "count"), [(0.6 * SLICE_S, 2), (0.0, 4)])
+async def test_one_turn_starts_a_bounded_part_of_the_queue(world, cost_s, count):
+    for number in range(10):
+        world.gate.wait(Stage.NEW, world.waiter(number, cost_s=cost_s))
+    await asyncio.sleep(0)
+    assert len(world.started) == count
+    await until(lambda: world.started == list(range(10)), "all start in their order")
+
+
+async def test_work_that_has_begun_goes_before_new_work_and_nobody_passes_the_queue(world):
+    for stage in reversed(Stage):
+        world.gate.wait(stage, world.waiter(stage))
+    assert not world.gate.is_open(Stage.NEW, world.now_s)
+    await asyncio.sleep(0)
+    assert world.started == list(Stage)
+
+
+async def test_a_burst_waits_and_a_standing_queue_sheds_new_work_early(world):
+    world.is_held = True
+    world.gate.wait(Stage.RUNNING, world.waiter("begun"))
+    for name, timeout_s in (("patient", 60.0), ("usual", 2.0), ("hasty", 0.1)):
+        world.gate.wait(Stage.NEW, world.waiter(name, timeout_s))
+    world.now_s += 0.9 * INTERVAL_S
+    await until(lambda: world.refused == ["hasty"], "only the deadline counts in a burst")
+    world.now_s += 0.2 * INTERVAL_S
+    await until(lambda: world.refused == ["hasty", "usual"], "the queue is a standing one")
+    world.is_held = False
+    await until(lambda: world.started == ["begun", "patient"], "the others start")
+    assert world.shed == {"deadline": 1, "overload": 1}
+
+
+async def test_early_refusals_are_paced(world):
+    world.is_held = True
+    for number in range(3 * SHED_PER_SWEEP_MAX):
+        world.gate.wait(Stage.NEW, world.waiter(number))
+    world.now_s += 1.1 * INTERVAL_S
+    world.gate._sweep()
+    assert world.refused == list(range(SHED_PER_SWEEP_MAX))
+
+
+async def test_work_never_starts_after_its_deadline(world):
+    world.gate.wait(Stage.RUNNING, world.waiter("late"))
+    world.now_s += 2.0
+    await asyncio.sleep(0)
+    assert (world.started, world.refused) == ([], ["late"])
+
+
+async def test_operations_that_wait_for_a_silent_peer_do_not_keep_the_gate_closed(world):
+    world.gate.window = Window(0, 1000, world.now_s)
+    world.gate.wait(Stage.NEW, world.waiter("next"))
+    await asyncio.sleep(0)
+    assert world.started == []
+    world.now_s += STUCK_S
+    await until(lambda: world.started == ["next"], "the gate has a new window")
+
+
+async def test_one_holder_may_exceed_a_budget_so_that_holders_never_block_each_other(world):
+    budget = world.budget
+    assert all(budget.take(name, 30) for name in "abc")
+    assert budget.take("a", 500)
+    for name in "bc":
+        assert not budget.take(name, 500)
+        budget.wait(Stage.RUNNING, world.waiter(name, size_bytes=500))
+    assert budget.take("small", 10), "the large one does not use up the room of the others"
+    for name, started in (("a", ["b"]), ("b", ["b", "c"])):
+        budget.release(name)
+        assert not budget.take("newcomer", 500)
+        await asyncio.sleep(0)
+        assert world.started == started
+    assert budget.held == {"small": 10, "c": 530}

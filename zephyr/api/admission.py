@@ -1,0 +1,104 @@
+"""Admission control: the gates and budgets that all clients of a node share, whatever their protocol.
+
+A request passes them in this order, and may wait at each (`zephyr.api.queues`):
+
+    gate        once its size and kind are known, before its body is read
+    bodies      if its body is larger than `SMALL_BYTES`
+    gate        again, if it had to wait for its body; and for each wave of a batch
+    responses   when the values that it has read exceed `SMALL_BYTES`
+
+There are two gates, so that heavy requests cannot starve light ones, nor the reverse. A light request has one key and a
+small body. Probes and admin endpoints pass neither gate.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.queues import Budget, Gate, Stage, Waiter, Window
+from zephyr.config import Settings
+from zephyr.protocol.limits import memory_shares
+from zephyr.system.clock import monotonic_s
+
+SMALL_BYTES: Final = 16 << 10
+"""Size of a body or a response that each connection may hold without drawing on a budget."""
+LIGHT_OPERATIONS_MAX: Final = 1024
+HEAVY_OPERATIONS_MAX: Final = 512
+"""Operations that wait for peers. More would only queue up there, ahead of the light ones."""
+LIGHT_PER_TURN_MAX: Final = 512
+HEAVY_PER_TURN_MAX: Final = 4
+WINDOW_SHARE: Final = 1 / 4
+"""Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
+
+
+class Admission:
+    """The gates and budgets of one node."""
+
+    def __init__(self, settings: Settings, shed: Counter[str]) -> None:
+        """`shed` counts the work that was refused or dropped, by cause."""
+        self._shed = shed
+        shares = memory_shares(settings)
+        window_bytes = int(shares.peer_queue * WINDOW_SHARE)
+        self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_PER_TURN_MAX)
+        self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_PER_TURN_MAX, self._holds_heavy)
+        self.bodies = Budget(shed, shares.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
+        self.responses = Budget(shed, shares.responses, "other clients to read their responses", errors.OVERLOADED)
+        self.are_peers_behind: Callable[[], bool] = lambda: False
+        """Returns whether writes reach the queues to peers faster than these empty."""
+        self._queues = {"light": self.light, "heavy": self.heavy, "bodies": self.bodies, "responses": self.responses}
+
+    def _holds_heavy(self, stage: Stage) -> bool:
+        responses = self.responses
+        if stage is Stage.NEW and (
+            responses.has_waiting(Stage.RUNNING) or responses.shared_bytes > responses.bytes_max
+        ):
+            return True
+        return self.are_peers_behind()
+
+    def are_responses_short(self) -> bool:
+        """Return whether unread responses keep other requests waiting."""
+        responses = self.responses
+        return bool(responses.waiting or (self.heavy.waiting and responses.shared_bytes > responses.bytes_max))
+
+    def metrics(self) -> dict[str, dict[str, float]]:
+        """Return the length and the delay of each queue, and the work that was shed."""
+        now_s = monotonic_s()
+        return {
+            "zephyr_requests_shed": dict(self._shed),
+            "zephyr_queued_requests": {name: queue.waiting for name, queue in self._queues.items()},
+            "zephyr_queue_delay_seconds": {name: queue.delay_s(now_s) for name, queue in self._queues.items()},
+        }
+
+
+class Caller:
+    """One client connection as the command layer sees it. The front end keeps it up to date for each request."""
+
+    __slots__ = ("_is_reset", "arrival_reading_s", "gate", "is_closed", "response_bytes")
+
+    def __init__(self, gate: Gate, is_reset: Callable[[], bool] | None = None) -> None:
+        self.gate = gate
+        """The gate of the current request."""
+        self.arrival_reading_s = 0.0
+        """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
+        self.response_bytes = 0
+        """Size of the records read since the client last took all of its responses."""
+        self.is_closed = False
+        self._is_reset = is_reset
+
+    def close(self) -> None:
+        """Note that the connection has ended. Its work that has not begun is dropped."""
+        self.is_closed, self._is_reset = True, None
+
+    def is_gone(self) -> bool:
+        """Return whether no response can reach the client any more."""
+        return self.is_closed or (self._is_reset is not None and self._is_reset())
+
+    def waiter(
+        self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float, size_bytes: int = 0
+    ) -> Waiter:
+        """Return work of this caller that begins to wait now."""
+        return Waiter(self, self.is_gone, resume, refuse, monotonic_s(), timeout_s, size_bytes)

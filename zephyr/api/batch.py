@@ -1,0 +1,115 @@
+"""The order of the operations in a batch.
+
+Operations run in *waves*. A wave has at most one operation for each key, so those on the same key run in the order of
+the batch, and those on different keys at the same time. The module is pure: `zephyr.api.commands` runs the waves.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import islice
+from math import inf
+from typing import TypeAlias
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
+from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
+from zephyr.store.record import record_value
+
+AT_ONCE_MAX = 128
+"""Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
+VALUES_BYTES_MAX = CLIENT_BATCH_VALUES_BYTES_MAX
+TOO_LARGE = RefusedError(errors.ANSWER_TOO_LARGE, "read it by itself")
+"""The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
+_TOO_LATE = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
+
+Result: TypeAlias = Outcome | RefusedError
+
+
+class Batch:
+    """One client's batch."""
+
+    def __init__(self, client_timeout_s: float | None, default_timeout_s: float) -> None:
+        self.timeout_s = client_timeout_s or default_timeout_s
+        """The client's deadline for the whole batch, or else the cluster's for each operation."""
+        self.requests: list[Request] = []
+        self.results: list[Result] = []
+        """The result of each request, once the batch is complete."""
+        self.running = 0
+        """Number of operations of the current wave without a result."""
+        self._client_timeout_s = client_timeout_s
+        self._waiting: defaultdict[object, list[int]] = defaultdict(list)
+        """Key -> places of its operations that have not started."""
+        self._wave: list[int] = []
+        self._value_sizes: dict[int, int] = {}
+        """Place -> size, for the values that are kept."""
+        self._values_bytes = 0
+        self._too_large_from = inf
+        """The place of the first read whose value does not fit."""
+
+    def add(self, request: Request) -> None:
+        """Append an operation."""
+        self._waiting[request.key].append(len(self.requests))
+        self.requests.append(request)
+        self.results.append(_TOO_LATE)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether every operation has its result."""
+        return not self.running and not self._waiting
+
+    def left_s(self, elapsed_s: float) -> float:
+        """Return the time that the whole batch has left."""
+        return (self._client_timeout_s or TIMEOUT_S_MAX) - elapsed_s
+
+    def due(self, elapsed_s: float, room_bytes: float = inf, read_bytes: int = 0) -> list[Request]:
+        """Return the next wave, `elapsed_s` after the batch began. `take` needs all its results before the next call.
+
+        The wave ends once its values fill `room_bytes`. Each read counts as `read_bytes`.
+        """
+        assert not self.running
+        left_s = self.left_s(elapsed_s)
+        if left_s <= 0:
+            self.refuse_rest(_TOO_LATE)
+        timeout_s = None if self._client_timeout_s is None and left_s >= self.timeout_s else left_s
+        self._wave = []
+        for key, places in list(islice(self._waiting.items(), AT_ONCE_MAX)):
+            place = places.pop(0)
+            if not places:
+                del self._waiting[key]
+            request = self.requests[place]
+            if type(request) is ReadRequest and place > self._too_large_from:
+                self.results[place] = TOO_LARGE
+                continue
+            request.timeout_s = timeout_s
+            self._wave.append(place)
+            room_bytes -= read_bytes if isinstance(request, ReadRequest) else request_bytes(request)
+            if room_bytes <= 0:
+                break
+        self.running = len(self._wave)
+        return [self.requests[place] for place in self._wave]
+
+    def take(self, index: int, result: Result) -> None:
+        """Store the result of the operation with this index in the current wave."""
+        place = self._wave[index]
+        self.running -= 1
+        self.results[place] = result
+        if type(result) is Outcome and result.record is not None and type(self.requests[place]) is ReadRequest:
+            if place > self._too_large_from:
+                self.results[place] = TOO_LARGE
+                return
+            size_bytes = self._value_sizes[place] = len(record_value(result.record))
+            self._values_bytes += size_bytes
+            while self._values_bytes > VALUES_BYTES_MAX:  # Values arrive in any order, and the first ones stay.
+                self._too_large_from = last = max(self._value_sizes)
+                self._values_bytes -= self._value_sizes.pop(last)
+                self.results[last] = TOO_LARGE
+
+    def refuse_rest(self, refused: RefusedError) -> None:
+        """End all operations that have not started."""
+        for places in self._waiting.values():
+            for place in places:
+                self.results[place] = refused
+        self._waiting.clear()

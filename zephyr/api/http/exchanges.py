@@ -1,0 +1,243 @@
+"""Routing: from the headers of a request to the command that it stands for, and from its result to a response.
+
+`Router.route` sees every request once, after its headers and before its body. It returns an `Exchange`, which the
+connection takes through admission and the body to `start`, and then to `response`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, Protocol
+
+from msgspec import Struct
+
+from zephyr.api import errors
+from zephyr.api.admin.pages import PATH_BYTES_MAX
+from zephyr.api.admission import SMALL_BYTES, Caller
+from zephyr.api.commands import Commands
+from zephyr.api.errors import RefusedError
+from zephyr.api.http import batch
+from zephyr.api.http.batch import JsonBatch
+from zephyr.api.http.headers import (
+    check_no_body,
+    check_no_conditions,
+    check_no_content_coding,
+    check_origin,
+    check_transfer_coding,
+    parse_conditions,
+    parse_content,
+)
+from zephyr.api.http.parser import Request
+from zephyr.api.http.requests import Requests
+from zephyr.api.http.response import Response
+from zephyr.api.http.responses import Responses, server_timing
+from zephyr.api.http.scan import scan_request, scan_response
+from zephyr.api.http.targets import ACTION_METHODS, KV_METHODS, KV_PREFIX, PAGE_METHODS, Target, parse_target
+from zephyr.api.queues import Gate
+from zephyr.api.scan import Scan
+from zephyr.protocol.model import Condition, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.request_counts import BATCH, DELETE, GET, HEAD, INCR, OPERATIONS, PATCH, PUT, SCAN
+from zephyr.telemetry.tracing import Tracer
+
+BATCH_PATH: Final = b"/batch"
+SCAN_PATH: Final = b"/scan"
+TRACE_HEADER: Final = "X-Zephyr-Trace"
+"""With the value 1, the response contains a `Server-Timing` header."""
+_TIMEOUT_S_MIN: Final = 0.001
+_PAGE_HEADERS: Final = ("Accept", "If-None-Match", "Last-Event-Id")
+"""The request headers that admin endpoints use."""
+_OPERATIONS: Final = {"GET": GET, "HEAD": HEAD, "PUT": PUT, "POST": PUT, "DELETE": DELETE, "PATCH": PATCH}
+_MANY_KEYS: Final = {
+    BATCH_PATH: (BATCH, ACTION_METHODS),
+    SCAN_PATH: (SCAN, PAGE_METHODS),
+    KV_PREFIX: (DELETE, ("DELETE",)),
+}
+"""Path -> (operation, methods)."""
+
+
+class Client(Protocol):
+    """The connection, as an exchange uses it."""
+
+    caller: Caller
+
+    def complete(self, result: Any) -> None:
+        """Respond with a result that was not known at once, or with an exception."""
+
+    def complete_after(self, work: Coroutine[Any, Any, Any]) -> None:
+        """Run work in a task, and `complete` with its result."""
+
+    def forward(self, target: Target, head: bytes) -> None:
+        """Let the server of the admin endpoints respond."""
+
+
+class Exchange(Struct, gc=False):
+    """A request whose headers are accepted."""
+
+    router: Router
+    request: Request
+    gate: Gate | None
+    """None for admin endpoints, which never queue."""
+    timeout_s: float | None
+    """None for the cluster's deadline."""
+    check_length: Callable[[int], None] | None
+    """Refuses a body that is too long. None if the body is ignored."""
+
+    def start(self, client: Client, now: Instant) -> Any:
+        """Start the command. Return its result, or None if the client gets it later. Raises `RefusedError`."""
+        raise NotImplementedError
+
+    def response(self, result: Any, began: Instant, now: Instant) -> Response:
+        """Return the response for the command's result."""
+        raise NotImplementedError
+
+
+class _Key(Exchange):
+    command: ReadRequest | WriteRequest | UpdateRequest
+    conditions: tuple[Condition, ...]
+
+    def start(self, client: Client, now: Instant) -> Outcome | None:
+        command = self.command
+        if self.timeout_s is not None and self.request.queued_s:
+            command.timeout_s = max(_TIMEOUT_S_MIN, self.timeout_s - self.request.queued_s)
+        if self.check_length is not None:
+            command.value = self.request.take_body()  # type: ignore[union-attr]  # a read ignores its body
+        return self.router.commands.submit(client.caller, command, now, client.complete)
+
+    def response(self, result: Outcome, began: Instant, now: Instant) -> Response:
+        command, router = self.command, self.router
+        if type(command) is ReadRequest:
+            response = router.responses.outcome_of_read(result, now.unix_ms, self.conditions)
+        else:
+            update = command if type(command) is UpdateRequest else None
+            response = router.responses.outcome_of_write(self.request.method, result, update)
+        if command.trace is not None and TRACE_HEADER in self.request.headers:
+            took_s = monotonic_s() - began.monotonic_s
+            response.lines += server_timing(router.commands.settings.id, took_s, command.trace)
+        return response
+
+
+class _Batch(Exchange):
+    operations: JsonBatch
+
+    def start(self, client: Client, _now: Instant) -> object:
+        self.operations.read(self.request.take_body())
+        return self.router.commands.run_batch(client.caller, self.operations.batch, client.complete)
+
+    def response(self, _result: object, _began: Instant, _now: Instant) -> Response:
+        return self.operations.response(self.router.responses)
+
+
+class _Scan(Exchange):
+    scan: Scan
+
+    def start(self, client: Client, _now: Instant) -> None:
+        client.complete_after(self.router.commands.scan(client.caller, self.scan))
+
+    def response(self, result: Scan, _began: Instant, _now: Instant) -> Response:
+        return scan_response(self.router.responses, result)
+
+
+class _Flush(Exchange):
+    prefix: bytes
+
+    def start(self, client: Client, _now: Instant) -> None:
+        assert self.timeout_s is not None
+        client.complete_after(self.router.commands.flush(client.caller, self.prefix, self.timeout_s))
+
+    def response(self, result: Outcome, _began: Instant, _now: Instant) -> Response:
+        if result.failure is not None:
+            return self.router.responses.outcome_of_write("DELETE", result)
+        return self.router.responses.flushed(self.prefix, result.version)
+
+
+class _Admin(Exchange):
+    target: Target
+
+    def start(self, client: Client, now: Instant) -> None:
+        """Pass the request on, without the headers that only concern the client's connection."""
+        request = self.request
+        if request.method not in PAGE_METHODS:
+            self.router.commands.begin(client.caller, None, now)
+        path, query = self.target.path.decode("latin-1"), self.target.query.decode("latin-1")
+        lines = [f"{request.method} {path}{'?' if query else ''}{query} HTTP/1.0"]
+        lines += [f"{name}: {request.headers[name]}" for name in _PAGE_HEADERS if name in request.headers]
+        client.forward(self.target, "\r\n".join([*lines, "", ""]).encode("latin-1"))
+
+
+class Router:
+    """Decides what each request of a node means."""
+
+    def __init__(self, commands: Commands) -> None:
+        settings = commands.settings
+        self.commands = commands
+        self.responses = Responses(settings)
+        self.tracer = Tracer(settings) if settings.otlp_endpoint else None
+        self._requests = Requests(settings)
+        self._admission = commands.admission
+
+    def route(self, request: Request) -> Exchange:
+        """Check all that the headers tell. Raises `RefusedError`."""
+        check_origin(request.method, request.headers)
+        target = parse_target(request.target)
+        if target.path in _MANY_KEYS:
+            return self._many_keys(request, target)
+        if target.path.startswith(KV_PREFIX):
+            return self._one_key(request, target)
+        if request.method == "CONNECT" or not target.path.startswith(b"/"):  # aiohttp would log a traceback.
+            raise RefusedError(errors.UNKNOWN_PAGE, "there is no page at this path")
+        if len(target.path) > PATH_BYTES_MAX:
+            raise RefusedError(errors.KEY_TOO_LONG, f"the path of a page has at most {PATH_BYTES_MAX} bytes")
+        return _Admin(self, request, None, None, None, target)
+
+    def _one_key(self, request: Request, target: Target) -> Exchange:
+        method, headers = request.method, request.headers
+        if method not in _OPERATIONS:
+            raise errors.method_not_allowed(KV_METHODS)
+        request.operation = INCR if method == "POST" and b"incr=" in target.query else _OPERATIONS[method]
+        conditions = parse_conditions(method, headers)
+        gate = self._admission.light
+        check_length: Callable[[int], None] | None = None
+        command: ReadRequest | WriteRequest | UpdateRequest
+        if method in PAGE_METHODS:
+            command = self._requests.read_request(method, target)
+        else:
+            content_type = parse_content(headers) if method in {"PUT", "POST"} else b""
+            command = self._requests.write_request(method, target, content_type, conditions)
+            if type(command) is UpdateRequest and command.kind in {"increment", "expire"}:
+                check_length = check_no_body
+            elif method != "DELETE":
+                check_length = self._requests.check_length
+                size_bytes = request.body_bytes if request.is_whole else request.length
+                if size_bytes is None or size_bytes > SMALL_BYTES:
+                    gate = self._admission.heavy
+        if headers.get(TRACE_HEADER) == "1" or (self.tracer is not None and "Traceparent" in headers):
+            command.trace = {}
+        return _Key(self, request, gate, command.timeout_s, check_length, command, conditions)
+
+    def _many_keys(self, request: Request, target: Target) -> Exchange:
+        operation, methods = _MANY_KEYS[target.path]
+        if request.method not in methods:
+            raise errors.method_not_allowed(methods)
+        request.operation = operation
+        heavy, default_s = self._admission.heavy, self.commands.settings.request_timeout
+        if operation == SCAN:
+            scan = Scan(scan_request(self._requests.options("/scan", target.query)), default_s)
+            return _Scan(self, request, heavy, scan.timeout_s, None, scan)
+        check_no_conditions(request.headers)
+        if operation == DELETE:
+            prefix, timeout_s = self._requests.flush(target.query)
+            return _Flush(self, request, self._admission.light, timeout_s, None, prefix)
+        check_transfer_coding(request.headers)
+        check_no_content_coding(request.headers)
+        operations = JsonBatch(self._requests, target, default_s)
+        return _Batch(self, request, heavy, operations.batch.timeout_s, batch.check_length, operations)
+
+    def export_trace(self, request: Request, exchange: Exchange | None, status: int, began: Instant) -> None:
+        """Export the spans of a request for keys, if its client traces it."""
+        if self.tracer is not None and "Traceparent" in request.headers and request.operation <= SCAN:
+            calls = exchange.command.trace if isinstance(exchange, _Key) else None
+            self.tracer.export(
+                request.headers, OPERATIONS[request.operation], status, began=began, ended_s=monotonic_s(),
+                trace=calls or {}, method=request.method,
+            )  # fmt: skip

@@ -1,0 +1,151 @@
+"""The sockets at which a node accepts clients, in any protocol: accepting, the connection budget, and draining."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+import socket
+from collections import deque
+from collections.abc import Callable
+from typing import TypeAlias
+
+import structlog
+
+from zephyr.api import errors
+from zephyr.api.commands import Commands
+from zephyr.api.connection import WAITING, ClientLimits, Connection, Connections
+from zephyr.api.errors import RefusedError
+from zephyr.system.pauses import Backlog
+from zephyr.system.tasks import Tasks, spawn
+
+LISTEN_BACKLOG = 1024
+"""Limit of connections that wait to be accepted. This is enough for a burst while the loop is busy for a few ms."""
+ACCEPTS_PER_TURN_MAX = 64
+"""libuv accepts one connection in each turn of the loop. On a busy node, a probe would wait behind a burst for
+seconds, so the listener accepts connections itself."""
+ACCEPT_RETRY_S = 1.0
+"""Pause after the system had no file descriptor or memory for a connection."""
+CROWDED_SHARE = 0.01
+"""Share of all connections that make room together. Among 10,000, it takes 1 ms to find those that have been idle
+longest."""
+
+Factory: TypeAlias = Callable[[float], Connection]
+"""Makes a connection, given the reading of `Pauses` from before it can have arrived."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+class Listener(Connections):
+    """All client ports and connections of one node.
+
+    1. `listen` adds a port.
+    2. `stop_accepting` closes the ports, and each open connection after its next response.
+    3. `drain` also closes the idle connections, and waits for the requests in flight.
+    4. `close` ends the requests that remain.
+    """
+
+    def __init__(self, commands: Commands, limits: ClientLimits) -> None:
+        super().__init__(commands, limits)
+        self._ports: list[_Port] = []
+
+    def listen(self, bound: socket.socket, factory: Factory) -> None:
+        """Accept connections at a bound socket, which belongs to the listener from now on."""
+        self._ports.append(_Port(self, bound, factory))
+        self.commands.metrics.connections = self.open.__len__
+
+    def admit(self, connection: Connection) -> None:
+        """Add a connection. At the limit, close those that have been idle longest, or this one if all are busy."""
+        connections_max = self.commands.settings.connections_max
+        if len(self.open) >= connections_max:
+            idle = [item for item in self.open if item.step in WAITING]
+            count = max(1, int(connections_max * CROWDED_SHARE))
+            for victim in heapq.nsmallest(count, idle, key=lambda item: item.since_s):
+                victim.end("crowded")
+            if not idle:
+                connection.end("crowded", RefusedError(errors.TOO_MANY_CONNECTIONS, "every connection is busy"))
+                return
+        super().admit(connection)
+
+    def stop_accepting(self) -> None:
+        """Accept no new connections."""
+        self.is_draining = True
+        for port in self._ports:
+            port.close()
+
+    async def drain(self, timeout_s: float) -> None:
+        """Stop accepting, close idle connections, and wait for the busy ones until the timeout."""
+        self.stop_accepting()
+        self.is_stopping = True
+        if opening := [task for port in self._ports for task in port.opening]:
+            await asyncio.wait(opening, timeout=timeout_s)
+        for connection in [item for item in self.open if item.step in WAITING]:
+            connection.end("stopping")
+        if self.open:
+            self.emptied.clear()
+            try:
+                await asyncio.wait_for(self.emptied.wait(), timeout_s)
+            except TimeoutError:
+                self.count_closed("stopping", len(self.open))
+
+    async def close(self) -> None:
+        """Drain for at most `ClientLimits.close_s`, and then end the requests that remain."""
+        await self.drain(self.limits.close_s)
+        for connection in [*self.open, *self.closing]:
+            connection.transport.abort()
+        tasks = [*self.tasks, *(task for port in self._ports for task in port.opening)]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(asyncio.sleep(0), *tasks, return_exceptions=True)
+
+
+class _Port:
+    """One listening socket. Its connections, and their requests, may have waited through a pause."""
+
+    def __init__(self, listener: Listener, bound: socket.socket, factory: Factory) -> None:
+        self.opening: Tasks = set()
+        self._socket = bound
+        self._factory = factory
+        self._loop = asyncio.get_running_loop()
+        self._pauses = listener.commands.pauses
+        self._backlog = Backlog(self._pauses, bound.fileno)
+        self._readings_s: deque[float] = deque(maxlen=LISTEN_BACKLOG + 2)
+        """`Pauses.polled_s` at the latest accepts. The queue of a busy socket is never empty, but it is shorter than
+        this one, so the next connection arrived after the oldest of these."""
+        bound.setblocking(False)  # noqa: FBT003  # it takes no keyword
+        bound.listen(LISTEN_BACKLOG)
+        self._watch()
+
+    def _watch(self) -> None:
+        if self._socket.fileno() >= 0:
+            self._loop.add_reader(self._socket.fileno(), self._accept)
+
+    def close(self) -> None:
+        if self._socket.fileno() >= 0:
+            self._accept()  # Closing would reset the connections that the kernel has completed.
+            self._loop.remove_reader(self._socket.fileno())
+            self._socket.close()
+
+    def _accept(self) -> None:
+        for _ in range(ACCEPTS_PER_TURN_MAX):
+            try:
+                accepted, _ = self._socket.accept()
+            except BlockingIOError:
+                break
+            except ConnectionError:
+                continue
+            except OSError as error:
+                log.warning("accept-failed", detail=f"{error.strerror}; trying again in {ACCEPT_RETRY_S:g} s")
+                self._loop.remove_reader(self._socket.fileno())
+                self._loop.call_later(ACCEPT_RETRY_S, self._watch)
+                self._backlog.update(is_unfinished=True)
+                return
+            self._readings_s.append(self._pauses.polled_s)
+            spawn(self._loop, self._open(accepted, max(self._backlog.reading_s, self._readings_s[0])), self.opening)
+        self._backlog.update()
+
+    async def _open(self, accepted: socket.socket, reading_s: float) -> None:
+        try:
+            accepted.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            await self._loop.connect_accepted_socket(lambda: self._factory(reading_s), accepted)
+        except OSError:  # The client is gone already.
+            accepted.close()

@@ -1,0 +1,277 @@
+"""Queues in which client work waits for the event loop, for peers or for memory.
+
+A `Gate` shares out time and operations in flight, and a `Budget` shares out bytes. Both make work wait before they
+refuse it, and both refuse by waiting time instead of queue length, after CoDel (Nichols and Jacobson, "Controlling
+Queue Delay", 2012):
+
+    burst      some work got through within `TARGET_S` during the last `INTERVAL_S`: work may wait until its deadline
+    overload   none did: new requests are refused after `OVERLOAD_SHARE` of their timeout
+
+A connection waits with one request, or one wave of a batch, so `--connections-max` bounds each queue.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import enum
+from collections import Counter, deque
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+from msgspec import Struct
+
+from zephyr.api.errors import OVERLOADED, Problem, RefusedError
+from zephyr.system.clock import monotonic_s
+
+TARGET_S: Final = 0.1
+INTERVAL_S: Final = 1.0
+OVERLOAD_SHARE: Final = 1 / 4
+"""Refusing at once would let clients that retry at once take all the CPU for refusals."""
+SWEEP_S: Final = 0.025
+"""Interval at which a queue that is not empty looks for work to refuse."""
+SHED_PER_SWEEP_MAX: Final = 32
+"""Limit of early refusals in one sweep, because refusing a small request costs about as much as serving it."""
+SLICE_S: Final = 0.005
+"""Time for which a gate starts work before the event loop must turn, and attend to gossip, etcd, peers and probes."""
+STUCK_S: Final = 0.5
+"""If a full gate sees no operation end for this long, they are waiting for a silent peer, and stop counting."""
+
+
+class Stage(enum.IntEnum):
+    """How far a request has come. Lower stages go first, so that work already spent is not wasted."""
+
+    RUNNING = 0
+    RECEIVED = 1
+    NEW = 2
+
+
+class Waiter(Struct):
+    """Work in a queue. Exactly one of its callbacks is called, unless its client is gone."""
+
+    holder: object
+    is_gone: Callable[[], bool]
+    resume: Callable[[], None]
+    refuse: Callable[[RefusedError], None]
+    since_s: float
+    timeout_s: float
+    size_bytes: int = 0
+    """For a budget: the bytes that the holder needs, besides those that it has."""
+
+
+class _Queue:
+    """Waiting work by stage, and the rule that sheds it."""
+
+    def __init__(self, shed: Counter[str], subject: str, problem: Problem) -> None:
+        self.waiting = 0
+        self._lines: tuple[deque[Waiter], ...] = tuple(deque() for _ in Stage)
+        self._shed = shed
+        self._subject = subject
+        self._problem = problem
+        self._calm_s = 0.0
+        """When the queue was last empty, or a new request got through within `TARGET_S`."""
+        self._sweep_timer: asyncio.TimerHandle | None = None
+        self._is_woken = False
+
+    def wait(self, stage: Stage, waiter: Waiter) -> None:
+        """Queue work. Its callbacks never run inside this call."""
+        if not self.waiting:
+            self._calm_s = waiter.since_s
+        self.waiting += 1
+        self._lines[stage].append(waiter)
+        if self._sweep_timer is None:
+            self._sweep_timer = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
+        self.wake()
+
+    def wake(self) -> None:
+        """Try to resume waiting work in the next turn of the event loop."""
+        if self.waiting and not self._is_woken:
+            self._is_woken = True
+            asyncio.get_running_loop().call_soon(self._on_woken)
+
+    def has_waiting(self, stage: Stage) -> bool:
+        """Return whether work of this stage waits."""
+        return bool(self._lines[stage])
+
+    def delay_s(self, now_s: float) -> float:
+        """Return for how long the oldest work has waited."""
+        return max((now_s - line[0].since_s for line in self._lines if line), default=0.0)
+
+    def _on_woken(self) -> None:
+        self._is_woken = False
+        self._serve()
+
+    def _serve(self) -> None:
+        raise NotImplementedError
+
+    def _leave(self, stage: Stage, waiter: Waiter, now_s: float) -> bool:
+        """Account for work that was taken from its line. Return whether it is still wanted."""
+        self.waiting -= 1
+        waited_s = now_s - waiter.since_s
+        if waiter.is_gone():
+            self._shed["disconnected"] += 1
+            return False
+        if waited_s >= waiter.timeout_s:
+            self._refuse(waiter, "deadline", now_s)
+            return False
+        if waited_s < TARGET_S and stage is Stage.NEW:
+            self._calm_s = now_s
+        return True
+
+    def _refuse(self, waiter: Waiter, cause: str, now_s: float) -> None:
+        self._shed[cause] += 1
+        detail = f"waited {now_s - waiter.since_s:.1f} s for {self._subject}; nothing was applied, try again later"
+        waiter.refuse(RefusedError(self._problem, detail))
+
+    def _sweep(self) -> None:
+        now_s = monotonic_s()
+        for stage, line in zip(Stage, self._lines, strict=True):
+            quota = SHED_PER_SWEEP_MAX if stage is Stage.NEW and now_s - self._calm_s > INTERVAL_S else 0
+            kept: list[Waiter] = []
+            late: list[Waiter] = []
+            for waiter in line:
+                limit_s = waiter.timeout_s * OVERLOAD_SHARE if len(late) < quota else waiter.timeout_s
+                (kept if now_s - waiter.since_s < limit_s else late).append(waiter)
+            line.clear()
+            line.extend(kept)
+            for waiter in late:
+                if self._leave(Stage.RECEIVED, waiter, now_s):  # A refusal is no sign of calm, however quick.
+                    self._refuse(waiter, "overload", now_s)
+        self._sweep_timer = asyncio.get_running_loop().call_later(SWEEP_S, self._sweep) if self.waiting else None
+        self.wake()
+
+
+class Window(Struct, gc=False):
+    """Room for operations that wait for peers. It is full when either amount is used up."""
+
+    operations: int
+    size_bytes: int
+    moved_s: float = 0.0
+    """When an operation last began or ended."""
+
+
+class Gate(_Queue):
+    """Lets work start while its slice of this turn of the event loop lasts, and its window has room."""
+
+    def __init__(
+        self, shed: Counter[str], window: Window, new_per_turn_max: int, is_held: Callable[[Stage], bool] | None = None
+    ) -> None:
+        """`is_held` returns whether something else keeps work of a stage from starting."""
+        super().__init__(shed, "this node to catch up", OVERLOADED)
+        self.empty_window = window
+        self.window = Window(window.operations, window.size_bytes)
+        self._new_per_turn_max = new_per_turn_max
+        self._is_held = is_held
+        self._slice_ends_s = -inf
+        self._has_turned = True
+        """Whether the event loop has turned since the slice began."""
+
+    def is_open(self, stage: Stage, now_s: float) -> bool:
+        """Return whether work may start at once. Otherwise it has to `wait`."""
+        window = self.window
+        if self.waiting or window.operations <= 0 or window.size_bytes <= 0:
+            return False
+        if now_s >= self._slice_ends_s:
+            if not self._has_turned:
+                return False
+            self._begin_slice(now_s)
+        return self._is_held is None or not self._is_held(stage)
+
+    def _begin_slice(self, now_s: float) -> None:
+        self._slice_ends_s, self._has_turned = now_s + SLICE_S, False
+        asyncio.get_running_loop().call_soon(self._on_turn)
+
+    def _on_turn(self) -> None:
+        self._has_turned = True
+
+    def _has_room(self, stage: Stage, now_s: float) -> bool:
+        if min(self.window.operations, self.window.size_bytes) <= 0:
+            if now_s - self.window.moved_s < STUCK_S:
+                return False
+            self.window = Window(self.empty_window.operations, self.empty_window.size_bytes)
+        return self._is_held is None or not self._is_held(stage)
+
+    def _serve(self) -> None:
+        now_s = monotonic_s()
+        self._begin_slice(now_s)
+        # Admitting a request costs nothing until its body arrives, so the slice alone would let all of them in.
+        new_left = self._new_per_turn_max
+        running, received, _ = self._lines
+        while self.waiting:
+            stage = Stage.RUNNING if running else Stage.RECEIVED if received else Stage.NEW
+            if not self._has_room(stage, now_s):
+                return  # The end of an operation, or the next sweep, wakes the gate.
+            if now_s >= self._slice_ends_s or not new_left:
+                self.wake()
+                return
+            waiter = self._lines[stage].popleft()
+            if self._leave(stage, waiter, now_s):
+                new_left -= stage is Stage.NEW
+                waiter.resume()
+            now_s = monotonic_s()
+
+
+class Budget(_Queue):
+    """Bytes that holders take piece by piece, and give back all at once.
+
+    One holder at a time may go beyond the limit. So a single request always fits, and holders that wait for more cannot
+    block each other. The memory in use is at most the limit plus one request.
+    """
+
+    def __init__(self, shed: Counter[str], bytes_max: int, subject: str, problem: Problem) -> None:
+        super().__init__(shed, subject, problem)
+        self.bytes_max = bytes_max
+        self.used_bytes = 0
+        self.held: dict[object, int] = {}
+        self._overdrawn: object = None
+
+    @property
+    def shared_bytes(self) -> int:
+        """The bytes that count towards the limit."""
+        return self.used_bytes - self.held.get(self._overdrawn, 0)
+
+    def share(self) -> float:
+        """Return how full the budget is, from 0 to 1."""
+        return min(1.0, self.used_bytes / self.bytes_max)
+
+    def take(self, holder: object, size_bytes: int) -> bool:
+        """Give a holder more bytes if there is room. Otherwise it has to `wait`."""
+        if not self._fits(holder, size_bytes) and (self.waiting or self._overdrawn is not None):
+            return False
+        self._grant(holder, size_bytes)
+        return True
+
+    def charge(self, holder: object, size_bytes: int) -> None:
+        """Count bytes that are in use already, whether or not there is room."""
+        self.held[holder] = self.held.get(holder, 0) + size_bytes
+        self.used_bytes += size_bytes
+
+    def release(self, holder: object) -> None:
+        """Give back all bytes of a holder."""
+        if holder in self.held:
+            self.used_bytes -= self.held.pop(holder)
+            if holder == self._overdrawn:
+                self._overdrawn = None
+            self.wake()
+
+    def _fits(self, holder: object, size_bytes: int) -> bool:
+        return holder == self._overdrawn or self.shared_bytes + size_bytes <= self.bytes_max
+
+    def _grant(self, holder: object, size_bytes: int) -> None:
+        if not self._fits(holder, size_bytes):
+            self._overdrawn = holder
+        self.charge(holder, size_bytes)
+
+    def _serve(self) -> None:
+        now_s = monotonic_s()
+        granted: list[Waiter] = []
+        for stage, line in zip(Stage, self._lines, strict=True):
+            for _ in range(len(line)):
+                waiter = line.popleft()
+                if self._overdrawn is not None and not self._fits(waiter.holder, waiter.size_bytes):
+                    line.append(waiter)
+                elif self._leave(stage, waiter, now_s):
+                    self._grant(waiter.holder, waiter.size_bytes)
+                    granted.append(waiter)
+        for waiter in granted:
+            waiter.resume()

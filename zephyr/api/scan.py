@@ -1,0 +1,46 @@
+"""Collects one page of keys for a client from several pages of the cluster. `zephyr.api.commands` fetches those."""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
+
+ROUNDS_MAX = 64
+"""Limit of requests to the cluster for one page. With a rare prefix, a page may be empty and still have a cursor."""
+BEGINNING = ScanCursor(0, b"")
+
+
+class Scan:
+    """One page of a client's listing."""
+
+    def __init__(self, request: ScanRequest, default_timeout_s: float) -> None:
+        self.request = request
+        self.timeout_s = request.timeout_s or default_timeout_s
+        self.keys: list[bytes] = []
+        self.cursor: ScanCursor | None = request.cursor
+        """Where the listing continues. None at its end."""
+        self._rounds = 0
+
+    def due(self, elapsed_s: float) -> ScanRequest | None:
+        """Return the next request to the cluster, `elapsed_s` after the start. None if the page is complete."""
+        missing = self.request.limit - len(self.keys)
+        remaining_s = self.timeout_s - elapsed_s
+        is_enough = missing <= 0 or self._rounds == ROUNDS_MAX or (self._rounds and remaining_s <= 0)
+        if is_enough or self.cursor is None:
+            return None
+        return replace(self.request, limit=missing, cursor=self.cursor, timeout_s=remaining_s)
+
+    def take(self, page: ScanPage) -> None:
+        """Add a page of the cluster. A failure ends the listing. Raises `RefusedError` if it is the first page."""
+        if page.failure is None:
+            self._rounds += 1
+            self.keys += page.keys
+            self.cursor = page.cursor
+        elif self._rounds:
+            self._rounds = ROUNDS_MAX
+        else:
+            problem = errors.FAILURES[page.failure]
+            raise RefusedError(problem, page.detail or problem.title)
