@@ -28,7 +28,7 @@ INTERPRETED = {
     "zephyr/ring/record.py", "zephyr/ring/ring.py", "zephyr/ring/transition.py",
     # It reads annotations at run time.
     "zephyr/gossip/codec.py",
-    *(f"zephyr/replication/{name}.py" for name in ("batches", "jobs", "reads", "updates", "writes")),
+    *(f"zephyr/replication/{name}.py" for name in ("batches", "jobs", "reads", "writes")),
     # These only do I/O.
     "zephyr/gossip/endpoint.py", "zephyr/gossip/names.py", "zephyr/gossip/streams.py", "zephyr/gossip/transport.py",
     "zephyr/gossip/udp.py",

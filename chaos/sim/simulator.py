@@ -133,6 +133,8 @@ class Simulation:
         """Pairs (from, to) whose packets vanish."""
         self.udp_blocked: dict[NodeId, bool] = {}
         """Nodes whose datagrams vanish in both directions. TCP still works."""
+        self.tcp_stalled: dict[NodeId, bool] = {}
+        """Nodes whose peer calls vanish in both directions, as when large packets are lost. Gossip still works."""
         self.loss = 0.0
         """Share of messages between peers that vanish."""
         self.copy_s = 0.0
@@ -466,7 +468,8 @@ class Simulation:
     def _passes(self, sender: NodeId, receiver: NodeId, operation: int = 0) -> bool:
         lost = self.loss > 0 and self.rng.random() < self.loss
         is_cut = (sender, receiver) in self.cuts and not self._has_detour(sender, receiver, operation)
-        return not lost and not is_cut
+        is_stalled = operation != 0 and (sender in self.tcp_stalled or receiver in self.tcp_stalled)
+        return not (lost or is_cut or is_stalled)
 
     def _has_detour(self, sender: NodeId, receiver: NodeId, operation: int) -> bool:
         """Return whether a third node passes on a request that copies data, as `zephyr.peer.tcp` does."""

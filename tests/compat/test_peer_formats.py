@@ -62,6 +62,7 @@ VERSION_2 = {
     "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),
     "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
     "page": (op.ReadPage("/info"), op.PageText(b"{}")),
+    "updates": (op.ForwardUpdates(VERSION_1["update"][:1] * 2), op.UpdateOutcomes(VERSION_1["update"][1:] * 2)),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
 CASES = VERSION_1 | VERSION_2

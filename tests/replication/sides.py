@@ -162,11 +162,11 @@ def version_found(record: bytes | None, *, is_in_sync: bool = True, mark: bytes 
     return record_version(record) if record else b"", is_in_sync, mark
 
 
-def route(coordinator, unreachable=(), suspects=()):
-    """Give the coordinator a view in which these members are unreachable or suspected."""
+def route(coordinator, unreachable=(), suspects=(), old=()):
+    """Give the coordinator a view in which these members are unreachable, suspected or of release 0.1."""
     rows = [
         SimpleNamespace(
-            member=SimpleNamespace(id=node_id),
+            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else 2),
             routable=node_id not in unreachable,
             in_ring=True,
             gossip="suspect" if node_id in suspects else "alive",

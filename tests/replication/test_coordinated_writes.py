@@ -2,7 +2,6 @@
 
 import pytest
 from sides import (
-    RING_ONE,
     RING_TWO,
     Pending,
     acknowledged,
@@ -18,11 +17,10 @@ from sides import (
 )
 
 from zephyr.api.http.responses import server_timing
-from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, UpdateRequest, WriteRequest
+from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, WriteRequest
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S
 from zephyr.replication.skew import AGE_MAX_S
-from zephyr.replication.updates import encode_update
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, record_value, record_version
 
@@ -242,12 +240,3 @@ def test_a_traced_write_notes_whom_it_asked_and_when_each_answered():
     line = server_timing("n1", 0.6, trace).decode()
     assert line.startswith('Server-Timing: total;desc="n1";dur=600.000, wait;dur=500.000, replica;desc="')
     assert line.count(";dur=") == 4, "the third replica had not answered"
-
-
-def test_an_owner_passes_an_update_on_to_an_earlier_one_that_only_the_caller_cannot_reach():
-    coordinator = build("n1", "n2", "n3")
-    key = key_owned_by(coordinator, lambda owners: owners[0] == "n2")
-    request = encode_update(UpdateRequest(key, "increment", step=1), 1000)
-    coordinator.serve(Operation.UPDATE, request.encode(), RING_ONE, at(1))
-    [call] = sends(coordinator.end_turn(at(1)))
-    assert (call.node_id, call.operation) == ("n2", Operation.UPDATE)

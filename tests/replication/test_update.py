@@ -4,27 +4,29 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from msgspec import ValidationError
-from sides import at, build, key_owned_by
+from sides import at, build, key_owned_by, route, sends
 
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
-from zephyr.replication.updates import (
-    COUNTER_MAX,
-    COUNTER_MIN,
-    UPDATES_IN_LINE_MAX,
-    Change,
-    decide,
-    decode_outcome,
-    decode_update,
-    encode_outcome,
-    encode_update,
-)
+from zephyr.protocol.peer import Operation
+from zephyr.replication.updates.apply import COUNTER_MAX, COUNTER_MIN, ROUND_WORK_MAX, Rules, apply_updates
+from zephyr.replication.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
+from zephyr.replication.updates.rounds import UPDATES_IN_LINE_MAX
+from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import pack_record
 
 NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
-OTHER = (6).to_bytes(8, "big") + bytes(8)
+OTHER = (6).to_bytes(8, "big") + b"some tag"
 ANY = ()
+RULES = Rules(is_too_large=lambda _key, record: len(record) > 2 << 20)
+
+
+def decide(request, record, now_unix_ms):
+    """Return the entry that one update writes, or its failed outcome."""
+    written, [outcome] = apply_updates(record or b"", [request], OTHER, now_unix_ms, RULES)
+    assert bool(written) == (outcome.failure is None)
+    return unpack_entry(written) if written else outcome
 
 
 def standing(value: bytes = b"old", **more: object) -> bytes:
@@ -53,7 +55,7 @@ def put(*conditions: Condition) -> UpdateRequest:
 def test_a_condition_is_about_what_stands(condition, record, is_met):
     decided = decide(put(condition), record, NOW_UNIX_MS)
     if is_met:
-        assert decided == Change(b"new", b"text/plain", 0)
+        assert decided == Entry(b"new", b"text/plain", 0)
     else:
         assert decided.failure is Failure.PRECONDITION
 
@@ -95,7 +97,7 @@ def test_a_counter_is_an_integer_of_64_bits(value, step, becomes):
 
 def test_a_counter_keeps_its_deadline_and_type_and_begins_at_zero():
     record = standing(b"1", expires_unix_ms=NOW_UNIX_MS + 9, content_type=b"text/plain")
-    assert decide(increment(1, ttl_ms=60_000), record, NOW_UNIX_MS) == Change(b"2", b"text/plain", NOW_UNIX_MS + 9)
+    assert decide(increment(1, ttl_ms=60_000), record, NOW_UNIX_MS) == Entry(b"2", b"text/plain", NOW_UNIX_MS + 9)
     created = decide(increment(-7, ttl_ms=60_000), None, NOW_UNIX_MS)
     assert (created.value, created.expires_unix_ms) == (b"-7", NOW_UNIX_MS + 60_000)
 
@@ -103,9 +105,32 @@ def test_a_counter_keeps_its_deadline_and_type_and_begins_at_zero():
 def test_a_deadline_is_set_and_taken_away_and_needs_a_value():
     record = standing(b"v", expires_unix_ms=NOW_UNIX_MS + 9, content_type=b"text/plain")
     later = UpdateRequest(b"key", "expire", ttl_ms=1000)
-    assert decide(later, record, NOW_UNIX_MS) == Change(b"v", b"text/plain", NOW_UNIX_MS + 1000)
+    assert decide(later, record, NOW_UNIX_MS) == Entry(b"v", b"text/plain", NOW_UNIX_MS + 1000)
     assert decide(UpdateRequest(b"key", "expire"), record, NOW_UNIX_MS).expires_unix_ms == 0
     assert decide(later, None, NOW_UNIX_MS).failure is Failure.ABSENT
+
+
+def test_each_update_of_a_round_sees_the_earlier_changes_and_fails_alone():
+    requests = [
+        increment(1),
+        put(Condition(True, (VERSION,))),
+        UpdateRequest(b"key", "put", value=bytes(3 << 20)),
+        UpdateRequest(b"key", "delete"),
+        put(Condition(False, ANY)),
+        increment(1),
+    ]
+    record, outcomes = apply_updates(standing(b"1"), requests, OTHER, NOW_UNIX_MS, RULES)
+    failures = [None, Failure.PRECONDITION, Failure.TOO_LARGE, None, None, Failure.NOT_A_NUMBER]
+    assert [outcome.failure for outcome in outcomes] == failures
+    assert record == pack_record(OTHER, b"new", content_type=b"text/plain")
+    changes = [(outcome.existed, outcome.version == OTHER) for outcome in outcomes if outcome.failure is None]
+    assert changes == [(True, False), (True, False), (False, True)]
+
+
+def test_a_round_on_a_large_value_leaves_updates_to_the_next():
+    requests = [UpdateRequest(b"key", "expire", ttl_ms=1)] * 1000
+    _, outcomes = apply_updates(standing(bytes(1 << 20)), requests, OTHER, NOW_UNIX_MS, RULES)
+    assert len(outcomes) == ROUND_WORK_MAX >> 20
 
 
 versions = st.binary(max_size=16)
@@ -125,7 +150,7 @@ updates = st.builds(
 
 @given(updates)
 def test_an_update_travels_unchanged(request_):
-    read = decode_update(encode_update(request_, 1500))
+    read = decode_update(encode_update(request_, 1.5))
     request_.timeout_s = 1.5
     assert read == request_
 
@@ -150,7 +175,7 @@ def test_anything_else_is_no_update_and_no_outcome(value):
      (5, 0), (6, 1 << 63), (7, "many"), (7, "-1"), (8, 0), (8, 10**9)],
 )  # fmt: skip
 def test_an_update_out_of_bounds_is_refused(place, value):
-    arguments = list(encode_update(put(), 1000).encode())
+    arguments = list(encode_update(put(), 1).encode())
     arguments[place] = value
     with pytest.raises(ValidationError):
         ForwardUpdate.decode(tuple(arguments))
@@ -159,7 +184,7 @@ def test_an_update_out_of_bounds_is_refused(place, value):
 def test_an_outcome_travels_unchanged():
     for failure in (None, *Failure):
         outcome = Outcome(failure, "why", standing(), VERSION, existed=True, answered=2, asked=3, hinted=("n3",))
-        assert decode_outcome(encode_outcome(outcome)) == outcome
+        assert decode_outcome(encode_outcome(outcome), put()) == outcome
 
 
 def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
@@ -167,6 +192,21 @@ def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
     request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners[0] == "n1"), "increment", step=1)
     (*waiting, refused), [call] = coordinator.begin_all([request] * (UPDATES_IN_LINE_MAX + 1), at(1))
     assert refused.failure is Failure.OVERLOADED
-    for request_id in waiting[:3]:
-        ended, call = coordinator.failed(call.call_id, "lost", at(1), sent=False)
-        assert ended.request_id == request_id
+    assert [ended.request_id for ended in coordinator.failed(call.call_id, "lost", at(1), sent=False)] == waiting
+    assert not coordinator.updates.rounds.lines
+
+
+@pytest.mark.parametrize(("version", "operations"), [(1, [Operation.UPDATE] * 3), (2, [Operation.UPDATES])])
+def test_updates_of_one_turn_share_a_call_from_version_2_on(version, operations):
+    coordinator = build("n1", "n2", cluster_version=version)
+    request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners[0] == "n2"), "increment", step=1)
+    assert [call.operation for call in coordinator.begin_all([request] * 3, at(1))[1]] == operations
+
+
+@pytest.mark.parametrize(("old", "chosen"), [((), "n3"), (("n3",), "n4")])
+def test_a_node_of_the_previous_release_does_not_stand_in_because_it_would_forward_back(old, chosen):
+    coordinator = build("n1", "n2", "n3", "n4")
+    route(coordinator, old=old)
+    coordinator.updates.fitness.unfit.add("n2")
+    request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners == ("n2", "n3", "n4")), "delete")
+    assert [call.node_id for call in sends(coordinator.begin(request, at(1)).effects)] == [chosen]

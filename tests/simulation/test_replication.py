@@ -347,8 +347,7 @@ def test_an_explanation_shows_the_state_of_each_replica(cluster):
 def let_two_nodes_make_updates(cluster: Cluster) -> None:
     """Make two nodes take themselves for the first live owner of every key, as it can happen while a ring changes."""
     for node_id in ("n1", "n2"):
-        routes = cluster.node(node_id).coordinator.routes
-        routes.first_of = lambda _owners, own=node_id: own
+        cluster.node(node_id).coordinator.updates.fitness.unfit.update({*IDS} - {node_id})
 
 
 @pytest.mark.thorough

@@ -284,10 +284,7 @@ class Condition(NamedTuple):
 
 
 class UpdateRequest(Struct):
-    """A change that depends on the current record.
-
-    The first live owner of the key makes such changes one after another.
-    """
+    """A change that depends on the current record (`zephyr.replication.updates`)."""
 
     key: bytes
     kind: Literal["put", "delete", "increment", "expire"]

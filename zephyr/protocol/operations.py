@@ -174,7 +174,7 @@ _Condition = tuple[bool, Annotated[tuple[_OptionalVersion, ...], Meta(max_length
 
 
 class ForwardUpdate(Message):
-    """An `UpdateRequest` for the first live owner of its key."""
+    """An `UpdateRequest` for the owner that is to run it."""
 
     key: Key
     kind: Literal["put", "delete", "increment", "expire"]
@@ -199,6 +199,18 @@ class UpdateOutcome(Message):
     answered: int
     asked: int
     hinted: tuple[NodeId, ...]
+
+
+class ForwardUpdates(Message):
+    """Several updates. They are answered together."""
+
+    updates: Annotated[tuple[ForwardUpdate, ...], Meta(min_length=1, max_length=BATCH_CALLS_MAX)]
+
+
+class UpdateOutcomes(Message):
+    """An outcome for each of the updates."""
+
+    outcomes: tuple[UpdateOutcome, ...]
 
 
 # --- copying slots (`zephyr.replication.repair`) ----------------------------------------------------
@@ -405,6 +417,7 @@ OPERATIONS: dict[int, OperationSpec] = {
     Operation.RESTORE: OperationSpec(RestoreCopies, Done, cluster_version=2),
     Operation.CLOCK: OperationSpec(ReadClock, ClockReading, cluster_version=2),
     Operation.PAGE: OperationSpec(ReadPage, PageText, cluster_version=2),
+    Operation.UPDATES: OperationSpec(ForwardUpdates, UpdateOutcomes, cluster_version=2),
 }
 OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}
 BATCHED = frozenset(int(operation) for operation, spec in OPERATIONS.items() if spec.is_batched)

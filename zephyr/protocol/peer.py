@@ -85,6 +85,7 @@ class Operation(enum.IntEnum):
     COMPARE = 15
     RELAY = 16
     CLOCK = 17
+    UPDATES = 18
     USED = 19
     RESTORE = 20
     PAGE = 21

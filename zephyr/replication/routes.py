@@ -128,6 +128,8 @@ class Routes:
         self.placements = placements
         self.latencies = Latencies()
         self.unreachable: dict[NodeId, bool] = {}
+        self.forwarding_back: set[NodeId] = set()
+        """Members of release 0.1. They hand each update to its first owner, so they cannot stand in for that one."""
         self.phi = phi
         self._id = node_id
         self._suspects: dict[NodeId, bool] = {}
@@ -144,14 +146,11 @@ class Routes:
         others = [row for row in view.members if row.member.id != self._id]
         self.unreachable = {row.member.id: True for row in others if not row.routable}
         self.placements.set_unreachable(frozenset(self.unreachable))
+        self.forwarding_back = {row.member.id for row in others if row.member.version_max == 1}
         self._suspects = {row.member.id: True for row in view.members if row.gossip == "suspect"}
         self._others = tuple(row.member.id for row in others if row.routable and row.in_ring)
         self._ranks_until_s = -inf
         self.latencies.keep_only({row.member.id: True for row in others})
-
-    def first_of(self, placement: Placement) -> NodeId:
-        """Return the owner that runs the updates of a key."""
-        return placement.reachable[0]
 
     def keepers(self, owners: tuple[NodeId, ...], slot: int) -> list[NodeId]:
         """Return the live members that may keep a record for a missed owner, in order of preference.

@@ -28,10 +28,14 @@ from zephyr.protocol.operations import KeepHint, Message, Refusal, WriteRecord, 
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import FAILURES, OTHER_RING_PAUSE_S, Context, Job, refused
 from zephyr.replication.placement import Placement
-from zephyr.store.record import VERSION_BYTES, pack_record
+from zephyr.store.record import VERSION_BYTES, pack_record, version_after, version_is_of_update
 
 RESTAMPS_MAX = 3
 """Limit of repetitions after newer records. A write beyond it has succeeded: it was written, and then overwritten."""
+DEFEATS_MAX = 32
+"""Limit of repetitions where a write and an update compete. Neither may simply count as overwritten."""
+LEAD_MAX_MS = 90
+"""How far a version may run ahead of the wall clock to win such a race. Peers accept 500 ms, including any skew."""
 _FINAL = (Status.TOO_LARGE, Status.BAD_REQUEST)
 """Refusals that are final for a record. The coordinator does not send the record again."""
 _TOO_LARGE = "the item is larger than the memory bound"
@@ -53,6 +57,8 @@ class _Setbacks(Struct):
     keeping: dict[NodeId, NodeId] = field(default_factory=dict)
     """Node that was chosen to keep the record -> owner that missed it."""
     overtaken_by: Version = b""
+    refused_by: list[NodeId] = field(default_factory=list)
+    """Owners that refused the record because of an update, which may not have seen it."""
     failure: Failure = Failure.UNAVAILABLE
     reason: str = ""
 
@@ -159,14 +165,18 @@ class Write(Job[WriteRequest]):
 
         If most owners have applied this record, then the newer one came later.
         """
-        if not setbacks.overtaken_by or self.is_update or setbacks.restamps >= RESTAMPS_MAX:
+        restamps_max = DEFEATS_MAX if setbacks.refused_by else RESTAMPS_MAX
+        if not setbacks.overtaken_by or self.is_update or setbacks.restamps >= restamps_max:
             return False
         applied = [owner for owner in self._acknowledged if owner not in setbacks.missed]
         if 2 * self.placement.count(applied) > len(self.placement.owners):
+            self._acknowledged += [owner for owner in setbacks.refused_by if owner not in self._acknowledged]
             return False
         self._end_round()
         self._setbacks = _Setbacks(setbacks.written, setbacks.was_absent, setbacks.restamps + 1)
         self._acknowledged, self.record = [], b""
+        if setbacks.refused_by:
+            outbid(self.context, setbacks.restamps, now)
         self._send(now)
         return True
 
@@ -243,17 +253,21 @@ class Write(Job[WriteRequest]):
             self._take_failure(node_id, reply.status, reply.describe(node_id))
 
     def _take_written(self, node_id: NodeId, reply: Written | Applied, now: Instant) -> None:
-        """Count an owner that has the record, or a newer one. A newer record is no acknowledgement for an update."""
-        is_overtaken = not reply.applied and reply.newest > self.version
-        if is_overtaken:
+        """Count an owner that has the record, or a plain write that overwrites it. A newer update would undo it."""
+        is_refused = False
+        if not reply.applied and reply.newest > self.version:
             if not self.context.clock.observe(reply.newest, now.unix_ms):
                 reason = f"{node_id} has a newer version, from a clock that is far ahead"
                 self._take_failure(node_id, Status.CLOCK_SKEW, reason)
                 return
-            overtaken = self._setback()
-            overtaken.overtaken_by = max(overtaken.overtaken_by, reply.newest)
-            overtaken.missed.append(node_id)  # Perhaps it has no newer record, but only a promise to an update.
-        if not (is_overtaken and self.is_update):
+            overtaken, is_refused = self._setback(), version_is_of_update(reply.newest)
+            if is_refused or not self.is_update:
+                overtaken.overtaken_by = max(overtaken.overtaken_by, reply.newest)
+                overtaken.missed.append(node_id)  # Perhaps it has no newer record, but only a promise to an update.
+            if is_refused:
+                overtaken.refused_by.append(node_id)
+                overtaken.reason = f"{node_id} has begun a newer update"
+        if not is_refused:
             self._acknowledged.append(node_id)
         setbacks = self._setbacks
         # The entry of an owner that received an earlier round may come from that round.
@@ -383,6 +397,13 @@ class Write(Job[WriteRequest]):
                 context.requests.wake_by(replica.hints.deadline())
             elif replica.owns(self.slot):  # This node was not confirmed as an owner when its turn came.
                 replica.repair(key, self.record, now)
+
+
+def outbid(context: Context, defeats: int, now: Instant) -> None:
+    """Advance the clock after repeated defeats, so that the next version also beats those stamped while it travels."""
+    if defeats:
+        unix_ms = min(context.clock.now_unix_ms(now.unix_ms) + (1 << defeats), now.unix_ms + LEAD_MAX_MS)
+        context.clock.observe(version_after(unix_ms), now.unix_ms)
 
 
 def new_version(context: Context, placement: Placement, now: Instant, *, is_update: bool = False) -> Version:

@@ -1,0 +1,216 @@
+"""Rounds of updates and unfit owners on whole nodes, and a mutant for each of their rules."""
+
+import pytest
+from test_replication import IDS, Cluster
+
+from zephyr.chaos.sim.update_client import UpdateClient
+from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.replication import writes
+from zephyr.replication.promises import Promises
+from zephyr.replication.updates import apply, dispatch, fitness
+from zephyr.replication.updates.dispatch import Update
+from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
+from zephyr.replication.updates.rounds import Line, Proposal
+from zephyr.store.record import record_value
+
+KEY = b"counter"
+
+
+def increment(step=1, **more):
+    return UpdateRequest(KEY, "increment", step=step, **more)
+
+
+class Scene(Cluster):
+    """A cluster, with the roles of its nodes for `KEY`."""
+
+    def __init__(self, **changes):
+        super().__init__(**changes)
+        self.first, self.second, self.third = self.owners(KEY)
+        self.outsider = next(node_id for node_id in IDS if node_id not in self.owners(KEY))
+
+    def updates(self, node_id):
+        return self.node(node_id).coordinator.updates
+
+    def unfit(self):
+        return [*self.updates(self.outsider).fitness.unfit]
+
+    def together(self, node_id, *requests, wait_s=0.1):
+        results = [self.begin(node_id, request) for request in requests]
+        self.wait(wait_s)
+        return [*map(self.ended, results)]
+
+    def value(self):
+        return int(record_value(self.ask(self.outsider, ReadRequest(KEY)).record))
+
+    def until(self, condition):
+        end_s = self.simulation.now_s + 5
+        while not condition():
+            assert self.simulation.now_s < end_s
+            self.wait(0.0001)
+
+    def finish(self, node_id, request):
+        result = self.begin(node_id, request)
+        self.until(lambda: result in self.simulation.outcomes)
+        return self.ended(result)
+
+    def keep_sending(self, node_ids, request, period_s):
+        def send():
+            self.begin(self.simulation.rng.choice(node_ids), request)
+            self.simulation.at(self.simulation.now_s + period_s, send)
+
+        send()
+
+
+def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
+    scene = Scene()
+    outcomes = scene.together(scene.first, *[increment()] * 20)
+    assert [int(record_value(outcome.record)) for outcome in outcomes] == [*range(1, 21)]
+    assert scene.updates(scene.first).rounds.round_count == 1
+    swaps = [increment(conditions=(Condition(True, (outcome.version,)),)) for outcome in outcomes]
+    failures = [outcome.failure for outcome in scene.together(scene.first, *swaps, swaps[-1])]
+    assert failures == [Failure.PRECONDITION] * 19 + [None, Failure.PRECONDITION]
+
+
+def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
+    scene = Scene()
+    scene.simulation.tcp_stalled[scene.third] = True
+    unmet = increment(conditions=(Condition(False, ()),))
+    outcomes = scene.together(scene.first, increment(), increment(quorum="all"), unmet, wait_s=2.1)
+    assert [outcome.failure for outcome in outcomes] == [Failure.UNKNOWN] * 3
+
+
+def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
+    scene = Scene()
+    outcomes = scene.together(scene.first, increment(1, quorum="4"), increment(2, timeout_s=0.0001), increment(4))
+    assert [outcome.failure for outcome in outcomes] == [Failure.UNAVAILABLE, Failure.UNAVAILABLE, None]
+    assert scene.value() == 4
+
+
+def test_a_patch_succeeds_amid_puts():
+    scene = Scene()
+    scene.keep_sending(IDS, WriteRequest(KEY, b"1"), 0.002)
+    scene.wait(0.05)
+    patch = UpdateRequest(KEY, "expire", ttl_ms=60_000)
+    for node_id in IDS * 4:
+        assert scene.finish(node_id, patch).failure is None
+
+
+def test_a_put_outlasts_many_rounds():
+    scene = Scene()
+
+    def promise():
+        for owner in map(scene.node, scene.owners(KEY)):
+            ahead = owner.clock.stamp_update(scene.simulation.instant().unix_ms + 200)
+            owner.coordinator.replica._promises.add(KEY, ahead)
+
+    for step in range(300):
+        scene.simulation.at(scene.simulation.now_s + step * 0.0002, promise)
+    assert scene.finish(scene.outsider, WriteRequest(KEY, b"1")).failure is None
+    assert [scene.held(owner, KEY) for owner in scene.owners(KEY)].count(b"1") >= 2
+
+
+def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
+    scene = Scene()
+    for node_id in IDS:
+        scene.updates(node_id).fitness.unfit.update({*IDS} - {node_id})
+    client, now_s = UpdateClient(scene.simulation), scene.simulation.now_s
+    for number in range(300):
+        client.start(now_s + number * 0.008, now_s + number * 0.008 + 0.001)
+    scene.wait(5)
+    for verdict in client.verdicts(lambda *_: True):
+        assert verdict.violations == []
+        assert verdict.judged > 100
+
+
+def test_an_update_whose_answer_is_lost_is_not_offered_again():
+    scene = Scene()
+    result = scene.begin(scene.outsider, increment())
+    scene.until(lambda: scene.held(scene.second, KEY) == b"1")
+    for call_id in [*scene.node(scene.outsider).calls._open]:
+        scene.simulation._return(scene.simulation.nodes[scene.outsider], call_id, (UNANSWERED, ("connection reset",)))
+    scene.wait(0.5)
+    assert (scene.ended(result).failure, scene.value()) == (Failure.UNKNOWN, 1)
+
+
+@pytest.mark.parametrize("offset_ms", [-2000, 2000])
+def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
+    scene = Scene()
+    scene.simulation.clock_offsets_ms[scene.first] = offset_ms
+    for number in range(30):
+        assert scene.ask((scene.outsider, scene.third)[number % 2], increment(), 0.5).failure is None
+        assert number < 10 or scene.unfit() == [scene.first]
+    assert scene.value() == 30
+
+
+def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
+    scene = Scene()
+    for passes in (PASSES_MIN, 2 * PASSES_MIN):
+        scene.simulation.tcp_stalled[scene.first] = True
+        assert scene.ask(scene.outsider, increment(), 2.1).failure is Failure.UNKNOWN
+        assert scene.ask(scene.outsider, increment(), 2.1).failure is None
+        scene.simulation.tcp_stalled.clear()
+        scene.wait((passes - 1) * PROBE_S)
+        assert scene.unfit() == [scene.first]
+        scene.wait(PROBE_S + 0.1)
+        assert scene.unfit() == []
+    assert scene.updates(scene.second).rounds.update_count == scene.value() == 2
+
+
+def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
+    scene = Scene()
+    scene.simulation.tcp_stalled[scene.third] = True
+    assert scene.ask(scene.outsider, increment(quorum="all"), 2.1).failure is Failure.UNKNOWN
+    assert scene.unfit() == []
+
+
+# --- mutants ------------------------------------------------------------------------------------------
+
+CHOOSE_OWNER, RETRY = Update.choose_owner, Line._retry
+
+
+def forward_back(update):
+    update.offered_by_ring = b""
+    return CHOOSE_OWNER(update)
+
+
+def thaw_and_retry(line, *arguments):
+    line._freeze(None)
+    RETRY(line, *arguments)
+
+
+DUEL = test_owners_that_disagree_neither_lose_nor_repeat_an_increment
+SILENT_OWNER = test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while
+MUTANTS = {
+    "every change gets the stored ETag": (
+        apply, "unstored_version", lambda version, _: version,
+        test_waiting_updates_share_a_round_and_only_the_last_etag_matches,
+    ),
+    "a round takes the default quorum": (
+        Line, "_strictest_quorum", lambda *_: None, test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
+    ),
+    "a written round reports a refusal": (Update, "fail", Update.end, DUEL),
+    "a retry decides again": (Line, "_retry", thaw_and_retry, DUEL),
+    "a frozen round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
+    "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
+    "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
+    "a newer put is a conflict": (writes, "version_is_of_update", lambda _: True, test_a_patch_succeeds_amid_puts),
+    "a put gives in to updates": (writes, "version_is_of_update", lambda _: False, test_a_put_outlasts_many_rounds),
+    "an unknown update is offered again": (
+        dispatch, "DECLINED", (Failure.UNKNOWN,), test_an_update_whose_answer_is_lost_is_not_offered_again,
+    ),
+    "a declined update fails": (
+        dispatch, "DECLINED", (), lambda: test_an_owner_with_a_wrong_clock_fails_no_update(2000),
+    ),
+    "no owner is doubted": (Fitness, "doubt", lambda *_: None, SILENT_OWNER),
+    "one good probe is enough": (fitness, "PASSES_MIN", 1, SILENT_OWNER),
+    "owners forward back": (Update, "choose_owner", forward_back, SILENT_OWNER),
+}  # fmt: skip
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_scenario_fails_without_its_rule(name, monkeypatch):
+    *change, scenario = MUTANTS[name]
+    monkeypatch.setattr(*change)
+    with pytest.raises(AssertionError):
+        scenario()

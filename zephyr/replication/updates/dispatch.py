@@ -1,0 +1,191 @@
+"""Which node runs an update.
+
+The coordinator offers it to the reachable owners in the ring's order, and skips those that are unfit. If an owner
+declines, nothing was applied, and the next one is asked. If none is left, the coordinator runs the update itself. An
+update without an answer is never offered again, because it may have been applied.
+
+An owner runs what it is offered, and never forwards it back to an owner that the coordinator has passed over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Any
+
+from zephyr.protocol.calls import Later, Services
+from zephyr.protocol.model import NO_RING, Failure, Instant, NodeId, Outcome, RingVersion, UpdateRequest
+from zephyr.protocol.operations import (
+    MALFORMED,
+    Call,
+    ForwardUpdate,
+    ForwardUpdates,
+    Message,
+    Refusal,
+    UpdateOutcome,
+    UpdateOutcomes,
+)
+from zephyr.protocol.peer import Operation
+from zephyr.replication.jobs import FAILURES, Context, Job, refused
+from zephyr.replication.placement import Placement
+from zephyr.replication.updates.apply import Rules
+from zephyr.replication.updates.codec import decode_outcome, decode_update, encode_outcome
+from zephyr.replication.updates.fitness import SLOW_S, Fitness
+from zephyr.replication.updates.forwarding import Forwarder
+from zephyr.replication.updates.rounds import Rounds
+from zephyr.ring.slots import key_slot
+
+DECLINED = (Failure.UNAVAILABLE, Failure.CLOCK_SKEW)
+"""Failures after which nothing was applied, and another owner may succeed."""
+_FORWARDED: Call = (Operation.UPDATE, ())
+
+
+class Updates:
+    """The updates of one node: those of its clients, and those that peers forward to it."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self.rounds = Rounds(context, Rules(context.replica.store.is_too_large))
+        self.forwarder = Forwarder(context)
+        self.fitness = Fitness(context)
+
+    def offer(self, services: Services) -> None:
+        """Register the operations that forward updates."""
+        services.add(ForwardUpdate, lambda one, version, now: self._serve([one], _only, version, now))
+        services.add(ForwardUpdates, lambda many, version, now: self._serve(many.updates, UpdateOutcomes, version, now))
+
+    def check_invariants(self) -> None:
+        """Assert what must hold between any two calls."""
+        for line in self.rounds.lines.values():
+            assert line.running or line.waiting, "an empty line was left behind"
+            assert not any(update.may_be_applied for update in line.waiting), "an update would be applied again"
+
+    def job(self, request: UpdateRequest, slot: int, deadline_s: float) -> Update:
+        """Return an update that has not started."""
+        return Update(self._context, request, slot, deadline_s, updates=self)
+
+    def _serve(
+        self,
+        messages: Sequence[ForwardUpdate],
+        reply: Callable[[tuple[UpdateOutcome, ...]], Message],
+        version: RingVersion,
+        now: Instant,
+    ) -> Refusal | Later[int]:
+        """Run a peer's updates, and answer when all have ended. A refusal means that none has started."""
+        context, ticket = self._context, self._context.calls.next_id()
+        updates: list[Update] = []
+        outcomes: dict[Update, UpdateOutcome] = {}
+
+        def done(update: Any, outcome: Outcome, _now: Instant) -> None:
+            outcomes[update], update.done = encode_outcome(outcome), None  # The callback would form a cycle.
+            if len(outcomes) == len(updates):
+                context.requests.answer_later(ticket, reply(tuple(map(outcomes.__getitem__, updates))))
+
+        for message in messages:
+            slot, deadline_s = key_slot(message.key), now.monotonic_s + message.left_ms / 1000
+            objection = context.replica.objection(slot, version, now)
+            if objection is not None:
+                return objection
+            request = decode_update(message)
+            updates.append(Update(context, request, slot, deadline_s, done, updates=self, offered_by_ring=version))
+        for update in updates:
+            update.start(now)
+        context.requests.is_turn_open = True
+        return Later(ticket)
+
+    def end_turn(self, now: Instant) -> None:
+        """Start the rounds, and forward the updates of this turn."""
+        self.rounds.end_turn(now)
+        self.forwarder.end_turn()
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(self.rounds.deadline(), self.fitness.deadline())
+
+    def poll(self, now: Instant) -> None:
+        """Continue paused rounds, and probe unfit owners."""
+        self.rounds.resume(now.monotonic_s)
+        self.fitness.poll(now)
+
+
+def _only(outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
+    return outcomes[0]
+
+
+class Update(Job[UpdateRequest], kw_only=True):
+    """One update. It is `asking` while another owner has it, and `idle` while it is in a line here."""
+
+    updates: Updates
+    offered_by_ring: RingVersion = NO_RING
+    """The ring by which a peer chose this node. Only a newer ring sends the update elsewhere."""
+    may_be_applied: bool = False
+    """Whether the update is part of a frozen round."""
+    _declined_by: tuple[NodeId, ...] = ()
+    _answer: tuple[NodeId, Message | Refusal] = ("", MALFORMED)
+
+    def admit(self, placement: Placement) -> Outcome | None:
+        """Refuse an update whose read or write cannot succeed, so that it does not fail a whole round."""
+        self.need = max(placement.write_need(self.request.quorum), placement.read_need())
+        return self.context.refusal(placement, self.need, is_write=True)
+
+    def begin(self, now: Instant) -> None:
+        """Forward the update, or put it into the line of its key."""
+        owner = self.choose_owner()
+        if owner == self.context.id:
+            self.state = "idle"
+            self.updates.rounds.add(self, now)
+            if self.outcome is None:
+                self.wake_at(self.deadline_s)
+        else:
+            self.waiting[owner] = _FORWARDED
+            self._trace(owner, now)
+            self.updates.forwarder.add(self, owner, now)
+            self.wake_at(now.monotonic_s + SLOW_S)
+
+    def choose_owner(self) -> NodeId:
+        """Return the node that should run the update now."""
+        context, owners = self.context, self.placement.reachable
+        if self.offered_by_ring < self.placement.version:
+            for owner in owners:
+                is_passed_over = owner in self._declined_by or owner in self.updates.fitness.unfit
+                if not is_passed_over and (owner == owners[0] or owner not in context.routes.forwarding_back):
+                    return owner
+        return context.id
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
+        """Keep the owner's answer."""
+        self._answer = node_id, reply
+
+    def advance(self, now: Instant) -> None:
+        """End with the owner's answer, or ask the next owner."""
+        owner, reply = self._answer
+        outcome = decode_outcome(reply, self.request) if type(reply) is UpdateOutcome else None
+        if outcome is None:
+            refusal = reply if isinstance(reply, Refusal) else MALFORMED
+            outcome = Outcome(FAILURES.get(refusal.status, Failure.UNAVAILABLE), refusal.describe(owner), answered=0)
+        if outcome.failure in DECLINED and now.monotonic_s < self.deadline_s:
+            self.updates.fitness.doubt(owner, now)
+            self._declined_by += (owner,)
+            self.start(now)
+        else:
+            self.end(outcome, now)
+
+    def wake(self, now: Instant) -> None:
+        """Doubt an owner that is slow, and end at the deadline."""
+        for owner in self.waiting:
+            self.updates.fitness.doubt(owner, now)
+        if self.state == "idle":
+            self.fail(refused("the replicas did not complete the updates of this key in time"), now)
+        elif self.state == "asking" and now.monotonic_s < self.deadline_s:
+            self.wake_at(now.monotonic_s + SLOW_S)
+        else:
+            super().wake(now)
+
+    def timed_out(self) -> Outcome:
+        """Return the outcome of a forwarded update after its deadline."""
+        return Outcome(Failure.UNKNOWN, "the owner that runs the update did not answer in time", answered=0)
+
+    def fail(self, outcome: Outcome, now: Instant) -> None:
+        """Report an unknown outcome, whatever the cause, once the update's round has written."""
+        if self.may_be_applied:
+            outcome.failure = Failure.UNKNOWN
+        self.end(outcome, now)

@@ -1,0 +1,131 @@
+"""Fitness: which owners are alive but cannot run updates, for example with a wrong clock or without CPU time.
+
+A slow or refused update only raises a doubt, because its quorum or its deadline may be the cause. A *probe* decides: an
+update of a key of its own, in a frame that needs full-sized packets. It deletes that key if it is absent.
+
+    state         updates go to     and the owner becomes
+    fit           the owner         doubted, after a slow or refused update
+    doubted       the owner         fit or unfit, by one probe
+    unfit         the next owner    fit, after `PASSES_MIN` good probes in a row; twice as many after each relapse
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import partial
+from math import inf
+
+from zephyr.protocol.events import Note, PeerAnswered
+from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
+from zephyr.protocol.operations import Refusal, UpdateOutcome, reply_of
+from zephyr.replication.jobs import Context
+from zephyr.replication.updates.codec import encode_update
+from zephyr.ring.slots import key_slot
+
+SLOW_S = 0.25
+"""A forwarded update without an answer raises a doubt after this time."""
+PROBE_S = 0.75
+"""The deadline of a probe, and the time between two."""
+PROBE_BYTES = 16 << 10
+"""More than a jumbo frame."""
+PROBE_KEYS_MAX = 4096
+"""Limit of keys that are tried to find one whose first owner is a given member."""
+PASSES_MIN = 3
+PASSES_MAX = 24
+RELAPSE_S = 60.0
+"""An owner that is unfit again within this time has relapsed."""
+_IF_ABSENT = (Condition(is_match=False, versions=()),)
+_PASSED = ("", Failure.PRECONDITION.value)
+
+
+@dataclass(slots=True)
+class _Probe:
+    ends_s: float
+    has_verdict: bool = False
+
+
+@dataclass(slots=True)
+class _History:
+    """The last time that an owner was unfit."""
+
+    passes_needed: int
+    passes: int = 0
+    recovered_s: float = inf
+
+
+class Fitness:
+    """This node's opinion of the other owners."""
+
+    def __init__(self, context: Context) -> None:
+        self.unfit: set[NodeId] = set()
+        """The owners that are passed over."""
+        self._context = context
+        self._probes: dict[NodeId, _Probe] = {}
+        self._histories: dict[NodeId, _History] = {}
+        self._news: list[TimelineEntry] = []
+
+    def doubt(self, node_id: NodeId, now: Instant) -> None:
+        """Probe an owner, unless that has just been done."""
+        if node_id in self._probes:
+            return
+        context, key = self._context, self._key_of(node_id)
+        if key is None:  # The owner has died or left. If it returns, all coordinators should agree on it at once.
+            self.unfit.discard(node_id)
+            self._histories.pop(node_id, None)
+            return
+        probe = self._probes[node_id] = _Probe(now.monotonic_s + PROBE_S)
+        message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), PROBE_S)
+        on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
+        call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
+        context.requests.emit(call)
+        context.requests.wake_by(probe.ends_s)
+
+    def _key_of(self, node_id: NodeId) -> bytes | None:
+        if node_id in self._context.routes.unreachable or node_id not in self._context.replica.member_ids():
+            return None
+        keys = (b"\0zephyr-probe-%d" % number for number in range(PROBE_KEYS_MAX))
+        return next(
+            (key for key in keys if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,)), None
+        )
+
+    def _on_answered(self, node_id: NodeId, probe: _Probe, event: PeerAnswered, now: Instant) -> None:
+        if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
+            return
+        probe.has_verdict = True
+        reply = reply_of(event, UpdateOutcome)
+        if isinstance(reply, Refusal):
+            return  # Another ring or a missing connection says nothing, and makes no update fail.
+        if reply.failure not in _PASSED:
+            self._failed(node_id, reply.detail, now)
+        elif node_id in self.unfit:
+            history = self._histories[node_id]
+            history.passes += 1
+            if history.passes >= history.passes_needed:
+                history.recovered_s = now.monotonic_s
+                self.unfit.remove(node_id)
+                self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
+
+    def _failed(self, node_id: NodeId, reason: str, now: Instant) -> None:
+        if node_id not in self.unfit:
+            since_s = now.monotonic_s - RELAPSE_S
+            self._histories = {owner: item for owner, item in self._histories.items() if item.recovered_s > since_s}
+            last = self._histories.get(node_id)
+            self._histories[node_id] = _History(PASSES_MIN if last is None else min(2 * last.passes_needed, PASSES_MAX))
+            detail = f"is passed over for updates; its probe failed: {reason}"
+            self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
+        self._histories[node_id].passes = 0
+        self.unfit.add(node_id)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return min(probe.ends_s for probe in self._probes.values()) if self._probes else inf
+
+    def poll(self, now: Instant) -> None:
+        """End overdue probes, probe unfit owners again, and add the verdicts to the timeline."""
+        for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
+            if not self._probes.pop(node_id).has_verdict:
+                self._failed(node_id, f"no answer within {PROBE_S} s", now)
+            if node_id in self.unfit:
+                self.doubt(node_id, now)
+        while self._news:
+            self._context.requests.emit(Note(self._news.pop(0)))

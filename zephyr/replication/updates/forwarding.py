@@ -1,0 +1,93 @@
+"""Forwarding: the updates that go to one owner in the same turn of the event loop share a call.
+
+The owner answers when all of them have ended. So they share it only if they wait for the same replicas, with the same
+quorum and about the same deadline.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+from typing import TYPE_CHECKING
+
+from msgspec import Struct
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX
+from zephyr.protocol.model import UNSENT, Instant, NodeId
+from zephyr.protocol.operations import (
+    MALFORMED,
+    ForwardUpdate,
+    ForwardUpdates,
+    Refusal,
+    UpdateOutcome,
+    UpdateOutcomes,
+    reply_of,
+)
+from zephyr.replication.batches import SHARED_DEADLINE_S
+from zephyr.replication.jobs import Context
+from zephyr.replication.updates.codec import UPDATE_BYTES, encode_update, frame_bytes
+
+if TYPE_CHECKING:
+    from zephyr.replication.updates.dispatch import Update
+
+assert BATCH_BYTES_MAX // UPDATE_BYTES <= BATCH_CALLS_MAX
+
+
+class _Call(Struct):
+    owner: NodeId
+    room_bytes: int
+    updates: list[Update]
+    messages: list[ForwardUpdate]
+
+
+class Forwarder:
+    """Collects updates for other owners, and hands each its answer."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._unsent: list[_Call] = []
+        self._with_room: dict[object, _Call] = {}
+
+    def add(self, update: Update, owner: NodeId, now: Instant) -> None:
+        """Queue an update until the end of the turn."""
+        request, placement, deadline_s = update.request, update.placement, update.deadline_s
+        message = encode_update(request, deadline_s - now.monotonic_s)
+        size_bytes = frame_bytes(request)
+        group = owner, placement.version, frozenset(placement.writers), request.quorum, deadline_s // SHARED_DEADLINE_S
+        call = self._with_room.get(group)
+        if call is None or call.room_bytes < size_bytes:
+            room_bytes = BATCH_BYTES_MAX if self._context.calls.supports(ForwardUpdates) else 0
+            call = self._with_room[group] = _Call(owner, room_bytes, [], [])
+            self._unsent.append(call)
+            self._context.requests.is_turn_open = True
+        call.room_bytes -= size_bytes
+        call.updates.append(update)
+        call.messages.append(message)
+
+    def end_turn(self) -> None:
+        """Emit the calls of this turn."""
+        calls, emit = self._context.calls, self._context.requests.emit
+        for call in self._unsent:
+            message = call.messages[0] if len(call.messages) == 1 else ForwardUpdates(tuple(call.messages))
+            deadline_s, version = min([item.deadline_s for item in call.updates]), call.updates[0].placement.version
+            on_answered = partial(self._on_answered, call.owner, call.updates)
+            emit(calls.open(call.owner, message, deadline_s, on_answered, ring_version=version, is_control=False))
+        self._unsent.clear()
+        self._with_room.clear()
+
+    def _on_answered(self, owner: NodeId, updates: list[Update], event: PeerAnswered, now: Instant) -> None:
+        if event.status <= UNSENT:
+            self._context.routes.latencies.unanswered[owner] += len(updates)
+        for update, reply in zip(updates, _replies(event, len(updates)), strict=True):
+            if update.outcome is None:
+                update.on_answer(owner, reply, now)
+
+
+def _replies(event: PeerAnswered, count: int) -> Sequence[UpdateOutcome | Refusal]:
+    if count == 1:
+        return [reply_of(event, UpdateOutcome)]
+    reply = reply_of(event, UpdateOutcomes)
+    if isinstance(reply, Refusal):
+        return [reply] * count
+    return reply.outcomes if len(reply.outcomes) == count else [MALFORMED] * count
