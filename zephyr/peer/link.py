@@ -64,6 +64,10 @@ by up to a half."""
 
 REQUESTS_IN_FLIGHT_MAX = 4096
 """Limit for each link. A peer answers this many requests in about 50 ms, so a longer queue would not help."""
+BEHIND_SHARE = 1 / 3
+"""A link is behind if its queue is this full. The rest is room for the requests that are admitted already."""
+SILENT_S = 0.5
+"""Clients are not slowed for a peer whose socket has taken nothing for this long."""
 
 
 class _LinkConnection(Connection):
@@ -169,6 +173,7 @@ class Link:
         self._unsent: dict[int, bytes] = {}
         """Call id -> frame, in order, for the calls in flight that the socket has not taken yet."""
         self._unsent_bytes = 0
+        self._written_s = 0.0
 
     # --- from the core ------------------------------------------------------------------------------
 
@@ -256,6 +261,11 @@ class Link:
         """Return how full this link's queues are, from 0 to 1."""
         in_flight = len(self._in_flight) / REQUESTS_IN_FLIGHT_MAX
         return max(in_flight, self._unsent_bytes / self._shared.pending_bytes_max)
+
+    def is_behind(self) -> bool:
+        """Return whether the peer takes data, but more slowly than it is queued."""
+        is_long = self._unsent_bytes > self._shared.pending_bytes_max * BEHIND_SHARE
+        return is_long and monotonic_s() - self._written_s < SILENT_S
 
     def sweep(self, now_s: float) -> None:
         """Forget calls after their deadline, because the core no longer waits for them. Close an idle connection."""
@@ -351,6 +361,7 @@ class Link:
             unsent.clear()
             self._unsent_bytes = 0
         while unsent and connection.writable:
+            self._written_s = now_s
             connection.write(self._next_chunk())
 
     # --- its own ------------------------------------------------------------------------------------

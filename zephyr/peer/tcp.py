@@ -77,6 +77,10 @@ class PeerTransport(Shared):
         self._server: asyncio.Server | None = None
         self._sweep_timer: asyncio.TimerHandle | None = None
 
+    def are_behind(self) -> bool:
+        """Return whether clients should wait for the links. One slow peer among others gets hints instead."""
+        return sum(link.is_behind() for link in self._links.values()) >= (2 if len(self._links) > 1 else 1)
+
     def queue_share(self) -> float:
         """Return how full the fullest queue of requests to a peer is, from 0 to 1.
 

@@ -164,6 +164,7 @@ class Runtime:
             self.keys.metrics,
             log_metrics,
         ]
+        self.api.commands.admission.are_peers_behind = self.peers.are_behind
         self.metrics.saturation |= {"peers": self.peers.queue_share}
         if settings.etcd:
             keyspace = Keyspace(settings.cluster)

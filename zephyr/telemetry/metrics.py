@@ -108,7 +108,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Client requests refused or dropped while they waited for admission, by cause.", "cause", series_max=3
         ),
         "zephyr_saturation_ratio": _gauge(
-            "Utilisation of each bounded resource. At 1, this node delays or rejects requests.", "resource", series_max=8
+            "Utilisation of each bounded resource. At 1, requests wait or are rejected.", "resource", series_max=8
         ),
     },
     "Data and memory": {
