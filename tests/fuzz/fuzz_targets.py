@@ -27,6 +27,7 @@ from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
 from zephyr.cli.settings_file import parse_settings_file
+from zephyr.client.urls import parse_url, split_urls
 from zephyr.errors import ConfigError, WireError
 from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encode_registration
 from zephyr.gossip.codec import encode_message
@@ -84,6 +85,8 @@ def typed_value(data: bytes) -> bool:
     for name in SETTING_OF_KIND.values():
         with contextlib.suppress(ConfigError):
             config.format_value(config.SPECS[name], config.parse_setting(name, text))
+    with contextlib.suppress(ValueError):
+        assert all(parse_url(url).authority.isascii() for url in split_urls(text))
     redact(text)
     return bool(values)
 
@@ -93,7 +96,7 @@ TYPED_SEEDS = b"'Yes' -1_000 1e+06 ALL 1.5GiB 1h30m PT1H30M 01:30:00 https://etc
 
 def settings(data: bytes) -> bool:
     try:
-        texts = parse_settings_file(data)
+        texts = {name: text for name, text in parse_settings_file(data).items() if name in config.SPECS}
     except ValueError:
         return False
     try:

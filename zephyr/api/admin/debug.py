@@ -17,6 +17,7 @@ import msgspec
 
 from zephyr import __version__
 from zephyr.api.http.targets import key_text
+from zephyr.compat import routes as old_routes
 from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
@@ -198,6 +199,7 @@ def explain_page(explanation: Explanation) -> dict[str, Any]:
                 "node": replica.node_id,
                 "owner": replica.is_owner,
                 "in_sync": replica.is_in_sync,
+                **old_routes.old_replica_fields(replica.is_in_sync),
                 "state": replica.state,
                 "version": replica.version.hex() or None,
                 "expires_unix_ms": replica.expires_unix_ms or None,

@@ -34,6 +34,7 @@ from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
+from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
@@ -112,6 +113,7 @@ class Pages:
                 web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
                 web.get("/cluster/upgrade", self._upgrade),
                 web.post("/cluster/upgrade", self._finish_upgrade),
+                web.post(old_routes.RELEASE_PATH, old_routes.release),
                 web.post("/cluster/evict/{id:[^/]*}", self._evict),
                 web.post("/cluster/drain/{id:[^/]*}", self._drain),
                 web.delete("/cluster/drain/{id:[^/]*}", self._drain),

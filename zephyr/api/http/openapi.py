@@ -20,6 +20,7 @@ from zephyr.api.errors import FAILURES, Problem
 from zephyr.api.http import batch, cache_control, scan
 from zephyr.api.http.parameters import PARAMETERS, Options
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
+from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
 from zephyr.membership.upgrade import UpgradeState
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
@@ -248,7 +249,10 @@ def _orders() -> dict[str, Json]:
         "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
         errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
     )  # fmt: skip
+    refusals = (errors.CROSS_ORIGIN, old_routes.NOTHING_HELD)
+    release = _operation("orders", "release", "Obsolete: a ring is never held", {}, *refusals, deprecated=True)
     return {
+        old_routes.RELEASE_PATH: {"post": release},
         "/cluster/evict/{id}": {"post": evict},
         "/cluster/drain/{id}": {"post": drain, "delete": end_drain},
         "/cluster/upgrade": {**status, "post": finish},
@@ -514,6 +518,7 @@ def _schemas() -> dict[str, Json]:
                 _object(
                     node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
                     version=_Version | None, expires_unix_ms=int | None, hinted=list[_Id],
+                    **old_routes.old_replica_fields(bool),
                 )
             ],
         ),

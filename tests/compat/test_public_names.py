@@ -1,0 +1,22 @@
+"""No public name of any release disappears."""
+
+import pytest
+
+from tools import releases
+from tools.public_names import collect, probe, read_list
+from zephyr.cli import zephyr
+
+ADVICE = "keep them working through zephyr/compat/ (docs/stability.md)"
+
+
+def test_every_listed_command_flag_variable_and_python_name_exists():
+    listed = {name for name in read_list() if name.startswith(("command ", "flag ", "variable ", "python "))}
+    assert "flag zephyr node --hold-max" in listed
+    assert not sorted(listed - {*probe.command_names(zephyr, "zephyr"), *probe.python_names()}), ADVICE
+
+
+@pytest.mark.thorough
+async def test_a_running_cluster_offers_every_listed_name():
+    listed = read_list()
+    assert {releases.FIRST, releases.PREVIOUS} < set(listed.values())
+    assert not sorted(listed.keys() - await collect()), ADVICE
