@@ -33,6 +33,8 @@ from zephyr.text.address_settings import LISTENERS as LISTENERS
 from zephyr.text.address_settings import LOOPBACK as LOOPBACK
 from zephyr.text.address_settings import SEEDS_MAX as SEEDS_MAX
 from zephyr.text.readers import (
+    FALSE_WORDS,
+    TRUE_WORDS,
     advice_of,
     parse_number,
     parse_quorum,
@@ -69,7 +71,7 @@ FILE_SETTINGS = frozenset({"gossip_keyring", "etcd_ca", "etcd_cert", "etcd_key"}
 _SYNONYMS = {
     "trace": "debug", "verbose": "debug", "information": "info", "notice": "info", "warn": "warning", "err": "error",
     "critical": "error", "fatal": "error", "text": "console", "plain": "console", "pretty": "console",
-    "allkeys-lru": "lru",
+    "allkeys-lru": "lru", **dict.fromkeys(TRUE_WORDS, "on"), **dict.fromkeys(FALSE_WORDS, "off"),
 }  # fmt: skip
 """Our choices by the words that other tools use for them."""
 _COMMENT = re.compile(r"[ \t]#.*")
@@ -253,6 +255,8 @@ class Settings:
         low=0.1,
         high=600,
     )
+    redis: str = ""
+    redis_scripts: str = _setting("on", "text", "Whether a node with --redis runs Lua scripts.", choices=("on", "off"))
     log_format: str = _setting("console", "text", "Format of the log on stderr.", choices=("console", "json"))
     log_level: str = _setting("info", "text", "Minimum log level.", choices=("debug", "info", "warning", "error"))
     otlp_endpoint: str = _setting(
@@ -267,6 +271,11 @@ class Settings:
     def mapped(self) -> dict[str, str]:
         """Addresses that `advertise` maps to single listeners, by the name of the listener's setting."""
         return dict(part.split("=") for part in self.advertise.split(",")) if "=" in self.advertise else {}
+
+    @property
+    def runs_scripts(self) -> bool:
+        """Whether this node runs Lua scripts, for its clients or for peers."""
+        return bool(self.redis) and self.redis_scripts == "on"
 
     @property
     def etcd_tls(self) -> bool:

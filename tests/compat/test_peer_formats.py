@@ -9,8 +9,11 @@ import pytest
 from zephyr.protocol import operations as op
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.model import Outcome, UpdateRequest
 from zephyr.protocol.peer import LENGTH_BYTES, Status, decode_frame, encode_reply, encode_request
+from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
+from zephyr.replication.updates.codec import encode_outcome, encode_update
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, pack_record
 
@@ -57,6 +60,10 @@ VERSION_1 = {
     "clock probe": (op.ReadVersion(KEY, VERSION_MAX), op.Refusal(Status.CLOCK_SKEW, (NOW_MS,))),
 }
 VERSION_2 = {
+    "redis commands": (
+        encode_update(UpdateRequest(KEY, "commands", commands=[[b"HGETALL", KEY]]), 1.5),
+        encode_outcome(Outcome(replies=[{b"field": b"value"}, [None, -1, b"bulk"], "OK", Error("ERR why")])),
+    ),
     "pull with uses": (op.Pull(b"\0\1", b"\0", b""), op.PullPage(((b"k", RECORD),), 1, b"", bytes(16), b"", (NOW_MS,))),
     "fetch with uses": (op.Fetch((b"k",)), op.FetchPage(((b"k", RECORD),), 1, (0,))),
     "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),

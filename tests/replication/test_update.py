@@ -19,7 +19,7 @@ NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
 OTHER = (6).to_bytes(8, "big") + b"some tag"
 ANY = ()
-RULES = Rules(is_too_large=lambda _key, record: len(record) > 2 << 20)
+RULES = Rules(1 << 20, is_too_large=lambda _key, record: len(record) > 2 << 20)
 
 
 def decide(request, record, now_unix_ms):
@@ -210,3 +210,24 @@ def test_a_node_of_the_previous_release_does_not_stand_in_because_it_would_forwa
     coordinator.updates.fitness.unfit.add("n2")
     request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners == ("n2", "n3", "n4")), "delete")
     assert [call.node_id for call in sends(coordinator.begin(request, at(1)).effects)] == [chosen]
+
+
+def test_redis_commands_need_version_2_and_share_a_call_only_if_their_replies_are_brief():
+    coordinator = build("n1", "n2", cluster_version=2)
+    key = key_owned_by(coordinator, lambda owners: owners[0] == "n2")
+    requests = [
+        UpdateRequest(key, "commands", commands=[[name, key]]) for name in (b"incr", b"del", b"getex", b"getex")
+    ]
+    _, calls = coordinator.begin_all(requests, at(1))
+    assert [call.operation for call in calls] == [Operation.UPDATES, Operation.UPDATE, Operation.UPDATE]
+    assert "cluster version 2" in build("n1", "n2").begin(requests[0], at(1)).detail
+
+
+@pytest.mark.parametrize("packed", [b"", b"\xc1", b"\x01", b"\x92\x90\x90", b"\x81\x90\x01", b"\xdd\xff\xff\xff\xff"])
+def test_malformed_commands_and_replies_of_a_peer_are_refused(packed):
+    request = UpdateRequest(b"key", "commands", commands=[[b"del", b"key"]])
+    message, reply = encode_update(request, 1), encode_outcome(Outcome())
+    message.value = reply.replies = packed
+    with pytest.raises(ValidationError):
+        decode_update(message)
+    assert decode_outcome(reply, request) is None

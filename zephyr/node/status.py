@@ -58,6 +58,10 @@ class RequestsStatus(NamedTuple):
 
     in_flight: int
     hedged_reads: int
+    updates: int
+    update_rounds: int
+    update_retries: int
+    unfit_owners: int
     read_repairs: int
     unconfirmed: int
     other_ring: int
@@ -73,6 +77,10 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
     return RequestsStatus(
         in_flight=coordinator.requests.unanswered_count,
         hedged_reads=coordinator.routes.latencies.hedged_reads,
+        updates=coordinator.updates.rounds.update_count,
+        update_rounds=coordinator.updates.rounds.round_count,
+        update_retries=coordinator.updates.rounds.retry_count,
+        unfit_owners=len(coordinator.updates.fitness.unfit),
         read_repairs=coordinator.context.repaired_count,
         unconfirmed=coordinator.replica.unconfirmed_count,
         other_ring=coordinator.replica.other_ring_count,

@@ -9,7 +9,8 @@ part of a cycle.
 from __future__ import annotations
 
 import enum
-from typing import Literal, NamedTuple, TypeAlias
+from collections.abc import Sequence
+from typing import Any, Literal, NamedTuple, TypeAlias
 
 from msgspec import Struct
 from msgspec.structs import replace
@@ -214,6 +215,8 @@ class Outcome(Struct, gc=False):
     """Whether the answer is from a replica that was not confirmed as an owner."""
     hinted: tuple[NodeId, ...] = ()
     """For writes: owners that had not accepted the record by then. They get it as a hint."""
+    replies: Any = None
+    """For Redis commands: a list with a reply for each, or one error for all (`zephyr.redis.blocks`)."""
 
 
 class Applied(Struct, gc=False):
@@ -287,7 +290,7 @@ class UpdateRequest(Struct):
     """A change that depends on the current record (`zephyr.replication.updates`)."""
 
     key: bytes
-    kind: Literal["put", "delete", "increment", "expire"]
+    kind: Literal["put", "delete", "increment", "expire", "commands"]
     """`increment` keeps the content type and the deadline, and an absent key starts at 0. `expire` sets the deadline.
     """
     conditions: tuple[Condition, ...] = ()
@@ -304,6 +307,8 @@ class UpdateRequest(Struct):
     timeout_s: float | None = None
     trace: Trace | None = None
     """Collects the calls to peers. None if the client did not ask for them."""
+    commands: Sequence[Sequence[bytes]] = ()
+    """For `commands`: Redis commands on this key, each as its words (`zephyr.redis.requests`)."""
 
 
 Request: TypeAlias = ReadRequest | WriteRequest | UpdateRequest

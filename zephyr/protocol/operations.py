@@ -177,7 +177,8 @@ class ForwardUpdate(Message):
     """An `UpdateRequest` for the owner that is to run it."""
 
     key: Key
-    kind: Literal["put", "delete", "increment", "expire"]
+    kind: Literal["put", "delete", "increment", "expire", "commands"]
+    """`commands` needs cluster version 2. Its `value` is the block in msgpack, as frames allow only short arrays."""
     conditions: Annotated[tuple[_Condition, ...], Meta(max_length=CONDITIONS_MAX)]
     value: bytes
     content_type: Annotated[bytes, Meta(max_length=255)]
@@ -199,6 +200,8 @@ class UpdateOutcome(Message):
     answered: int
     asked: int
     hinted: tuple[NodeId, ...]
+    replies: bytes = b""
+    """For `commands` (`zephyr.redis.replies.pack_reply`)."""
 
 
 class ForwardUpdates(Message):

@@ -97,6 +97,10 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
         "zephyr_requests_in_flight": _gauge("Client requests waiting for peers."),
         "zephyr_hedged_reads": _counter("Reads that asked one more replica because another was slow."),
+        "zephyr_updates": _counter("Updates, such as increments, that this node ran for its clients or for peers."),
+        "zephyr_update_rounds": _counter("Completed rounds. One round runs all updates that wait for a key."),
+        "zephyr_update_retries": _counter("Rounds that started again because of another write or a ring change."),
+        "zephyr_unfit_owners": _gauge("Live members that this node passes over for updates."),
         "zephyr_unconfirmed": _counter(
             "Requests delayed or rejected because this node's ownership was not confirmed."
         ),
@@ -409,6 +413,10 @@ def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     requests, repair = node.requests, node.repair
     yield "zephyr_requests_in_flight", requests.in_flight
     yield "zephyr_hedged_reads", requests.hedged_reads
+    yield "zephyr_updates", requests.updates
+    yield "zephyr_update_rounds", requests.update_rounds
+    yield "zephyr_update_retries", requests.update_retries
+    yield "zephyr_unfit_owners", requests.unfit_owners
     yield "zephyr_unconfirmed", requests.unconfirmed
     yield "zephyr_peer_latency_seconds", requests.peer_latencies
     yield "zephyr_peer_unanswered", requests.peer_unanswered

@@ -9,11 +9,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
+from zephyr.redis.blocks import run_block
+from zephyr.redis.draft import Draft
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.record import VERSION_BYTES
+
+if TYPE_CHECKING:
+    from zephyr.redis.scripts import Scripts
 
 COUNTER_MIN = -(1 << 63)
 COUNTER_MAX = (1 << 63) - 1
@@ -26,8 +32,10 @@ _COUNTER = re.compile(rb"-?[0-9]{1,20}")
 class Rules(NamedTuple):
     """What a node allows updates to do."""
 
-    is_too_large: Callable[[bytes, bytes], bool]
+    value_max: int
+    is_too_large: Callable[[Key, bytes], bool]
     """(key, record) -> whether it can never fit into memory."""
+    scripts: Scripts | None = None
 
 
 def apply_updates(
@@ -48,8 +56,15 @@ def apply_updates(
             found = "the key has no value" if entry is None else "the key has another value"
             outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
             continue
-        changed, outcome = _apply(request, entry, now_unix_ms)
-        if outcome.failure is None:
+        if request.kind == "commands":
+            draft, outcome = Draft(entry, now_unix_ms, rules.value_max), Outcome()
+            changed, outcome.replies = run_block(draft, request.commands, rules.scripts)
+            work += draft.work
+            is_change = changed is not entry
+        else:
+            changed, outcome = _apply(request, entry, now_unix_ms)
+            is_change = outcome.failure is None
+        if is_change:
             packed = pack_entry(changed, version)
             work += len(packed)
             if changed is not None and rules.is_too_large(request.key, packed):

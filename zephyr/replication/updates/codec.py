@@ -2,16 +2,24 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
+from msgspec import DecodeError, Meta, ValidationError
+from msgspec.msgpack import Decoder, encode
+
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.limits import FRAME_OVERHEAD_BYTES
+from zephyr.protocol.limits import BATCH_BYTES_MAX, FRAME_OVERHEAD_BYTES
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
+from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
+from zephyr.redis.replies import Error, pack_reply, unpack_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
 UPDATE_BYTES = 2 * KEY_BYTES_MAX
 """Upper bound for an update without its value and conditions, and for its outcome."""
 CONDITION_BYTES = VERSIONS_MAX * (VERSION_BYTES + 2)
 assert CONDITIONS_MAX * CONDITION_BYTES + UPDATE_BYTES <= FRAME_OVERHEAD_BYTES
+_BLOCK = Decoder(list[Annotated[list[bytes], Meta(min_length=1)]])
 _FAILURES = {"": None, **{failure.value: failure for failure in Failure}}
 
 
@@ -21,7 +29,7 @@ def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
         request.key,
         request.kind,
         request.conditions,
-        request.value,
+        encode(request.commands) if request.kind == "commands" else request.value,
         request.content_type,
         request.ttl_ms,
         request.step,
@@ -31,8 +39,8 @@ def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
 
 
 def decode_update(message: ForwardUpdate) -> UpdateRequest:
-    """Return the update in a message."""
-    return UpdateRequest(
+    """Return the update in a message. Raises `ValidationError`."""
+    request = UpdateRequest(
         message.key,
         message.kind,
         tuple(map(Condition._make, message.conditions)) if message.conditions else (),
@@ -43,11 +51,24 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
         message.quorum,
         message.left_ms / 1000,
     )
+    if request.kind == "commands":
+        request.commands, request.value = _decode_block(message.value), b""
+    return request
 
 
-def frame_bytes(request: UpdateRequest) -> int:
-    """Return the most room that an update or its outcome can take in a frame."""
-    return UPDATE_BYTES + len(request.value) + len(request.conditions) * CONDITION_BYTES
+def _decode_block(packed: bytes) -> Block:
+    try:
+        return _BLOCK.decode(packed)
+    except DecodeError as error:
+        raise ValidationError(str(error)) from None
+
+
+def frame_bytes(request: UpdateRequest, message: ForwardUpdate) -> int:
+    """Return the most room that an update or its outcome can take in a shared frame."""
+    size_bytes = UPDATE_BYTES + len(message.value) + len(request.conditions) * CONDITION_BYTES
+    if block := request.commands:
+        size_bytes += len(block) * BRIEF_REPLY_BYTES_MAX if has_brief_replies(block) else BATCH_BYTES_MAX
+    return size_bytes
 
 
 def encode_outcome(outcome: Outcome) -> UpdateOutcome:
@@ -61,6 +82,7 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
         outcome.answered,
         outcome.asked,
         outcome.hinted,
+        b"" if outcome.replies is None else pack_reply(outcome.replies),
     )
 
 
@@ -73,4 +95,11 @@ def decode_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Outcome | No
     failure = _FAILURES[reply.failure]
     outcome = Outcome(failure, reply.detail, record, reply.version, reply.existed, reply.answered, reply.asked)
     outcome.hinted = reply.hinted
+    if request.kind == "commands" and failure is None:
+        try:
+            replies = outcome.replies = unpack_reply(reply.replies)
+        except ValueError:
+            return None
+        if not (isinstance(replies, Error) or (isinstance(replies, list) and len(replies) == len(request.commands))):
+            return None
     return outcome

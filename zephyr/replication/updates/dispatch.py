@@ -25,6 +25,8 @@ from zephyr.protocol.operations import (
     UpdateOutcomes,
 )
 from zephyr.protocol.peer import Operation
+from zephyr.protocol.versions import needs_version
+from zephyr.redis.blocks import SCRIPTS_OFF, has_script
 from zephyr.replication.jobs import FAILURES, Context, Job, refused
 from zephyr.replication.placement import Placement
 from zephyr.replication.updates.apply import Rules
@@ -36,6 +38,7 @@ from zephyr.ring.slots import key_slot
 
 DECLINED = (Failure.UNAVAILABLE, Failure.CLOCK_SKEW)
 """Failures after which nothing was applied, and another owner may succeed."""
+_NO_SCRIPTS = SCRIPTS_OFF.removeprefix("ERR ")
 _FORWARDED: Call = (Operation.UPDATE, ())
 
 
@@ -44,7 +47,12 @@ class Updates:
 
     def __init__(self, context: Context) -> None:
         self._context = context
-        self.rounds = Rounds(context, Rules(context.replica.store.is_too_large))
+        scripts = None
+        if context.settings.runs_scripts:
+            from zephyr.redis.scripts import Scripts  # noqa: PLC0415  # other nodes do not even load Lua
+
+            scripts = Scripts()
+        self.rounds = Rounds(context, Rules(context.settings.value_max, context.replica.store.is_too_large, scripts))
         self.forwarder = Forwarder(context)
         self.fitness = Fitness(context)
 
@@ -124,6 +132,11 @@ class Update(Job[UpdateRequest], kw_only=True):
 
     def admit(self, placement: Placement) -> Outcome | None:
         """Refuse an update whose read or write cannot succeed, so that it does not fail a whole round."""
+        if self.request.commands:
+            if placement.owners and self.offered_by_ring == NO_RING and not self.context.calls.supports(ForwardUpdates):
+                return refused(needs_version(2, "this Redis command"))
+            if self.updates.rounds.rules.scripts is None and has_script(self.request.commands):
+                return refused(_NO_SCRIPTS)
         self.need = max(placement.write_need(self.request.quorum), placement.read_need())
         return self.context.refusal(placement, self.need, is_write=True)
 
@@ -163,7 +176,8 @@ class Update(Job[UpdateRequest], kw_only=True):
             refusal = reply if isinstance(reply, Refusal) else MALFORMED
             outcome = Outcome(FAILURES.get(refusal.status, Failure.UNAVAILABLE), refusal.describe(owner), answered=0)
         if outcome.failure in DECLINED and now.monotonic_s < self.deadline_s:
-            self.updates.fitness.doubt(owner, now)
+            if outcome.detail != _NO_SCRIPTS:
+                self.updates.fitness.doubt(owner, now)
             self._declined_by += (owner,)
             self.start(now)
         else:

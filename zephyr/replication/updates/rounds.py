@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S, Context, refused
 from zephyr.replication.placement import Placement
@@ -45,7 +46,7 @@ class Rounds:
     def __init__(self, context: Context, rules: Rules) -> None:
         self.context = context
         self.rules = rules
-        self.lines: dict[bytes, Line] = {}
+        self.lines: dict[Key, Line] = {}
         self.round_count = 0
         self.update_count = 0
         self.retry_count = 0
@@ -117,7 +118,7 @@ class Line(Struct, eq=False):
     """The updates of one key: those of the current round, and those that wait for the next."""
 
     rounds: Rounds
-    key: bytes
+    key: Key
     slot: int
     waiting: list[Update]
     running: list[Update]

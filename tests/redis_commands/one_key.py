@@ -1,0 +1,34 @@
+"""One key without a cluster. Commands take the same steps as in a node: request, record and replies."""
+
+from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
+from zephyr.redis.replies import pack_reply, unpack_reply
+from zephyr.redis.requests import replies_for, request_for
+from zephyr.redis.scripts import Scripts
+from zephyr.replication.updates.apply import Rules, apply_updates
+from zephyr.store.record import HybridLogicalClock, pack_record
+
+KEY = b"key"
+
+
+class OneKey:
+    def __init__(self, value_max=1 << 20):
+        self.record = b""
+        self.now_unix_ms = 1_700_000_000_000
+        self.rules = Rules(value_max, lambda _key, _record: False, Scripts())
+        self._clock = HybridLogicalClock("n1")
+
+    def __call__(self, *words):
+        return self.block([words])[0]
+
+    def block(self, block, watched=None):
+        """Return the replies, or the failure of the request."""
+        now, value_max = self.now_unix_ms, self.rules.value_max
+        request, version = request_for(KEY, block, value_max, watched), self._clock.stamp(now)
+        outcome = Outcome(record=self.record)
+        if type(request) is WriteRequest:
+            self.record = pack_record(version, request.value, now + request.ttl_ms if request.ttl_ms else 0)
+        elif type(request) is not ReadRequest:
+            record, [outcome] = apply_updates(self.record, [request], version, now, self.rules)
+            self.record = record or self.record
+            outcome.replies = unpack_reply(pack_reply(outcome.replies))
+        return outcome.failure or replies_for(request, block, outcome, now, value_max)

@@ -1,0 +1,146 @@
+"""Where blocks and scripts differ from Redis: their requests, their limits, and what Lua can reach."""
+
+import msgpack
+import pytest
+from one_key import KEY, OneKey
+
+from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.redis.arguments import glob
+from zephyr.redis.blocks import SCRIPTS_OFF
+from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS
+from zephyr.redis.replies import CommandError, Error, unpack_reply
+from zephyr.redis.requests import request_for, run_without_key, watch_condition
+from zephyr.redis.scripts import SCRIPT_BYTES_MAX, Scripts
+from zephyr.store.record import record_value
+
+
+def evaluate(key, script):
+    return key(b"eval", script.encode(), b"1", KEY)
+
+
+@pytest.mark.parametrize(
+    ("commands", "kind"),
+    [
+        (b"GET k; pttl k; HGETALL k", ReadRequest),
+        (b"SET k v", WriteRequest),
+        (b"set k v EX 5", WriteRequest),
+        (b"PSETEX k 5 v", WriteRequest),
+        (b"SET k v NX", UpdateRequest),
+        (b"SET k v; EXPIRE k 5", UpdateRequest),
+        (b"DEL k", UpdateRequest),
+    ],
+)
+def test_a_block_takes_the_cheapest_request_that_is_exact(commands, kind):
+    assert type(request_for(b"k", [words.split() for words in commands.split(b";")], 100)) is kind
+
+
+def test_a_watched_block_runs_only_if_nothing_was_written_since():
+    key, absent = OneKey(), watch_condition(None)
+    assert key.block([[b"set", KEY, b"1"]], absent) == ["OK"]
+    assert key.block([[b"set", KEY, b"2"]], absent) is Failure.PRECONDITION
+    watched = watch_condition(key.record)
+    assert key.block([[b"get", KEY]], watched) == [b"1"]
+    key(b"incrby", KEY, b"0")
+    assert key.block([[b"get", KEY]], watched) is Failure.PRECONDITION
+
+
+@pytest.mark.parametrize("words", [b"append key " + bytes(99), b"setrange key 99999999999 x", b"set key " + bytes(101)])
+def test_a_string_does_not_outgrow_the_value_limit(words):
+    key = OneKey(value_max=100)
+    key(b"set", KEY, b"ab")
+    assert "--value-max" in key(*words.split()).text
+    assert key(b"get", KEY) == b"ab"
+
+
+def test_a_full_hash_refuses_only_the_commands_that_grow_it():
+    key = OneKey(value_max=100)
+    replies = key.block([[b"hset", KEY, b"%d" % number, bytes(20)] for number in range(5)])
+    assert [type(reply) for reply in replies] == [int, int, int, Error, Error]
+    assert key.block([[b"hdel", KEY, b"0"], [b"hset", KEY, b"9", bytes(20)], [b"hlen", KEY]]) == [1, 1, 3]
+    assert msgpack.unpackb(record_value(key.record)) == dict.fromkeys([b"1", b"2", b"9"], bytes(20))
+
+
+def test_a_block_or_replies_beyond_one_frame_change_nothing():
+    key, largest = OneKey(), bytes(1 << 20)
+    key(b"set", KEY, largest)
+    assert key(b"getset", KEY, largest) == largest
+    assert ["replies" in reply.text for reply in key.block([[b"get", KEY], [b"getdel", KEY]])] == [True, True]
+    with pytest.raises(CommandError, match="exceed"):
+        key.block([[b"set", KEY, largest]] * 2)
+    assert key(b"exists", KEY) == 1
+
+
+def test_an_expiry_beyond_the_record_format_is_clamped():
+    key = OneKey()
+    assert key(b"set", KEY, b"v", b"px", b"%d" % 2**62) == "OK"
+    assert key(b"pexpiretime", KEY) == EXPIRES_MAX_UNIX_MS
+
+
+def test_a_pattern_with_many_stars_does_not_backtrack():
+    assert not glob(b"a*" * 500 + b"b")(b"a" * 1000)
+
+
+@pytest.mark.parametrize("value", [1.5, True, "two\r\nlines", {b"a": 1}, [[{"a": b""}]]])
+def test_a_peer_cannot_send_what_is_no_reply(value):
+    with pytest.raises(ValueError, match="not a reply"):
+        unpack_reply(msgpack.packb(value))
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "while true do end",
+        "while true do redis.pcall('get', KEYS[1]) end",
+        "local function f() return f() end f()",
+        "local s = 'x' while true do s = s .. s end",
+        "local t = {} while true do t = {t, t, t, t, t, t, t, t} end",
+        "return ('x'):rep(2^30)",
+        "while true do string.rep('', 2^31 - 1) end",
+        "local s = ('1'):rep(1e6) while true do tonumber(s) end",
+        "local s, t = ('x'):rep(1e6), {} for i = 1, 1e5 do t[i] = s end table.sort(t)",
+        "local s, t = ('x'):rep(1e6), {} for i = 1, 1e4 do t[i] = s end return t",
+        "local s, t = ('x'):rep(1e6), {} for i = 1, 5e3 do t[i] = s end redis.call(unpack(t))",
+        "table.insert({}, -2^31 + 1, 1)",
+        "local t = {} t[1] = t return t",
+        "local t = {} for i = 1, 30 do t = {t, t} end return t",
+    ],
+)
+def test_a_runaway_script_gets_an_error_and_changes_nothing(script):
+    key = OneKey()
+    assert evaluate(key, f"redis.call('set', KEYS[1], 5) {script}").text.endswith("nothing was changed")
+    assert evaluate(key, "return redis.call('incrby', KEYS[1], #('x'):rep(1e5))") == 100_000
+
+
+def test_scripts_see_only_the_listed_globals_and_leave_nothing_behind():
+    key = OneKey()
+    hidden = "_G os io debug python package require load loadstring dofile pcall xpcall coroutine collectgarbage"
+    for name in [*hidden.split(), "getfenv", "setfenv", "getmetatable", "setmetatable", "rawset", "newproxy", "print"]:
+        assert f"nonexistent global variable '{name}'" in evaluate(key, f"return {name}").text
+    for name in ("find", "match", "gmatch", "gsub", "gfind", "dump"):
+        assert evaluate(key, f"return type(string.{name} or ('').{name})") == b"nil"
+    for script in ("string.len = 1", "KEYS = 1", "table.insert(math, 1)"):
+        assert "readonly table" in evaluate(key, script).text
+
+
+@pytest.mark.parametrize(
+    ("script", "error"),
+    [
+        ("\x1bLuaQ", "unexpected symbol"),
+        pytest.param(" " * (SCRIPT_BYTES_MAX + 1), "longer than", id="long"),
+        ("return redis.call('get', 'other')", "only one key"),
+        ("return redis.call('del', KEYS[1], 'other')", "only one key"),
+        ("return redis.call('eval', 'return 1', 0)", "Unknown Redis command"),
+        ("return unpack({}, -2^31, 2^31 - 1)", "too many results"),
+        ("local function f() return 1 + f() end f()", "stack overflow"),
+        ("error('two\\r\\nlines')", "two  lines"),
+        ("error()", "unknown error"),
+    ],
+)
+def test_a_script_outside_the_rules_gets_a_clear_error(script, error):
+    assert error in evaluate(OneKey(), script).text
+
+
+def test_a_script_names_at_most_one_key():
+    assert "only one key" in OneKey()(b"eval", b"return 1", b"2", KEY, b"other").text
+    assert run_without_key([b"eval", b"return 1", b"0"], Scripts(), 0, 100) == 1
+    assert run_without_key([b"eval", b"return 1", b"0"], None, 0, 100) == Error(SCRIPTS_OFF)

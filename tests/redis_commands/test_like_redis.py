@@ -1,0 +1,189 @@
+"""Commands and scripts give the same replies as a real redis-server."""
+
+import random
+import shutil
+import socket
+import subprocess
+import tempfile
+import time
+
+import pytest
+from one_key import KEY, OneKey
+from waiting import block_until
+
+from zephyr.redis.arguments import glob
+from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, has_brief_replies
+from zephyr.redis.commands import COMMANDS
+from zephyr.redis.replies import Error, reply_bytes
+
+pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+
+
+class Server:
+    """A RESP3 connection that keeps simple and bulk strings apart, which client libraries do not."""
+
+    def __init__(self, stream):
+        self._stream = stream
+
+    def __call__(self, *words):
+        self._stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
+        self._stream.flush()
+        return self._read()
+
+    def _read(self):
+        kind, line = self._stream.read(1), self._stream.readline()[:-2]
+        if kind in b"*~":
+            return [self._read() for _ in range(int(line))]
+        return {
+            b"_": lambda: None,
+            b":": lambda: int(line),
+            b"+": line.decode,
+            b"-": lambda: Error(line.decode()),
+            b"$": lambda: self._stream.read(int(line) + 2)[:-2],
+            b"%": lambda: {self._read(): self._read() for _ in range(int(line))},
+        }[kind]()
+
+
+@pytest.fixture(scope="module")
+def server():
+    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as connection:
+        command = ["redis-server", "--port", "0", "--unixsocket", f"{folder}/socket", "--save", ""]
+        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
+            try:
+                block_until(lambda: connection.connect_ex(f"{folder}/socket") == 0)
+                with connection.makefile("rwb") as stream:
+                    server = Server(stream)
+                    if not server(b"hello", b"3")[b"version"].startswith(b"7.0."):
+                        pytest.skip("other versions of Redis word some errors differently")
+                    yield server
+            finally:
+                process.kill()
+
+
+def test_the_table_has_the_arity_flags_and_key_positions_of_redis(server):
+    for name, command in COMMANDS.items():
+        [theirs] = server(b"command", b"info", name)
+        assert [name, command.arity, [*command.flags], command.first_key, command.last_key, command.key_step] == theirs[
+            :6
+        ]
+
+
+NUMBERS = [b"0", b"1", b"-1", b"7", b"-3", b"007", b"-0", b"+1", b" 1", b"1.5", b"", b"x"]
+WORDS = {
+    "v": [*NUMBERS, b"%d" % (2**63 - 1), b"%d" % -(2**63), b"%d" % 2**63],
+    "i": NUMBERS,
+    "f": [b"a", b"b", b"ab", b""],
+    # In each unit, relative or not, these are invalid, long past or far ahead.
+    "t": [b"0", b"-5", b"x", b"%d" % -(2**63), b"%d" % 2**63, b"5000000", b"7000000499", b"9000000000"],
+    "u": [b"EX", b"px", b"ExAt", b"pxat"],
+    "o": [b"NX", b"xx", b"get", b"keepttl", b"persist"],
+    "c": [b"nx", b"XX", b"gt", b"lt", b"no"],
+    "m": [b"match", b"COUNT", b"type"],
+    "p": [b"a*", b"?", b"5", b"0"],
+    "0": [b"0", b"0", b"3", b"x"],
+}
+FORMS = {
+    "set": "v v vo voo vut vout vuto vutut vu",
+    "mset setnx getset append incrby decrby": "v",
+    "setex psetex": "tv",
+    "getex": "- o ut uto u",
+    "getrange setrange": "ii",
+    "expire pexpire expireat pexpireat": "t tc tcc",
+    "hget hexists hstrlen": "f",
+    "hmget hdel": "f fff",
+    "hset hmset": "fv fvfv fvf",
+    "hsetnx hincrby": "fv",
+    "hscan": "0 0mp 0mpmp 0m",
+}
+FORMS_OF = {name.encode(): forms.split() for names, forms in FORMS.items() for name in names.split()}
+
+
+def random_command(rng):
+    name = rng.choice([*COMMANDS, b"set", b"set", b"hset", b"del"])
+    form = rng.choice(FORMS_OF.get(name, ["-"])).strip("-")
+    if rng.random() < 0.03:
+        form = form[:-1]
+    return [rng.choice([name, name.upper()]), KEY, *(rng.choice(WORDS[kind]) for kind in form)]
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (2, 3))])
+def test_random_commands_get_the_same_replies_and_leave_the_same_expiry(server, seed):
+    rng, ours = random.Random(seed), OneKey()
+    server(b"del", KEY)
+    for _ in range(4000):
+        words = random_command(rng)
+        is_script = rng.random() < 0.2
+        if is_script:
+            words = [b"eval", b"return redis.%b(unpack(ARGV))" % rng.choice([b"call", b"pcall"]), b"1", KEY, *words]
+        began_ms = time.time_ns() // 10**6
+        theirs = server(*words)
+        ended_ms = time.time_ns() // 10**6
+        theirs, before, seen = [theirs, server(b"pexpiretime", KEY)], ours.record, []
+        for ours.now_unix_ms in range(began_ms, ended_ms + 1):  # Redis read its clock at one of these moments.
+            ours.record = before
+            seen.append([ours(*words), ours(b"pexpiretime", KEY)])
+            if seen[-1] == theirs:
+                break
+        assert seen[-1] == theirs, (words, before)
+        assert not has_brief_replies([words]) or reply_bytes(theirs[0]) <= BRIEF_REPLY_BYTES_MAX
+
+
+def test_random_transactions_get_the_same_replies(server):
+    rng, ours = random.Random(1), OneKey()
+    server(b"del", KEY)
+    for _ in range(300):
+        block = [random_command(rng) for _ in range(12)]
+        block = [words for words in block if COMMANDS[words[0].lower()].accepts(words)]
+        block = [words for words in block if not {*words} & {*WORDS["t"][-3:]}]  # Nothing depends on the time.
+        for words in ([b"multi"], *block):
+            server(*words)
+        assert ours.block(block) == server(b"exec"), block
+
+
+def test_random_patterns_match_the_same_names(server):
+    rng = random.Random(1)
+    names = sorted({bytes(rng.choices(b"abc]-^\\\n", k=rng.randint(1, 3))) for _ in range(100)})
+    server(b"flushall")
+    server(b"mset", *(word for name in names for word in (name, b"")))
+    for _ in range(2000):
+        pattern = bytes(rng.choices(b"abc**?[[]]-^\\", k=rng.randint(0, 7)))
+        assert [*filter(glob(pattern), names)] == sorted(server(b"keys", pattern)), pattern
+
+
+@pytest.mark.parametrize(
+    "script",
+    [
+        "return {1, 2.9, -2.9, 'a', true, false, {KEYS[1], {ARGV[1]}}, nil, 5}",
+        "return",
+        "return {2^53, tostring(2^53), 10 / 4 .. '', tonumber('0x10'), tonumber(ARGV[2]) + 1}",
+        "return {redis.status_reply('FINE'), redis.error_reply('MY bad'), redis.error_reply('bad'), {err = 'A b'}}",
+        "redis.call('set', KEYS[1], 0.1) redis.call('append', KEYS[1], 1e15) return redis.call('get', KEYS[1])",
+        "return {redis.call('get', KEYS[1]) == false, redis.call('set', KEYS[1], 1).ok, redis.call('ping')}",
+        "redis.call('set', KEYS[1], 'kept')\nlocal x = redis.call('incr', KEYS[1])",
+        "local a = 1\n\nreturn redis.call('nothing')",
+        "redis.call()",
+        "redis.call('get', {})",
+        "redis.call('set', KEYS[1], nil)",
+        "\nerror('mine')",
+        "error({err = 'MY own'})",
+        "return 1 + {}",
+        "return missing",
+        "leak = 1",
+        "redis.call = 1",
+        "return (",
+        "local t = {3, 1} table.insert(t, 2) table.insert(t, 1, 9) table.sort(t) return {table.remove(t, 2), t}",
+        "return {('a'):rep(3):upper(), string.format('%5.1f', 2), table.concat({1, 2}, '-'), math.floor(2.5)}",
+        "for _, word in ipairs(ARGV) do redis.call('append', KEYS[1], word) end return #redis.call('time')",
+    ],
+)
+def test_a_script_gets_the_same_reply_and_leaves_the_same_value(server, script):
+    ours = OneKey()
+    server(b"del", KEY)
+    for words in ([b"eval", script.encode(), b"1", KEY, b"\xff\0", b"41"], [b"get", KEY]):
+        assert ours(*words) == server(*words)
+
+
+@pytest.mark.parametrize("count", [b"-1", b"2", b"x", b"0"])
+def test_the_number_of_keys_is_checked_alike(server, count):
+    words = b"eval", b"return ARGV", count, KEY
+    assert OneKey()(*words) == server(*words)

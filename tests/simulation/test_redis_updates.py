@@ -1,0 +1,49 @@
+"""Redis commands and scripts travel to an owner that can run them."""
+
+import pytest
+from test_update_rounds import KEY, Scene, increment
+
+from zephyr.config import Settings
+from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
+from zephyr.redis.requests import request_for
+from zephyr.store.record import ValueType, record_type
+
+SCRIPT = [b"eval", b"return redis.call('incr', KEYS[1])", b"1", KEY]
+
+
+def block(*commands):
+    return request_for(KEY, commands, Settings().value_max)
+
+
+def test_commands_scripts_and_http_updates_count_together():
+    scene = Scene(redis="6379")
+    outcomes = scene.together(scene.outsider, increment(), block([b"incr", KEY], [b"hlen", KEY]), block(SCRIPT))
+    assert outcomes[1].replies[1].text.startswith("WRONGTYPE")
+    assert scene.value() == 3
+
+
+def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_patch():
+    scene, words = Scene(), [b"%d" % number for number in range(10_000)]
+    outcome = scene.ask(scene.outsider, block([b"hset", KEY, *words], [b"hkeys", KEY]))
+    assert outcome.replies == [5000, words[::2]]
+    assert scene.ask(scene.outsider, UpdateRequest(KEY, "expire", ttl_ms=9000)).failure is None
+    assert record_type(scene.ask(scene.outsider, ReadRequest(KEY)).record) is ValueType.HASH
+
+
+@pytest.mark.parametrize("runner", ["third", "outsider"])
+def test_owners_without_scripts_are_passed_over(runner):
+    scene = Scene(redis="6379")
+    for node_id in {*scene.owners(KEY)} - {getattr(scene, runner)}:
+        rounds = scene.updates(node_id).rounds
+        rounds.rules = rounds.rules._replace(scripts=None)
+    assert scene.ask(scene.outsider, block(SCRIPT), 2).replies == [1]
+    assert scene.updates(getattr(scene, runner)).rounds.update_count == 1
+    assert scene.unfit() == []
+
+
+@pytest.mark.parametrize("settings", [{}, {"redis": "6379", "redis_scripts": "off"}])
+def test_scripts_need_the_listener_and_their_setting(settings):
+    scene = Scene(**settings)
+    outcome = scene.ask(scene.first, block(SCRIPT))
+    assert outcome.failure is Failure.UNAVAILABLE
+    assert "--redis-scripts" in outcome.detail

@@ -1,0 +1,60 @@
+"""Integers and glob patterns, read as Redis reads them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+
+from zephyr.redis.replies import CommandError
+
+INTEGER_MIN = -(1 << 63)
+INTEGER_MAX = (1 << 63) - 1
+PATTERN_BYTES_MAX = 1024
+SYNTAX_ERROR = "ERR syntax error"
+_INTEGER = re.compile(rb"0|-?[1-9][0-9]{0,18}")
+_GLOB_TOKEN = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?.", re.DOTALL)
+_SET_ITEM = re.compile(rb"\\(.)|(.)(?:-(.))?", re.DOTALL)
+
+
+def integer(text: bytes, error: str = "ERR value is not an integer or out of range") -> int:
+    """Read a 64-bit integer. Only its canonical spelling is valid."""
+    if _INTEGER.fullmatch(text) and INTEGER_MIN <= (number := int(text)) <= INTEGER_MAX:
+        return number
+    raise CommandError(error)
+
+
+def add(number: int, step: int) -> int:
+    """Add two integers, unless the sum overflows."""
+    if not INTEGER_MIN <= number + step <= INTEGER_MAX:
+        raise CommandError("ERR increment or decrement would overflow")
+    return number + step
+
+
+def wrong_arity(name: str) -> str:
+    """Return the error for a wrong number of arguments."""
+    return f"ERR wrong number of arguments for '{name}' command"
+
+
+def glob(pattern: bytes) -> Callable[[bytes], object]:
+    """Compile the pattern of a MATCH option. Matching takes at most the product of both lengths in steps."""
+    if len(pattern) > PATTERN_BYTES_MAX:
+        raise CommandError(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
+    parts = [b""]
+    for token in _GLOB_TOKEN.finditer(pattern):
+        if token[0] == b"*":
+            parts.append(b"")
+        elif token[2] is not None:
+            parts[-1] += _character_set(token[1], token[2])
+        else:
+            parts[-1] += b"." if token[0] == b"?" else re.escape(token[0][-1:])
+    # The first match of a part between two stars is as good as any, so atomic groups can rule out backtracking.
+    middle = b"".join(b"(?>.*?%b)" % part for part in parts[1:-1])
+    end = b".*" + parts[-1] if len(parts) > 1 else b""
+    return re.compile(parts[0] + middle + end, re.DOTALL).fullmatch
+
+
+def _character_set(negation: bytes, items: bytes) -> bytes:
+    if not items:
+        return b"." if negation else b"(?!)"
+    ranges = [b"".join(ends) for ends in _SET_ITEM.findall(items)]
+    return b"[%b%b]" % (negation, b"".join(rb"\x%02x-\x%02x" % (min(ends), max(ends)) for ends in ranges))

@@ -1,0 +1,71 @@
+"""Blocks: the commands that run on one key as one atomic step.
+
+A block is a single command, or one key's share of a MULTI. As in Redis, a command that fails does not stop the others.
+A block that exceeds a limit changes nothing, and each of its commands gets the same error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, TypeAlias
+
+from zephyr.protocol.limits import FRAME_OVERHEAD_BYTES, frame_bytes_max
+from zephyr.redis.commands import COMMANDS, Words, run_command
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import Error, LimitError, Reply, reply_bytes
+from zephyr.store.entry import Entry
+
+if TYPE_CHECKING:
+    from zephyr.redis.scripts import Scripts
+
+Block: TypeAlias = Sequence[Words]
+
+SCRIPTS_OFF = "ERR scripts are turned off on this node (--redis-scripts)"
+COMMAND_WORK = 4096
+"""The work of any command, in the unit of `zephyr.redis.draft.WORK_MAX`."""
+BRIEF_REPLY_BYTES_MAX = 256
+"""Size of a number, a status or an error."""
+_BRIEF = COMMANDS.keys() - {
+    b"get", b"mget", b"getrange", b"getset", b"getdel", b"getex",
+    b"hget", b"hmget", b"hgetall", b"hkeys", b"hvals", b"hscan",
+}  # fmt: skip
+
+
+def block_bytes_max(value_max: int) -> int:
+    """Return the limit of a block, and that of its replies. Each must fit into one frame between nodes."""
+    return frame_bytes_max(value_max) - FRAME_OVERHEAD_BYTES // 4
+
+
+def has_script(block: Block) -> bool:
+    """Return whether a block needs Lua."""
+    return any(words[0].lower() == b"eval" for words in block)
+
+
+def has_brief_replies(block: Block) -> bool:
+    """Return whether each reply stays within `BRIEF_REPLY_BYTES_MAX`, whatever the key holds."""
+    for words in block:
+        name = words[0].lower()
+        if name not in _BRIEF or (name == b"set" and b"get" in map(bytes.lower, words[3:])):
+            return False
+    return True
+
+
+def run_block(key: Draft, block: Block, scripts: Scripts | None) -> tuple[Entry | None, list[Reply] | Error]:
+    """Return the entry, which is the same object if unchanged, and a reply for each command or one error for all."""
+    before, bytes_max = key.entry(), block_bytes_max(key.value_max)
+    replies: list[Reply] = []
+    size_bytes = 0
+    try:
+        for words in block:
+            key.spend(COMMAND_WORK)
+            if words[0].lower() != b"eval":
+                reply = run_command(key, words)
+            else:
+                reply = Error(SCRIPTS_OFF) if scripts is None else scripts.run(key, words)
+            replies.append(reply)
+            size_bytes += reply_bytes(reply)
+            if size_bytes > bytes_max:
+                return before, Error(f"ERR the replies for one key exceed {bytes_max} bytes; nothing was changed")
+    except LimitError as error:
+        return before, Error(str(error))
+    return key.entry(), replies

@@ -1,0 +1,62 @@
+"""The EXPIRE and TTL families of commands, and the four ways to write an expiry."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import CommandError, one_line
+
+QUOTED_BYTES_MAX = 64
+"""Limit of an argument that is repeated in an error."""
+
+
+class Scale(NamedTuple):
+    """The meaning of a number that gives an expiry."""
+
+    unit_ms: int
+    is_relative: bool
+
+    def read(self, text: bytes, now_unix_ms: int, command: str, lowest_ms: int = 1) -> int:
+        """Return the expiry in unix ms."""
+        ms, origin = integer(text) * self.unit_ms, now_unix_ms * self.is_relative
+        if not lowest_ms <= ms <= INTEGER_MAX - origin:
+            raise CommandError(f"ERR invalid expire time in '{command}' command")
+        return origin + ms
+
+
+EX, PX = Scale(1000, is_relative=True), Scale(1, is_relative=True)
+EXAT, PXAT = Scale(1000, is_relative=False), Scale(1, is_relative=False)
+SCALES = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
+
+
+def expire(command: str, scale: Scale, key: Draft, time: bytes, *words: bytes) -> int:
+    """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
+    options = _options(words)
+    new, old = scale.read(time, key.now_unix_ms, command, INTEGER_MIN), key.expires_unix_ms
+    holds = {b"nx": not old, b"xx": old > 0, b"gt": 0 < old < new, b"lt": not old or new < old}
+    if not key.exists or not all(holds[option] for option in options):
+        return 0
+    key.expire(new)
+    return 1
+
+
+def _options(words: tuple[bytes, ...]) -> set[bytes]:
+    for word in words:
+        if word.lower() not in (b"nx", b"xx", b"gt", b"lt"):
+            raise CommandError(f"ERR Unsupported option {one_line(word[:QUOTED_BYTES_MAX])}")
+    options = {word.lower() for word in words}
+    if b"nx" in options and len(options) > 1:
+        raise CommandError("ERR NX and XX, GT or LT options at the same time are not compatible")
+    if options >= {b"gt", b"lt"}:
+        raise CommandError("ERR GT and LT options at the same time are not compatible")
+    return options
+
+
+def ttl(scale: Scale, key: Draft) -> int:
+    """TTL key, and its relatives. Seconds are rounded to the nearest."""
+    if not key.expires_unix_ms:
+        return -1 if key.exists else -2
+    ms = max(0, key.expires_unix_ms - key.now_unix_ms * scale.is_relative)
+    return (ms + scale.unit_ms // 2) // scale.unit_ms

@@ -1,0 +1,83 @@
+"""The request that runs a block of commands on the cluster, and the replies that its outcome stands for.
+
+block                                request          the commands run
+only reads                           ReadRequest      here, on the record that a quorum returned
+one SET that ignores the old value   WriteRequest     nowhere: the write is the command
+anything else, or after WATCH        UpdateRequest    at an owner, in a round (`zephyr.replication.updates`)
+"""
+
+from __future__ import annotations
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Condition, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
+from zephyr.redis.arguments import integer
+from zephyr.redis.blocks import Block, block_bytes_max, run_block
+from zephyr.redis.commands import COMMANDS, Words
+from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, Draft
+from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Error, Reply, packed_bytes
+from zephyr.redis.scripts import Scripts
+from zephyr.store.entry import unpack_entry
+from zephyr.store.record import record_version
+
+PLAIN_TTL_MS_MAX = EXPIRES_MAX_UNIX_MS // 2
+"""A SET with a longer TTL runs as an update, which clamps the expiry."""
+_READS = frozenset(name for name, command in COMMANDS.items() if "readonly" in command.flags)
+_UNITS_MS = {b"ex": 1000, b"px": 1, b"setex": 1000, b"psetex": 1}
+
+
+def watch_condition(record: bytes | None) -> Condition:
+    """Return the condition that a key still has the record that WATCH read."""
+    if record is None:
+        return Condition(is_match=False, versions=())
+    return Condition(is_match=True, versions=(record_version(record),))
+
+
+def request_for(key: Key, block: Block, value_max: int, watched: Condition | None = None) -> Request:
+    """Return the request for a block. Raises `CommandError` if the block is too large.
+
+    If the key has changed since it was `watched`, the request ends with `Failure.PRECONDITION`.
+    """
+    if watched is None:
+        if _READS.issuperset([words[0].lower() for words in block]):
+            return ReadRequest(key)
+        plain = _plain_write(block[0]) if len(block) == 1 else None
+        if plain is not None and len(plain[0]) <= value_max:
+            return WriteRequest(key, plain[0], ttl_ms=plain[1])
+    bytes_max = block_bytes_max(value_max)
+    if sum([sum(map(packed_bytes, words), ITEM_BYTES) for words in block]) > bytes_max:
+        raise CommandError(f"ERR the commands for one key exceed {bytes_max} bytes (see --value-max)")
+    return UpdateRequest(key, "commands", () if watched is None else (watched,), commands=block)
+
+
+def _plain_write(words: Words) -> tuple[bytes, int | None] | None:
+    """Return the value and the TTL in ms, if that is all there is to a command."""
+    name, count = words[0].lower(), len(words)
+    if count == 3 and name in (b"set", b"mset"):
+        return words[2], None
+    if count == 5 and name == b"set" and words[3].lower() in (b"ex", b"px"):
+        value, unit, time = words[2:]
+    elif count == 4 and name in (b"setex", b"psetex"):
+        unit, _, time, value = words
+    else:
+        return None
+    try:
+        ttl_ms = integer(time) * _UNITS_MS[unit.lower()]
+    except CommandError:
+        return None
+    return (value, ttl_ms) if 0 < ttl_ms <= PLAIN_TTL_MS_MAX else None
+
+
+def replies_for(request: Request, block: Block, outcome: Outcome, now_unix_ms: int, value_max: int) -> list[Reply]:
+    """Return one reply for each command of a block, after its request has succeeded."""
+    if type(request) is WriteRequest:
+        return [OK]
+    replies = outcome.replies
+    if type(request) is ReadRequest:
+        _, replies = run_block(Draft(unpack_entry(outcome.record), now_unix_ms, value_max), block, None)
+    return [replies] * len(block) if isinstance(replies, Error) else replies
+
+
+def run_without_key(words: Words, scripts: Scripts | None, now_unix_ms: int, value_max: int) -> Reply:
+    """Run an EVAL that names no key, which needs no other node."""
+    _, replies = run_block(Draft(None, now_unix_ms, value_max), [words], scripts)
+    return replies if isinstance(replies, Error) else replies[0]
