@@ -42,6 +42,21 @@ async def test_requests_queued_for_an_attempt_are_bounded(world, monkeypatch):
     assert list(n1.failures) == calls[3:]
 
 
+async def test_clients_wait_for_a_slow_peer_only_if_it_is_the_only_one_and_not_silent(world, monkeypatch):
+    monkeypatch.setattr("zephyr.peer.link.SILENT_S", WAIT_MAX_S)
+    n1, n2, peer = await world.node("n1"), await world.node("n2"), await world.stranger()
+    await n1.join(n2, peer)
+    peer.accepted[0].pause_reading()
+    while not n1.transport.counters.requests["overloaded"]:
+        n1.send("s1", Operation.WRITE, b"k", bytes(VALUE_MAX))
+        await asyncio.sleep(0)
+    assert not n1.transport.are_behind()
+    n1.transport.set_peers([peer.member])
+    assert n1.transport.are_behind()
+    monkeypatch.setattr("zephyr.peer.link.SILENT_S", 0.0)
+    assert not n1.transport.are_behind()
+
+
 async def test_a_peer_that_reads_no_more_costs_only_its_own_requests_and_is_cut(world, monkeypatch):
     pending_bytes_max = 4 << 20
     n1, n2, peer = await world.node("n1"), await world.node("n2"), await world.stranger()

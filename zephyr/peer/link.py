@@ -356,12 +356,13 @@ class Link:
         # A frame states the time that was left when it was queued, so the peer could not tell that it is overdue.
         for call_id in [call_id for call_id in unsent if self._in_flight.get(call_id, now_s) < now_s]:
             self._forget(call_id)
+        if connection.writable:
+            self._written_s = now_s
         if unsent and connection.writable and self._unsent_bytes <= WRITE_CHUNK_BYTES:
             connection.write(b"".join(unsent.values()))
             unsent.clear()
             self._unsent_bytes = 0
         while unsent and connection.writable:
-            self._written_s = now_s
             connection.write(self._next_chunk())
 
     # --- its own ------------------------------------------------------------------------------------
