@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
+from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
 from msgspec import ValidationError
 
 from zephyr import config
@@ -296,6 +297,7 @@ TARGETS = {
     "gossip": FuzzTarget(gossip, gossip_seeds(), STREAM_BYTES_MAX - 64),
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
     "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
+    "redis-commands": FuzzTarget(redis_commands, COMMAND_SEEDS, 64 << 10),
     "ring-record": FuzzTarget(ring_record, ring_seeds(), RING_RECORD_BYTES_MAX),
     "registration": FuzzTarget(registration, [encode_registration(MEMBER, (3, 8))], VALUE_BYTES_MAX),
 }

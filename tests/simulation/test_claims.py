@@ -11,15 +11,13 @@ from zephyr.chaos.checks.history import read_history, write_history
 from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed, replay_command
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.config import Settings
-from zephyr.protocol.operations import Differences, Found
-from zephyr.replication import flush_versions, reads, scan
 from zephyr.replication.reads import Read
-from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store
 
 SEEDS = 60
-SEEDS_OF_MUTANT_MAX = 200
+SEEDS_OF_MUTANT_MAX = 20
+"""Most seeds show these bugs. Rarer ones are in test_directed_mutants.py."""
 
 
 def workers() -> int:
@@ -49,9 +47,11 @@ def test_a_seed_keeps_the_claims_and_gives_the_same_history_again_which_a_file_k
     assert first.simulation.history == second.simulation.history
     path = tmp_path / "history.jsonl"
     write_history(path, first.simulation.history)
-    again = check(read_history(path))  # A history has only operations on single keys.
+    again = check(read_history(path))  # A history has only reads and writes of single keys.
     assert [(item.name, item.colour, item.judged) for item in again.verdicts] == [
-        (item.name, item.colour, item.judged) for item in report.verdicts if item.name not in ("scans", "flushes")
+        (item.name, item.colour, item.judged)
+        for item in report.verdicts
+        if not item.name.startswith(("scans", "flushes", "updates"))
     ]
 
 
@@ -61,7 +61,7 @@ def test_seeds_have_clusters_of_all_sizes():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-QUORUM, COUNT = Settings.quorum, Read._count
+QUORUM = Settings.quorum
 
 
 def one_is_a_quorum(settings, text, replicas):
@@ -78,20 +78,14 @@ def without_bump(_clock, version, unix_ms):
     return int.from_bytes(version[:8], "big") >> 16 <= unix_ms + CLOCK_DRIFT_MAX_MS
 
 
-def without_marks(read, node_id, found):
-    """Ignore the marks of entries that existed before."""
-    COUNT(read, node_id, Found(found.entry, found.is_in_sync, b""))
-
-
 @dataclass
 class Mutant:
-    """The replaced attribute, its replacement, the checks that must turn red, and the seed to try first."""
+    """The replaced attribute, its replacement, and the checks that must turn red."""
 
     owner: object
     name: str
     replacement: object
     checks: tuple[str, ...]
-    seed: int = 1
 
 
 MUTANTS = {
@@ -103,15 +97,6 @@ MUTANTS = {
     "a newer digest is not fetched": Mutant(
         Read, "_holder_of_newest", lambda *_: "", ("stale-reads", "atomic", "monotonic-reads")
     ),
-    "reads repair no replica": Mutant(
-        reads, "_is_behind", lambda *_: False, ("monotonic-reads", "atomic"), seed=8
-    ),
-    "owners find no differences": Mutant(  # Hints repair most misses, so few seeds show it.
-        Comparisons, "serve", lambda *_: Differences(b""), ("acknowledged-lost",), seed=10
-    ),
-    "ghosts are ignored": Mutant(Read, "_count", without_marks, ("resurrection", "stale-reads"), seed=291),
-    "a flush ignores other clocks": Mutant(flush_versions, "version_after", lambda _: b"", ("flushes",), seed=2),
-    "a scan needs no quorum": Mutant(scan, "_counted_end", lambda _context, _start, end, _: end, ("scans",), seed=20),
 }  # fmt: skip
 
 
@@ -130,7 +115,7 @@ def broken_by(mutant: Mutant, seed: int) -> tuple[str, ...]:
 
 
 def assert_it_is_found(mutant: Mutant) -> None:
-    for seed in (mutant.seed, *range(1, SEEDS_OF_MUTANT_MAX + 1)):
+    for seed in range(1, SEEDS_OF_MUTANT_MAX + 1):
         if broken_by(mutant, seed):
             return
     pytest.fail(f"no seed up to {SEEDS_OF_MUTANT_MAX} turned red")

@@ -49,6 +49,8 @@ const AUTHORITIES = {
 const EVENTS = {
   "member-alive": ["A", "heard for the first time"],
   "member-suspected": ["S", "suspected"],
+  "owner-unfit": ["U", "passed over for updates"],
+  "owner-fit": ["u", "runs updates again"],
   "member-dead": ["D", "declared dead"],
   "member-refuted": ["R", "refuted a suspicion"],
   "member-left": ["L", "left"],
@@ -88,7 +90,7 @@ const GRAVE = new Set([
   "settings-differ",
   "unusable-key",
 ]);
-const WATCHED = new Set(["member-suspected", "udp-blocked", "foreign-cluster", "etcd-watch-ended"]);
+const WATCHED = new Set(["member-suspected", "owner-unfit", "udp-blocked", "foreign-cluster", "etcd-watch-ended"]);
 
 /** A kind of event: its letter, what it means, how grave it is. Kinds of a later version have a letter of their own. */
 export function eventWords(kind) {
