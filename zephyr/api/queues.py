@@ -28,9 +28,9 @@ TARGET_S: Final = 0.1
 INTERVAL_S: Final = 1.0
 OVERLOAD_SHARE: Final = 1 / 4
 """Refusing at once would let clients that retry at once take all the CPU for refusals."""
-SWEEP_S: Final = 0.025
+SWEEP_S: Final = 0.05
 """Interval at which a queue that is not empty looks for work to refuse."""
-SHED_PER_SWEEP_MAX: Final = 32
+SHED_PER_SWEEP_MAX: Final = 16
 """Limit of early refusals in one sweep, because refusing a small request costs about as much as serving it."""
 SLICE_S: Final = 0.005
 """Time for which a gate starts work before the event loop must turn, and attend to gossip, etcd, peers and probes."""
