@@ -122,7 +122,11 @@ async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_
         # The hardest start: with neither etcd nor seeds, only gossip shows that the others know no TLS.
         arguments, at = cluster.arguments, cluster.arguments.index("--join")
         cluster.arguments = arguments[:at] + arguments[at + 2 :]
-        await upgrade.roll(NEW, first)
+        await upgrade.stop(first)
+        first.program = NEW
+        cluster.start(first)
+        await upgrade.wait_healthy()  # Until the others find it, it is ready with an empty ring of its own.
+        upgrade.traffic.nodes.append(first)
         cluster.arguments = arguments
         await upgrade.roll(NEW, *cluster.nodes[1:])
         await wait_notice(cluster, "plaintext is still accepted")

@@ -145,7 +145,11 @@ async def _accepts(address: str) -> bool:
 
 def _keyring(settings: Settings) -> Iterator[Finding]:
     try:
-        if read_keyring(settings):
+        keyring = read_keyring(settings)
+        if keyring and keyring.accepts_plaintext:
+            advice = "remove the line `plaintext` once all nodes have a key on their first line"
+            yield Finding("keyring", "warning", f"{settings.gossip_keyring} still allows plaintext", advice)
+        elif keyring:
             yield Finding("keyring", "ok", f"{settings.gossip_keyring} holds valid keys")
     except ConfigError as error:
         advice = "copy the cluster's key file here; for a new cluster, create one with `openssl rand -base64 32`"
