@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.checks.checkers import check
+from zephyr.chaos.checks.checkers import Facts, check_acknowledged_lost, check_monotonic_reads, check_stale_reads
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import SETTINGS
@@ -49,9 +49,9 @@ class Plan:
         self.wait(0.3)
         self.simulation.tcp_stalled = {}
 
-    def verdict(self, name):
+    def verdict(self, check):
         self.simulation.history.sort()
-        return check(self.simulation.history).verdict(name)
+        return check(Facts(self.simulation.history))
 
     def bulk_verdict(self, name, client):
         verdicts = client.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
@@ -62,7 +62,7 @@ def an_owner_misses_a_value_that_then_expires():
     plan = Plan()
     plan.ask("n1", WriteRequest(KEY, b"new", ttl_ms=100), without=["n3"])
     plan.ask("n3", ReadRequest(KEY))
-    return plan.verdict("stale-reads")
+    return plan.verdict(check_stale_reads)
 
 
 def a_write_reaches_one_owner_and_is_read_there_first():
@@ -70,7 +70,7 @@ def a_write_reaches_one_owner_and_is_read_there_first():
     plan.ask("n1", WriteRequest(KEY, b"new", timeout_s=0.1), without=["n2", "n3"])
     plan.ask("n1", ReadRequest(KEY))
     plan.ask("n2", ReadRequest(KEY), without=["n1"])
-    return plan.verdict("monotonic-reads")
+    return plan.verdict(check_monotonic_reads)
 
 
 def an_owner_misses_a_value_that_nobody_reads():
@@ -79,7 +79,7 @@ def an_owner_misses_a_value_that_nobody_reads():
     plan.wait(ROUND_S + 15)
     assert plan.simulation.is_in_sync(plan.ids)
     plan.simulation.take_stock([KEY])
-    return plan.verdict("acknowledged-lost")
+    return plan.verdict(check_acknowledged_lost)
 
 
 def flushes_follow_writes_from_a_clock_that_is_ahead():
