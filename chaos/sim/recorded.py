@@ -30,6 +30,7 @@ from zephyr.chaos.checks.history import (
 from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, SimulatedNode, Simulation
 from zephyr.config import Settings
 from zephyr.protocol.events import CompleteRequest, Effect, Note, PublishView, Stop
+from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import NO_RING, Failure, NodeId, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.record import RingRecord
 from zephyr.ring.slots import key_slot
@@ -216,7 +217,11 @@ class RecordedSimulation(Simulation):
             version, ttl_ms, is_sloppy = outcome.version, request.ttl_ms or 0, request.is_sloppy
         elif word == "ok" and outcome.record is not None:
             value, version = record_value(outcome.record).decode().rstrip(), record_version(outcome.record)
-        key, quorum, line = key_text(request.key), request.quorum or "quorum", len(self.history.operations) + 2
+        key, quorum, line = (
+            key_text(key_name(request.key)),
+            request.quorum or "quorum",
+            len(self.history.operations) + 2,
+        )
         self.history.add(
             Operation(
                 asked.process, kind, key, value, version, asked.invoked_s, completed_s, word, asked.coordinator, quorum,

@@ -15,6 +15,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.store.record import ValueType, pack_record, type_extension
 
 
 @on_both_loops
@@ -447,3 +448,15 @@ async def test_owners_for_which_another_node_keeps_a_write_are_named():
         for method, body in (("PUT", b"v"), ("DELETE", None), ("PATCH", None)):
             answer = await client.ask(method, "/kv/a?ttl=1" if method == "PATCH" else "/kv/a", body)
             assert answer.headers["x-zephyr-hinted"] == "n2, n3"
+
+
+async def test_a_redis_hash_is_not_served_as_bytes_and_can_be_overwritten():
+    async with serving() as served:
+        served.node.records[b"a"] = pack_record(bytes(16), b"fields", extensions=type_extension(ValueType.HASH))
+        client = await served.connect()
+        refused = await client.ask("GET", "/kv/a")
+        assert (refused.status, refused.problem) == (409, "wrong-type")
+        batch = await client.ask("POST", "/batch", b'[{"op": "get", "key": "a"}]', Content_Type="application/json")
+        assert [row["status"] for row in json.loads(batch.body)] == [409]
+        assert (await client.ask("PUT", "/kv/a", b"text")).status == 204
+        assert (await client.ask("GET", "/kv/a")).body == b"text"

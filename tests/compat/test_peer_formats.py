@@ -9,13 +9,14 @@ import pytest
 from zephyr.protocol import operations as op
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import Outcome, UpdateRequest
 from zephyr.protocol.peer import LENGTH_BYTES, Status, decode_frame, encode_reply, encode_request
 from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.replication.updates.codec import encode_outcome, encode_update
 from zephyr.ring.ring import RingMember, build_ring
-from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, pack_record
+from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, ValueType, pack_record, type_extension
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
 VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)
@@ -70,6 +71,16 @@ VERSION_2 = {
     "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
     "page": (op.ReadPage("/info"), op.PageText(b"{}")),
     "updates": (op.ForwardUpdates(VERSION_1["update"][:1] * 2), op.UpdateOutcomes(VERSION_1["update"][1:] * 2)),
+    "hash in a database": (
+        op.WriteRecord(
+            DatabaseKey(15, KEY), pack_record(VERSION, b"fields", extensions=type_extension(ValueType.HASH))
+        ),
+        op.Written(applied=True, existed=False, newest=VERSION, unix_ms=NOW_MS),
+    ),
+    "count": (
+        op.ListKeys(0, b"", 2048, b"", 10, database=15, value_type=1, is_counting=True),
+        op.KeyList((), 2048, b"", (), counts=((7, 3),)),
+    ),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
 CASES = VERSION_1 | VERSION_2

@@ -31,6 +31,10 @@ from zephyr.api.queues import Stage, Window
 from zephyr.api.scan import Scan
 from zephyr.config import KEY_BYTES_MAX, Settings
 from zephyr.node import Node
+from zephyr.protocol.keys import (
+    in_database,
+    key_name,
+)
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Failure, FlushRequest, Instant, Outcome, ReadRequest, Request, WriteRequest
 from zephyr.system.clock import monotonic_s
@@ -104,7 +108,7 @@ class Commands:
         Raises `RefusedError` for a key or a value beyond the limits.
         """
         if not 0 < len(request.key) <= KEY_BYTES_MAX:
-            checked_key(request.key)
+            checked_key(key_name(request.key))
         if isinstance(request, ReadRequest):
             return self._read(caller, request, now, done, 0)
         value_bytes = len(request.value or b"")
@@ -205,8 +209,8 @@ class Commands:
             scan.take(await ask(self.backend, request, self.now()))
         return scan
 
-    async def flush(self, caller: Caller, prefix: bytes, timeout_s: float) -> Outcome:
-        """Remove all keys with a prefix.
+    async def flush(self, caller: Caller, prefix: bytes, timeout_s: float, database: int = 0) -> Outcome:
+        """Remove all keys with a prefix of database 0, or all keys of a database or of `ALL_DATABASES`.
 
         The flush needs a version that owners have acknowledged, and gets it by deleting an unused key with this prefix.
         The outcome has a failure if that write failed. Raises `RefusedError` if the flush is refused or unconfirmed.
@@ -214,12 +218,12 @@ class Commands:
         began = self.now()
         outcome = self.served_node().flush_objection(prefix, began)
         if outcome is None:
-            unused_key = (prefix + b"\0")[:KEY_BYTES_MAX]
+            unused_key = in_database(max(0, database), (prefix + b"\0")[:KEY_BYTES_MAX])
             stamp = await self.outcome(caller, WriteRequest(unused_key, None, timeout_s=timeout_s))
             if stamp.failure is not None:
                 return stamp
             left_s = max(0.0, timeout_s - (self.now().monotonic_s - began.monotonic_s))
-            outcome = await ask(self.backend, FlushRequest(prefix, stamp.version, left_s), self.now())
+            outcome = await ask(self.backend, FlushRequest(prefix, stamp.version, left_s, database), self.now())
         if outcome.failure is not None:
             raise RefusedError(errors.FLUSH_FAILURES[outcome.failure], outcome.detail)
         return outcome

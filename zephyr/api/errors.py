@@ -45,6 +45,8 @@ TOO_SLOW = Problem("too-slow", 408, "The request arrived too slowly", retryable=
 CANNOT_EVICT = Problem("cannot-evict", 409, "This node cannot propose the eviction")
 CANNOT_DRAIN = Problem("cannot-drain", 409, "That member cannot be drained now")
 CANNOT_UPGRADE = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
+WRONG_TYPE = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
+NO_STRING = "the key holds a hash or another type of Redis: read it with a Redis client, or overwrite or delete it"
 PRECONDITION_FAILED = Problem("precondition-failed", 412, "The current value does not meet the condition")
 VALUE_TOO_LARGE = Problem("value-too-large", 413, "The value is too large")
 ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")

@@ -60,6 +60,8 @@ def _copy_key(source: Client, target: Client, key: bytes, *, overwrite: bool, is
     found = source.request("GET", path)
     if is_miss(found):
         return KeyResult(key, "gone")
+    if found.status == 409:  # A Redis hash, which HTTP cannot read.
+        return KeyResult(key, "failed", reason=str(found.error()))
     _checked(found)
     described = current_value_headers(found.headers) if is_legacy else found.headers
     ttl = described.get("x-zephyr-ttl")

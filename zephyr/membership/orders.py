@@ -61,6 +61,11 @@ class PendingOrders:
         """Return whether there is an order to propose, or one that this node may have to propose again."""
         return bool(self._drains or self._flushes)
 
+    @property
+    def flush_count(self) -> int:
+        """Number of flushes that are not complete."""
+        return len(self._flushes)
+
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has something to do."""
         return min(item.deadline_s for item in self._flushes.values()) if self._flushes else inf
@@ -73,13 +78,16 @@ class PendingOrders:
         """Remove all keys with a prefix. A `CompleteRequest` with this id will report the result."""
         ends_unix_ms = now.unix_ms + round(self._settings.tombstone_grace * 1000)
         self._flushes[request_id] = _Flush(
-            FlushMark(request.prefix, request.version, ends_unix_ms), now.monotonic_s + request.timeout_s
+            FlushMark(request.prefix, request.version, ends_unix_ms, request.database),
+            now.monotonic_s + request.timeout_s,
         )
 
     def has_room_for(self, prefix: bytes, orders: Orders, now: Instant) -> bool:
-        """Return whether the record has room for one more flush mark."""
+        """Return whether the record has room for one more flush mark. It always has for a whole database."""
         following = orders.with_flush(FlushMark(prefix, b"\xff", 0), now.unix_ms)
-        return max(len(following.flushes), len(self._flushes) + 1) <= FLUSHES_MAX
+        return following.fits and (
+            not prefix or sum(bool(item.mark.prefix) for item in self._flushes.values()) < FLUSHES_MAX
+        )
 
     # --- the record -----------------------------------------------------------------------------------
 
@@ -98,7 +106,7 @@ class PendingOrders:
         flushed = [item.mark for item in self._flushes.values() if not orders.has_flushed(item.mark)]
         for mark in flushed:
             with_mark = orders.with_flush(mark, now.unix_ms)
-            orders = with_mark if len(with_mark.flushes) <= FLUSHES_MAX else orders
+            orders = with_mark if with_mark.fits else orders
         if orders == record.orders:
             return None
         parts = [f"an operator drains {', '.join(added)}"] if added else []

@@ -46,7 +46,10 @@ from zephyr.protocol.events import (
     PeerConnected,
     PublishView,
 )
-from zephyr.protocol.limits import FLUSHES_MAX, memory_shares
+from zephyr.protocol.keys import (
+    ALL_DATABASES,
+)
+from zephyr.protocol.limits import FLUSHES_IN_FLIGHT_MAX, memory_shares
 from zephyr.protocol.model import (
     AnyRequest,
     ClusterView,
@@ -59,6 +62,7 @@ from zephyr.protocol.model import (
     Outcome,
     ReadRequest,
     RingVersion,
+    ScanPage,
     ScanRequest,
     UpdateRequest,
     WriteRequest,
@@ -74,7 +78,7 @@ from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.hints import Hints
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.replica import Replica
-from zephyr.replication.scan import scan, serve_list
+from zephyr.replication.scan import scan, scan_refusal, serve_list
 from zephyr.replication.survey import Surveys
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
@@ -83,7 +87,6 @@ from zephyr.ring.transition import SurvivingRing
 from zephyr.store.record import HybridLogicalClock
 from zephyr.store.store import Store
 
-_KEY_REQUESTS = (ReadRequest, WriteRequest, UpdateRequest)
 _KEY_OPERATIONS = BATCHED | {int(Operation.MANY)}
 """Operations that change nothing but the store."""
 
@@ -177,6 +180,10 @@ class Node:
             lease=None if self.etcd is None else of_lease(self.etcd, now),
         )
 
+    def live_owners(self, slot: int) -> tuple[NodeId, ...]:
+        """Return the reachable owners of a slot. A scan with `is_primary_only` covers it at the first of them."""
+        return self.coordinator.routes.placements.of(slot).reachable
+
     def death_certificate(self, node_id: NodeId) -> Certificate | Stub | None:
         """Return the report on a member's last death, or the name of the node that has it."""
         return self.swim.certificates.of(node_id)
@@ -196,8 +203,8 @@ class Node:
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the failure if keys cannot be removed by prefix from here. None if they can."""
-        if len(self._flushes) >= FLUSHES_MAX:
-            return Outcome(Failure.OVERLOADED, f"{FLUSHES_MAX} flushes are under way at this node")
+        if len(self._flushes) + self.cluster.proposer.orders.flush_count >= FLUSHES_IN_FLIGHT_MAX:
+            return Outcome(Failure.OVERLOADED, f"{FLUSHES_IN_FLIGHT_MAX} flushes are under way at this node")
         return self.cluster.flush_objection(prefix, now)
 
     @property
@@ -339,18 +346,28 @@ class Node:
 
     def submit(self, request: AnyRequest, now: Instant) -> Outcome | int:
         """Start a client's request. Return its outcome, or the id in a later `CompleteRequest` or `CompleteSurvey`."""
-        if isinstance(request, _KEY_REQUESTS):
+        if type(request) is ReadRequest or type(request) is WriteRequest or type(request) is UpdateRequest:
             return self.coordinator.submit(request, now)
         context, links = self.coordinator.context, self._control.links
         context.requests.wake_by(now.monotonic_s)
         match request:
             case FlushRequest():
-                return self.flush_objection(request.prefix, now) or self._flushes.begin(request, now)
+                return self.flush_objection(request.prefix, now) or self._begin_flush(request, now)
             case ScanRequest():
+                if refusal := scan_refusal(context, request):
+                    return self._surveys.refuse(ScanPage(refusal.failure, refusal.detail))
                 survey = scan(context, request, lambda node_id: node_id in links.routable, now)
             case ExplainRequest():
                 survey = explain(context, request, lambda node_id: node_id in links.living, now)
         return self._surveys.begin(survey, now)
+
+    def _begin_flush(self, request: FlushRequest, now: Instant) -> Outcome | int:
+        assert not (request.database and request.prefix), "only database 0 is flushed by prefix"
+        if request.database and (refusal := self.coordinator.context.version_refusal()):
+            if request.database != ALL_DATABASES:
+                return refusal
+            request.database = 0  # Version 1 has no others.
+        return self._flushes.begin(request, now)
 
     def serve_peer(self, operation: int, arguments: Fields, version: RingVersion, now: Instant) -> Answer | Later[Any]:
         """Answer a peer's request, at once or in a later `AnswerPeer`. `version` is that of the peer's ring."""

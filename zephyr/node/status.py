@@ -13,6 +13,9 @@ from zephyr.membership.progress import Progress
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import Repair
 from zephyr.protocol.gossip import GossipState
+from zephyr.protocol.keys import (
+    Key,
+)
 from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.hints import Hints
@@ -33,7 +36,7 @@ class StoreStatus(NamedTuple):
     ghosts: int
     evictions: int
     expired: int
-    hot_keys: list[tuple[bytes, float]]
+    hot_keys: list[tuple[Key, float]]
     """The most used keys first, each with a lower bound of its share of all uses."""
 
 

@@ -12,6 +12,9 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SPECS, Settings
+from zephyr.protocol.keys import (
+    DATABASES,
+)
 from zephyr.protocol.member import MEMBER_CHARACTERS_MAX
 
 # --- frames ---------------------------------------------------------------------------------------------
@@ -88,7 +91,11 @@ DRAINED_MAX = MEMBERS_MAX
 DRAINED_BYTES_MAX = 67
 """Longest text of a drained member: an id of 64 characters, quotes and a comma."""
 FLUSHES_MAX = 16
-"""Limit of flush marks in the record, because each write compares its key with all of them."""
+"""Limit of flush marks of database 0, because each write compares its key with all of them."""
+FLUSH_MARKS_MAX = FLUSHES_MAX + DATABASES
+"""Limit of marks in the record. Each other database has room for its one mark, and so has a flush of all databases."""
+FLUSHES_IN_FLIGHT_MAX = 256
+"""Limit of flushes that wait at one node."""
 FLUSH_BYTES_MAX = 3 * KEY_BYTES_MAX + 128
 """Longest text of a flush mark: a prefix with all bytes percent-encoded, a version and a time."""
 assert (
@@ -96,6 +103,7 @@ assert (
     + 6 * RING_WHY_CHARACTERS_MAX
     + DRAINED_MAX * DRAINED_BYTES_MAX
     + FLUSHES_MAX * FLUSH_BYTES_MAX
+    + DATABASES * 128
     + 1024
     <= RING_RECORD_BYTES_MAX
 )

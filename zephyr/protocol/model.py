@@ -10,10 +10,15 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Sequence
-from typing import Any, Literal, NamedTuple, TypeAlias
+from typing import Any, Literal, NamedTuple, TypeAlias, final
 
 from msgspec import Struct
 from msgspec.structs import replace
+
+from zephyr.protocol.keys import (
+    ALL_DATABASES,
+    Key,
+)
 
 NodeId: TypeAlias = str
 """Matches `[A-Za-z0-9._-]{1,64}`; see `zephyr.config.NODE_ID_PATTERN`."""
@@ -161,6 +166,12 @@ class FlushMark(NamedTuple):
     version: Version
     ends_unix_ms: int
     """End of the mark. Entries that arrive later are not removed. A mark lasts as long as a tombstone."""
+    database: int = 0
+    """A database or `ALL_DATABASES`. Only database 0 is flushed by prefix."""
+
+    def covers(self, database: int, prefix: bytes) -> bool:
+        """Return whether the mark is about all keys of that database that begin with `prefix`."""
+        return self.database in (database, ALL_DATABASES) and prefix.startswith(self.prefix)
 
 
 class TimelineEntry(Struct, frozen=True):
@@ -247,10 +258,11 @@ Trace: TypeAlias = dict[int, TracedCall]
 """Id of the call -> call, in the order of the calls."""
 
 
+@final
 class ReadRequest(Struct, gc=False):
     """A client's read of one key, parsed and within limits."""
 
-    key: bytes
+    key: Key
     quorum: str | None = None
     """`1`, `quorum`, `all` or a number. None for the cluster's setting."""
     timeout_s: float | None = None
@@ -259,10 +271,11 @@ class ReadRequest(Struct, gc=False):
     """Collects the calls to peers. None if the client did not ask for them."""
 
 
+@final
 class WriteRequest(Struct, gc=False):
     """A client's write or deletion of one key, parsed and within limits."""
 
-    key: bytes
+    key: Key
     value: bytes | None
     """None for a deletion."""
     content_type: bytes = b""
@@ -286,10 +299,11 @@ class Condition(NamedTuple):
     """Empty for any version (`*`)."""
 
 
+@final
 class UpdateRequest(Struct):
     """A change that depends on the current record (`zephyr.replication.updates`)."""
 
-    key: bytes
+    key: Key
     kind: Literal["put", "delete", "increment", "expire", "commands"]
     """`increment` keeps the content type and the deadline, and an absent key starts at 0. `expire` sets the deadline.
     """
@@ -322,6 +336,8 @@ class FlushRequest(Struct):
     """Version of a deletion that owners have just acknowledged. They refuse versions far ahead of their clocks. A mark
     with such a version would remove later writes. The node raises it to the clocks of all owners."""
     timeout_s: float
+    database: int = 0
+    """As in `FlushMark`."""
 
 
 class ScanCursor(NamedTuple):
@@ -339,6 +355,13 @@ class ScanRequest(Struct):
     limit: int
     cursor: ScanCursor
     timeout_s: float | None = None
+    database: int = 0
+    value_type: int | None = None
+    """A `zephyr.store.record.ValueType`. None for all types."""
+    is_primary_only: bool = False
+    """Whether to cover only the slots whose first live owner this node is."""
+    is_counting: bool = False
+    """Whether only the page's `count` is needed."""
 
 
 class ScanPage(Struct):
@@ -352,6 +375,8 @@ class ScanPage(Struct):
     keys: tuple[bytes, ...] = ()
     cursor: ScanCursor | None = None
     """None if all slots were listed."""
+    count: int = 0
+    """Number of keys in the page, also if they are not listed."""
 
 
 class ExplainRequest(Struct):

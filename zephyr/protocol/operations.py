@@ -18,6 +18,11 @@ from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.structs import astuple
 
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.keys import (
+    DATABASES,
+    Key,
+    KeyName,
+)
 from zephyr.protocol.limits import (
     BATCH_CALLS_MAX,
     LIST_PAGE_KEYS_MAX,
@@ -26,7 +31,7 @@ from zephyr.protocol.limits import (
     PULL_PAGE_SLOTS_MAX,
 )
 from zephyr.protocol.model import UNSENT, NodeId, RingVersion
-from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Key, Operation, Slot, Status, status_name
+from zephyr.protocol.peer import ALLOWANCE_MS_MAX, Operation, Slot, Status, status_name
 
 Fields: TypeAlias = tuple[Any, ...]
 """A message as msgpack values."""
@@ -60,12 +65,11 @@ class Message(Struct, array_like=True, gc=False):
         return convert(fields, cls, builtin_types=(bytes,))  # Otherwise msgspec reads text as bytes in base64.
 
 
-class _Frequent(Message):
-    """A message of every read or write. Without any text in it, the lenient decoder is as strict, and quicker."""
+class _Fixed(Message):
+    """A message without defaults that every read or write sends, and that is encoded without looking for them."""
 
-    @classmethod
-    def decode(cls, fields: Fields) -> Self:
-        return super().decode(fields) if str in map(type, fields) else convert(fields, cls)
+    def encode(self) -> Fields:
+        return astuple(self)
 
 
 class _List(Message):
@@ -86,7 +90,7 @@ class Done(Message):
 # --- one key ----------------------------------------------------------------------------------------
 
 
-class ReadRecord(_Frequent):
+class ReadRecord(Message):
     """Ask a replica for its record."""
 
     key: Key
@@ -98,7 +102,7 @@ class ReadVersion(ReadRecord):
     """Ask a replica only for the version of its record."""
 
 
-class Found(_Frequent):
+class Found(_Fixed):
     """What a replica has for a key."""
 
     entry: bytes | None
@@ -107,14 +111,14 @@ class Found(_Frequent):
     mark: _OptionalVersion
 
 
-class WriteRecord(_Frequent):
+class WriteRecord(_Fixed):
     """Store a record, unless the replica has a newer one or has promised a higher version."""
 
     key: Key
     record: bytes
 
 
-class Written(_Frequent):
+class Written(_Fixed):
     """A replica's reply to a write."""
 
     applied: bool
@@ -310,16 +314,22 @@ class ListKeys(Message):
     end: Slot
     prefix: bytes
     limit: Annotated[int, Meta(ge=1, le=LIST_PAGE_KEYS_MAX)]
+    database: Annotated[int, Meta(ge=0, lt=DATABASES)] = 0
+    value_type: int | None = None
+    is_counting: bool = False
+    """Whether to count the values of whole slots, instead of listing their keys."""
 
 
 class KeyList(Message):
     """A member's keys, up to a position."""
 
-    entries: tuple[tuple[Key, _Version, bool], ...]
-    """(key, version, whether it is a tombstone)."""
+    entries: tuple[tuple[KeyName, _Version, bool], ...]
+    """(key, version, whether it is a tombstone or has another type)."""
     slot: Slot
     after_key: bytes
     out_of_sync: tuple[Slot, ...]
+    counts: tuple[tuple[Slot, _Count], ...] = ()
+    """(slot, number of values) for the slots that have any, if the caller is counting."""
 
 
 class Explain(Message):
@@ -424,6 +434,7 @@ OPERATIONS: dict[int, OperationSpec] = {
 }
 OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}
 BATCHED = frozenset(int(operation) for operation, spec in OPERATIONS.items() if spec.is_batched)
+assert not any(kind.__struct_defaults__ for kind in _Fixed.__subclasses__()), "a message that grows is not fixed"
 assert {*OPERATION_OF.values()} == {*Operation}, "each operation has one row, and a request type of its own"
 
 

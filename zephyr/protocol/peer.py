@@ -39,7 +39,7 @@ from msgspec import Meta, Struct, ValidationError, convert
 from msgspec.msgpack import Encoder
 from msgspec.structs import astuple
 
-from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.config import SLOTS
 from zephyr.errors import WireError
 from zephyr.protocol.identity import decode_ids
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX, FRAME_BYTES_MAX_HIGH, HELLO_BYTES_MAX
@@ -54,7 +54,6 @@ ALLOWANCE_MS_MAX = 600_000
 OPERATION_MAX = 0xFFFF
 STATUS_MAX = 0xFF
 REASON_BYTES_MAX = 512
-Key = Annotated[bytes, Meta(min_length=1, max_length=KEY_BYTES_MAX)]
 Slot = Annotated[int, Meta(ge=0, le=SLOTS)]
 """A slot, or the end of a range of slots."""
 CallId = Annotated[int, Meta(ge=0)]

@@ -95,7 +95,7 @@ class FlushVersions:
             if missing:
                 clocks_ms.append(version_unix_ms(request.version) + CLOCK_DRIFT_MAX_MS)
             version = max(request.version, version_after(max(clocks_ms, default=0)))
-            final[request_id] = FlushRequest(request.prefix, version, request.timeout_s - waited_s)
+            final[request_id] = FlushRequest(request.prefix, version, request.timeout_s - waited_s, request.database)
             del self._rounds[request_id]
         return final, effects
 

@@ -33,6 +33,7 @@ from zephyr.protocol.calls import Calls
 from zephyr.protocol.model import NO_RING, UNANSWERED, Failure, Instant, NodeId, Outcome, Request, TracedCall
 from zephyr.protocol.operations import OK, Call, Message, Refusal, call_of
 from zephyr.protocol.peer import Status
+from zephyr.protocol.versions import needs_version
 from zephyr.replication.batches import Batches
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.replica import Replica
@@ -101,6 +102,12 @@ class Context:
         if len(self.requests.running) >= REQUESTS_MAX and self.requests.unanswered_count >= REQUESTS_MAX:
             return refused(f"{REQUESTS_MAX} requests wait for peers", Failure.OVERLOADED)
         return None
+
+    def version_refusal(self, feature: str = "a database other than 0") -> Outcome | None:
+        """Refuse a feature of cluster version 2 while the upgrade is not finished."""
+        if self.calls.cluster_version() >= 2:
+            return None
+        return refused(needs_version(2, feature) if self.replica.ring.members else self.replica.no_ring_detail())
 
     def note_other_ring(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
         """Let the node fetch the ring of a peer that refused a call, if that ring is newer."""

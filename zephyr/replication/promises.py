@@ -11,6 +11,9 @@ a record is its ballot.
 
 from __future__ import annotations
 
+from zephyr.protocol.keys import (
+    Key,
+)
 from zephyr.protocol.model import Version
 
 PROMISES_MAX = 10_000
@@ -29,7 +32,7 @@ class Promises:
         """The highest version of the forgotten promises. It counts for all keys, so that no promise is ever broken. A
         write is refused because of it only if `PROMISES_MAX` updates have begun since, and is then repeated."""
 
-    def add(self, key: bytes, version: Version) -> None:
+    def add(self, key: Key, version: Version) -> None:
         """Promise to accept no write of a key below this version."""
         self.count += 1
         key_hash = hash(key)
@@ -38,6 +41,6 @@ class Promises:
             oldest = next(iter(self._versions))
             self._forgotten = max(self._forgotten, self._versions.pop(oldest))
 
-    def of(self, key: bytes) -> Version:
+    def of(self, key: Key) -> Version:
         """Return the version below which writes of a key are refused. It is empty without a promise."""
         return max(self._versions.get(hash(key), b""), self._forgotten)

@@ -21,6 +21,9 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.keys import (
+    Key,
+)
 from zephyr.protocol.model import NO_RING, Applied, Instant, NodeId, RingVersion, Version
 from zephyr.protocol.operations import (
     ClockReading,
@@ -98,15 +101,15 @@ class Replica:
         """Return whether this node's records of a slot that it owns count: it is confirmed, and has copied them."""
         return now.monotonic_s < self.confirmed_until_s and self.is_in_sync(slot)
 
-    def get(self, slot: int, key: bytes, now: Instant) -> bytes | None:
+    def get(self, slot: int, key: Key, now: Instant) -> bytes | None:
         """Return the live value of a key, and count it as used."""
         return self.store.get(slot, key, self.clock.now_unix_ms(now.unix_ms))
 
-    def peek(self, slot: int, key: bytes, now: Instant) -> bytes | None:
+    def peek(self, slot: int, key: Key, now: Instant) -> bytes | None:
         """Return the record of a key for an answer that is marked as unconfirmed."""
         return self.store.peek(slot, key, self.clock.now_unix_ms(now.unix_ms))
 
-    def write(self, slot: int, key: bytes, record: bytes, now: Instant) -> Applied:
+    def write(self, slot: int, key: Key, record: bytes, now: Instant) -> Applied:
         """Apply a record if it is newer than the version that stands for the key, and than any promise."""
         unix_ms = self.clock.now_unix_ms(now.unix_ms)
         if self._promises.count:
@@ -117,14 +120,14 @@ class Replica:
                 return Applied(applied=False, existed=existed, newest=promised)
         return self.store.apply(slot, key, record, unix_ms)
 
-    def repair(self, key: bytes, record: bytes, now: Instant) -> bool:
+    def repair(self, key: Key, record: bytes, now: Instant) -> bool:
         """Apply a record that another owner has accepted. Return whether it is newer than what this node had.
 
         It gets room like a write, because a hint is a late write, and a read repair is for a key in use.
         """
         return self.store.apply(key_slot(key), key, record, self.clock.now_unix_ms(now.unix_ms)).applied
 
-    def _promised(self, key: bytes, now: Instant) -> Version:
+    def _promised(self, key: Key, now: Instant) -> Version:
         """Return the version below which writes of a key are refused."""
         promised = self._promises.of(key)
         if promised and not self.clock.observe(promised, now.unix_ms):
@@ -191,7 +194,7 @@ class Replica:
             entry = b"" if entry is None else entry[:VERSION_BYTES]
         return Found(entry, self.is_in_sync(slot), mark)
 
-    def _promise(self, key: bytes, version: Version, now: Instant) -> Refusal | None:
+    def _promise(self, key: Key, version: Version, now: Instant) -> Refusal | None:
         if len(version) != VERSION_BYTES:
             return bad_request("not a version")
         if not self.clock.observe(version, now.unix_ms):

@@ -61,15 +61,19 @@ class Surveys:
 
     def begin(self, survey: Survey, now: Instant) -> int:
         """Start a survey, and return the id in the `CompleteSurvey` that follows."""
-        survey.request_id = self._context.calls.next_id()
         if len(self._open) >= SURVEYS_MAX:
             detail = f"{SURVEYS_MAX} listings and explanations are under way"
-            refusal = replace(survey.conclude({}), failure=Failure.OVERLOADED, detail=detail)
-            self._context.requests.emit(CompleteSurvey(survey.request_id, refusal))
-        else:
-            self._open[survey.request_id] = survey
-            self._ask(survey, now)
+            return self.refuse(replace(survey.conclude({}), failure=Failure.OVERLOADED, detail=detail))
+        survey.request_id = self._context.calls.next_id()
+        self._open[survey.request_id] = survey
+        self._ask(survey, now)
         return survey.request_id
+
+    def refuse(self, result: SurveyResult) -> int:
+        """Like `begin`, for a survey that fails before anybody is asked."""
+        request_id = self._context.calls.next_id()
+        self._context.requests.emit(CompleteSurvey(request_id, result))
+        return request_id
 
     def poll(self, now: Instant) -> None:
         """End the surveys whose deadline has passed. Repeat those that were refused, or asked by a former ring."""

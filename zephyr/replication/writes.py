@@ -93,7 +93,8 @@ class Write(Job[WriteRequest]):
 
     def admit(self, placement: Placement) -> Outcome | None:
         """Refuse a write with too few reachable owners, or from a wrong clock."""
-        self.need = placement.write_need(self.request.quorum)
+        quorum = self.request.quorum
+        self.need = placement.write_need(quorum) if quorum else placement.default_write_need
         keepers = len(self.context.routes.keepers(placement.owners, 0)) if self.request.is_sloppy else 0
         return self.context.refusal(placement, self.need, is_write=True, keepers=keepers)
 

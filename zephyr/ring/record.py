@@ -50,7 +50,17 @@ from msgspec.structs import asdict, replace
 
 from zephyr.config import HASH_VERSION, KEY_BYTES_MAX, MEMBERS_MAX
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
-from zephyr.protocol.limits import DRAINED_MAX, FLUSHES_MAX, RING_RECORD_BYTES_MAX, RING_WHY_CHARACTERS_MAX
+from zephyr.protocol.keys import (
+    ALL_DATABASES,
+    DATABASES,
+)
+from zephyr.protocol.limits import (
+    DRAINED_MAX,
+    FLUSH_MARKS_MAX,
+    FLUSHES_MAX,
+    RING_RECORD_BYTES_MAX,
+    RING_WHY_CHARACTERS_MAX,
+)
 from zephyr.protocol.member import Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
@@ -119,16 +129,23 @@ class Orders(NamedTuple):
 
     def with_flush(self, mark: FlushMark, now_unix_ms: int) -> Orders:
         """Add a flush mark. It replaces marks that have ended, and older marks of prefixes that it covers."""
+        if self.has_flushed(mark):
+            return self
         kept = [
             item for item in self.flushes
             if item.ends_unix_ms > now_unix_ms
-            and not (item.prefix.startswith(mark.prefix) and item.version <= mark.version)
+            and not (mark.covers(item.database, item.prefix) and item.version <= mark.version)
         ]  # fmt: skip
         return self._replace(flushes=tuple(sorted([*kept, mark])))
 
+    @property
+    def fits(self) -> bool:
+        """Whether a record has room for the flush marks."""
+        return sum(not mark.database for mark in self.flushes) <= FLUSHES_MAX and len(self.flushes) <= FLUSH_MARKS_MAX
+
     def has_flushed(self, mark: FlushMark) -> bool:
         """Return whether the existing marks remove everything that this one would."""
-        return any(mark.prefix.startswith(item.prefix) and item.version >= mark.version for item in self.flushes)
+        return any(item.covers(mark.database, mark.prefix) and item.version >= mark.version for item in self.flushes)
 
 
 NO_ORDERS = Orders()
@@ -303,6 +320,8 @@ def decode_record(text: bytes) -> RingRecord:
     before = found.before
     former = None if before is None else PreviousRing(before.members, before.shape(), before.lost)
     orders = Orders(found.drained, tuple([mark.read() for mark in found.flushes]))
+    if not orders.fits:
+        raise ValueError("too many flush marks")
     shape = replace(found.shape(), hash_version=found.hash_version - _fence(found.cluster_version))
     return RingRecord(
         found.created, found.number, found.members, shape, found.step, former, found.by, found.why, text, orders,
@@ -382,23 +401,24 @@ class _BeforeText(_RingText, frozen=True, kw_only=True):
     lost: tuple[Id, ...]
 
 
-class _FlushText(Struct, frozen=True):
+class _FlushText(Struct, frozen=True, omit_defaults=True):
     """A flush mark."""
 
     prefix: Annotated[str, Meta(pattern=r"\A[!-~]*\Z")]
     """Percent-encoded."""
     version: Annotated[str, Meta(pattern=r"\A[0-9a-f]{32}\Z")]
     ends: Annotated[int, Meta(ge=0, le=_CREATED_MAX)]
+    database: Annotated[int, Meta(ge=ALL_DATABASES, lt=DATABASES)] = 0
 
     @classmethod
     def of(cls, mark: FlushMark) -> _FlushText:
-        return cls(quote_from_bytes(mark.prefix, safe=""), mark.version.hex(), mark.ends_unix_ms)
+        return cls(quote_from_bytes(mark.prefix, safe=""), mark.version.hex(), mark.ends_unix_ms, mark.database)
 
     def read(self) -> FlushMark:
         prefix = unquote_to_bytes(self.prefix)
         if len(prefix) > KEY_BYTES_MAX:
             raise ValueError("the prefix of a flush mark is longer than any key")
-        return FlushMark(prefix, bytes.fromhex(self.version), self.ends)
+        return FlushMark(prefix, bytes.fromhex(self.version), self.ends, self.database)
 
 
 class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
@@ -411,7 +431,7 @@ class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
     why: Annotated[str, Meta(max_length=RING_WHY_CHARACTERS_MAX)]
     before: _BeforeText | None = None
     drained: Annotated[tuple[Id, ...], Meta(max_length=DRAINED_MAX)] = ()
-    flushes: Annotated[tuple[_FlushText, ...], Meta(max_length=FLUSHES_MAX)] = ()
+    flushes: Annotated[tuple[_FlushText, ...], Meta(max_length=FLUSH_MARKS_MAX)] = ()
     cluster_version: Count = 1
     cluster_id: ClusterId = ""
 

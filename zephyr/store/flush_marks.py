@@ -1,4 +1,4 @@
-"""Flush marks: (prefix, version), meaning that all older entries under the prefix are gone.
+"""Flush marks: (database, prefix, version), meaning that all older entries under the prefix are gone.
 
 A new mark hides its entries at once, and a *sweep* drops them in slices. Until the sweep is complete, the store
 compares each entry with the marks before it uses it.
@@ -8,7 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from zephyr.protocol.keys import Key
+from zephyr.protocol.keys import (
+    ALL_DATABASES,
+    DATABASES,
+    Key,
+    key_database,
+    key_name,
+)
 from zephyr.protocol.model import FlushMark, Version
 from zephyr.store.record import VERSION_ZERO
 
@@ -21,6 +27,8 @@ class FlushMarks:
 
     def __init__(self) -> None:
         self.marks: tuple[FlushMark, ...] = ()
+        self._by_database: list[list[FlushMark]] = []
+        """The marks that apply to each database, the newest first."""
         self.is_sweeping = False
         """Whether the store may still have entries that the marks remove."""
         self._unswept_slots: list[int] = []
@@ -32,21 +40,29 @@ class FlushMarks:
         """Return the version below which the entries of a key are flushed; `VERSION_ZERO` without a mark."""
         if not self.marks:
             return VERSION_ZERO
-        return max(
-            (mark.version for mark in self.marks if isinstance(key, bytes) and key.startswith(mark.prefix)),
-            default=VERSION_ZERO,
-        )
+        database, name = key_database(key), key_name(key)
+        for mark in self._by_database[database]:
+            if name.startswith(mark.prefix):
+                return mark.version
+        return VERSION_ZERO
+
+    def _use(self, marks: tuple[FlushMark, ...]) -> None:
+        if marks != self.marks:
+            self.marks, newest = marks, sorted(marks, key=lambda mark: mark.version, reverse=True)
+            self._by_database = [
+                [mark for mark in newest if mark.database in (database, ALL_DATABASES)] for database in range(DATABASES)
+            ]
 
     def replace(self, marks: tuple[FlushMark, ...], occupied_slots: Iterable[int]) -> None:
         """Use these marks, and start the sweep again if any of them is new."""
         if not set(marks).issubset(self.marks):
             self.is_sweeping = True
             self._unswept_slots, self._unswept_keys = list(dict.fromkeys(occupied_slots)), []
-        self.marks = marks
+        self._use(marks)
 
     def forget_ended(self, now_unix_ms: int) -> None:
         """Forget the marks whose grace time is over."""
-        self.marks = tuple(mark for mark in self.marks if mark.ends_unix_ms > now_unix_ms)
+        self._use(tuple(mark for mark in self.marks if mark.ends_unix_ms > now_unix_ms))
 
     def sweep(self, keys_of: Callable[[int], list[Key]], drop: Callable[[int, Key], bool], limit: int) -> None:
         """Pass the next keys to `drop`, until it has returned true for `limit` of them."""

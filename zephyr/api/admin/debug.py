@@ -22,6 +22,9 @@ from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
+from zephyr.protocol.keys import (
+    Key,
+)
 from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import Move
@@ -65,14 +68,18 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "hits": counts.hits,
         "misses": counts.misses,
         "durations": counts.by_duration(),
-        "hot_keys": {key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
+        "hot_keys": {_hot_key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
     }
+
+
+def _hot_key_text(key: Key) -> str:
+    return key_text(key) if isinstance(key, bytes) else f"{key_text(key.name)} (database {key.database})"
 
 
 def hot_keys_page(node: NodeStatus) -> dict[str, Any]:
     """Return the most used keys of this node, each with a lower bound of its share of the uses."""
     hottest = node.store.hot_keys
-    return {"node": node.settings.id, "keys": [{"key": key_text(key), "share": share} for key, share in hottest]}
+    return {"node": node.settings.id, "keys": [{"key": _hot_key_text(key), "share": share} for key, share in hottest]}
 
 
 def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) -> dict[str, Any]:

@@ -8,17 +8,14 @@ from __future__ import annotations
 
 import contextlib
 import json
-from base64 import b64encode
-from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping, Sequence
-from typing import Any, TypeAlias
+from collections import Counter
+from collections.abc import Collection, Mapping
+from typing import Any
 
 import msgspec
 
-from zephyr.api.batch import TOO_LARGE, VALUES_BYTES_MAX, Batch, Result
-from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
-from zephyr.protocol.model import Request
 from zephyr.api import errors
+from zephyr.api.batch import TOO_LARGE, VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import Problem, RefusedError, shown
 from zephyr.api.http.headers import parse_content_type
 from zephyr.api.http.parameters import parse_optional_ttl_ms
@@ -26,10 +23,11 @@ from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import Responses, entity_tag
 from zephyr.api.http.targets import Target, key_text, parse_key
-from zephyr.api.limits import TIMEOUT_S_MAX
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
-from zephyr.store.record import record_content_type, record_value, record_version
+from zephyr.protocol.keys import key_name
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
+from zephyr.protocol.model import Outcome, ReadRequest, Request, WriteRequest
+from zephyr.store.record import record_content_type, record_type, record_value, record_version
 from zephyr.text import readers
 
 OPERATIONS_MAX = 1000
@@ -145,13 +143,13 @@ class JsonBatch:
 
     def _result_row(self, place: int, request: Request, result: Result) -> bytes:
         if isinstance(result, RefusedError):
-            return _row(key_text(request.key), errors.problem_members(result.problem, result.detail))
+            return _row(key_text(key_name(request.key)), errors.problem_members(result.problem, result.detail))
         members = self._result(place, request, result)
         if result.hinted:  # These have the names of the headers for `/kv/`.
             members["hinted"] = list(result.hinted)
         if result.is_unconfirmed:
             members["authority"] = "unconfirmed"
-        return _row(key_text(request.key), members)
+        return _row(key_text(key_name(request.key)), members)
 
     def _result(self, place: int, request: Request, outcome: Outcome) -> dict[str, Any]:
         """Return the status of an operation, and the other members of its row that depend on the status."""
@@ -164,6 +162,8 @@ class JsonBatch:
             return {"status": 204 if outcome.existed else 201, "etag": entity_tag(outcome.version).decode()}
         if outcome.record is None:
             return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
+        if record_type(outcome.record):
+            return errors.problem_members(errors.WRONG_TYPE, errors.NO_STRING)
         value = record_value(outcome.record)
         is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
         text = _json_text(value) if is_text_wanted else None
@@ -182,6 +182,7 @@ class JsonBatch:
         if kept:
             found["content_encoding"] = kept.partition(b"\r\n")[0].decode()
         return found
+
 
 def _items(body: bytes) -> list[Any]:
     """Read a JSON list. Raises `RefusedError` (400)."""

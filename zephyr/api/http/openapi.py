@@ -101,7 +101,7 @@ def _values(settings: Settings) -> Json:
         **_read(
             "values", "readValue", "Read a value",
             {"200": found, "304": _answer("The client already has the current version.", *_VALIDATORS)},
-            *_ON_KEY, *_ON_READ, errors.NOT_FOUND, parameters=known["GET"],
+            *_ON_KEY, *_ON_READ, errors.NOT_FOUND, errors.WRONG_TYPE, parameters=known["GET"],
         ),
         "put": _operation(
             "values", "writeValue", "Write a value", written, *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE,

@@ -33,6 +33,7 @@ from zephyr.store.record import (
     FLAGS_AT,
     HEADER_BYTES,
     VERSION_BYTES,
+    record_type,
     record_value,
     unpack_record,
     version_unix_ms,
@@ -78,6 +79,8 @@ class Responses:
             return self.problem(errors.NOT_FOUND, _NO_VALUE, self._origin_of(outcome))
         version, lifetime = record[:VERSION_BYTES], b""
         if record[FLAGS_AT]:
+            if record_type(record):
+                return self.problem(errors.WRONG_TYPE, errors.NO_STRING, self._origin_of(outcome))
             content_type, freshness, lifetime, value = _described(record, now_unix_ms)
         else:  # Most values have neither a deadline nor a content type.
             content_type, freshness, value = DEFAULT_CONTENT_TYPE, MUST_ASK, record[HEADER_BYTES:]

@@ -31,6 +31,9 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.keys import (
+    Key,
+)
 from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares, transfer_s
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Batch, RepairRecord, call_of
@@ -64,12 +67,12 @@ class _Target:
     """The hints for one member."""
 
     def __init__(self) -> None:
-        self.hints: OrderedDict[bytes, _Hint] = OrderedDict()
+        self.hints: OrderedDict[Key, _Hint] = OrderedDict()
         """Key -> hint, in the order of sending."""
         self.bytes = 0
         self.call_id = 0
         """Id of the call in flight; 0 without one."""
-        self.sent: tuple[tuple[bytes, _Hint], ...] = ()
+        self.sent: tuple[tuple[Key, _Hint], ...] = ()
         """The hints in that call."""
         self.due_s = -inf
         """Monotonic second of the next step. While a call is in flight, it is the call's timeout."""
@@ -84,7 +87,7 @@ class Hints:
         self,
         settings: Settings,
         calls: Calls,
-        take: Callable[[bytes, bytes, Instant], object],
+        take: Callable[[Key, bytes, Instant], object],
         lend: Callable[[int], None],
     ) -> None:
         """Create an empty set of hints.
@@ -111,7 +114,7 @@ class Hints:
         """Number of hints kept now."""
         return sum(len(target.hints) for target in self._targets.values())
 
-    def targets_of(self, key: bytes) -> tuple[NodeId, ...]:
+    def targets_of(self, key: Key) -> tuple[NodeId, ...]:
         """Return the members with a hint for this key."""
         return tuple(node_id for node_id, target in self._targets.items() if key in target.hints)
 
@@ -129,7 +132,7 @@ class Hints:
 
     # --- keep -----------------------------------------------------------------------------------------
 
-    def keep(self, node_id: NodeId, key: bytes, record: bytes, from_s: float) -> bool:
+    def keep(self, node_id: NodeId, key: Key, record: bytes, from_s: float) -> bool:
         """Keep a record for a member. Return False if there is no room.
 
         `from_s` is the monotonic second at which `hint_window` starts.
@@ -150,7 +153,7 @@ class Hints:
         self._count(target, grown)
         return True
 
-    def _remove(self, node_id: NodeId, key: bytes) -> _Hint:
+    def _remove(self, node_id: NodeId, key: Key) -> _Hint:
         target = self._targets[node_id]
         hint = target.hints.pop(key)
         self._count(target, -_size(key, hint.record))
@@ -198,7 +201,7 @@ class Hints:
                 self._remove(node_id, key)
 
     def _send(self, node_id: NodeId, target: _Target, ring: Ring, now: Instant) -> SendPeer:
-        page: list[tuple[bytes, _Hint]] = []
+        page: list[tuple[Key, _Hint]] = []
         size = 0
         for key, hint in islice(target.hints.items(), HINT_PAGE_CALLS_MAX):
             size += len(key) + len(hint.record)
@@ -234,7 +237,7 @@ class Hints:
                     target.hints.move_to_end(key)
                     target.due_s = now.monotonic_s + RETRY_S
 
-    def _redirect(self, node_id: NodeId, key: bytes, ring: Ring, now: Instant) -> None:
+    def _redirect(self, node_id: NodeId, key: Key, ring: Ring, now: Instant) -> None:
         """Keep a hint for the current owners instead. If this node is one of them, its replica takes the record."""
         record, from_s = self._remove(node_id, key)
         self.counts["redirected"] += 1
@@ -245,5 +248,5 @@ class Hints:
                 self.keep(owner, key, record, from_s)
 
 
-def _size(key: bytes, record: bytes) -> int:
+def _size(key: Key, record: bytes) -> int:
     return len(key) + len(record) + HINT_OVERHEAD_BYTES
