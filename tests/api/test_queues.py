@@ -7,14 +7,16 @@ import pytest
 from http_served import until
 
 from zephyr.api import errors, queues
-from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, SLICE_S, STUCK_S, Budget, Gate, Stage, Waiter, Window
+from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, STUCK_S, Budget, Gate, Stage, Turn, Waiter, Window
+
+SLICE_S = 0.005
 
 
 class World:
     def __init__(self):
         self.now_s, self.is_held = 100.0, False
         self.shed, self.started, self.refused = Counter(), [], []
-        self.gate = Gate(self.shed, Window(2, 1000), 4, lambda _stage: self.is_held)
+        self.gate = Gate(self.shed, Window(2, 1000), Turn(SLICE_S, 4), lambda _stage: self.is_held)
         self.budget = Budget(self.shed, 100, "memory", errors.OVERLOADED)
 
     def waiter(self, name, timeout_s=2.0, size_bytes=0, cost_s=0.0):

@@ -19,7 +19,7 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.api.queues import Budget, Gate, Stage, Waiter, Window
+from zephyr.api.queues import Budget, Gate, Stage, Turn, Waiter, Window
 from zephyr.config import Settings
 from zephyr.protocol.limits import memory_shares
 from zephyr.system.clock import monotonic_s
@@ -29,8 +29,9 @@ SMALL_BYTES: Final = 16 << 10
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
 """Operations that wait for peers. More would only queue up there, ahead of the light ones."""
-LIGHT_PER_TURN_MAX: Final = 512
-HEAVY_PER_TURN_MAX: Final = 4
+LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
+"""Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
+HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
 
@@ -43,8 +44,8 @@ class Admission:
         self._shed = shed
         shares = memory_shares(settings)
         window_bytes = int(shares.peer_queue * WINDOW_SHARE)
-        self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_PER_TURN_MAX)
-        self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_PER_TURN_MAX, self._holds_heavy)
+        self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
+        self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy)
         self.bodies = Budget(shed, shares.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
         self.responses = Budget(shed, shares.responses, "other clients to read their responses", errors.OVERLOADED)
         self.are_peers_behind: Callable[[], bool] = lambda: False

@@ -32,8 +32,6 @@ SWEEP_S: Final = 0.05
 """Interval at which a queue that is not empty looks for work to refuse."""
 SHED_PER_SWEEP_MAX: Final = 16
 """Limit of early refusals in one sweep, because refusing a small request costs about as much as serving it."""
-SLICE_S: Final = 0.005
-"""Time for which a gate starts work before the event loop must turn, and attend to gossip, etcd, peers and probes."""
 STUCK_S: Final = 0.5
 """If a full gate sees no operation end for this long, they are waiting for a silent peer, and stop counting."""
 
@@ -150,17 +148,25 @@ class Window(Struct, gc=False):
     """When an operation last began or ended."""
 
 
+class Turn(Struct, frozen=True):
+    """What a gate starts before the event loop must turn, and attend to gossip, etcd, peers and probes."""
+
+    slice_s: float
+    new_max: int
+    """Admitting a request costs nothing until its body arrives, so the slice alone would let the whole queue in."""
+
+
 class Gate(_Queue):
     """Lets work start while its slice of this turn of the event loop lasts, and its window has room."""
 
     def __init__(
-        self, shed: Counter[str], window: Window, new_per_turn_max: int, is_held: Callable[[Stage], bool] | None = None
+        self, shed: Counter[str], window: Window, turn: Turn, is_held: Callable[[Stage], bool] | None = None
     ) -> None:
         """`is_held` returns whether something else keeps work of a stage from starting."""
         super().__init__(shed, "this node to catch up", OVERLOADED)
         self.empty_window = window
         self.window = Window(window.operations, window.size_bytes)
-        self._new_per_turn_max = new_per_turn_max
+        self._turn = turn
         self._is_held = is_held
         self._slice_ends_s = -inf
         self._has_turned = True
@@ -178,7 +184,7 @@ class Gate(_Queue):
         return self._is_held is None or not self._is_held(stage)
 
     def _begin_slice(self, now_s: float) -> None:
-        self._slice_ends_s, self._has_turned = now_s + SLICE_S, False
+        self._slice_ends_s, self._has_turned = now_s + self._turn.slice_s, False
         asyncio.get_running_loop().call_soon(self._on_turn)
 
     def _on_turn(self) -> None:
@@ -194,8 +200,7 @@ class Gate(_Queue):
     def _serve(self) -> None:
         now_s = monotonic_s()
         self._begin_slice(now_s)
-        # Admitting a request costs nothing until its body arrives, so the slice alone would let all of them in.
-        new_left = self._new_per_turn_max
+        new_left = self._turn.new_max
         running, received, _ = self._lines
         while self.waiting:
             stage = Stage.RUNNING if running else Stage.RECEIVED if received else Stage.NEW
