@@ -145,3 +145,12 @@ def test_an_unfinished_change_of_the_keyring_is_a_notice_and_an_open_cluster_has
         "plaintext is still accepted from peers on n2: no keyring",
     ]
     assert page(keyring=unlocked)["notices"] == page(keyring=locked)["notices"] == page()["notices"]
+
+
+def test_copies_left_out_and_a_shrunken_store_are_notices():
+    document = page(copies_left_out=40, bytes_withheld=5 << 20)
+    assert (document["healthy"], document["copies_left_out"], page()["copies_left_out"]) == (True, 40, 0)
+    assert document["notices"] == [
+        "n3 had no memory for 40 copies in the last rebalancing",
+        "n3 is near its memory limit, and has shrunk its store by 5 MiB",
+    ]

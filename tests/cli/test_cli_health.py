@@ -84,3 +84,9 @@ def test_a_cluster_with_a_name_is_the_nodes_own_setting(node, first_process, cap
     node.will_answer(200, b"ok\n")
     assert run(capfdbinary, "health", "--cluster", "prod", "--http", str(node.server.server_port))[0] == 0
     assert node.requests[0][1] == "/healthz"
+
+
+def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, first_process, capfdbinary):
+    node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "copies_left_out": 9})
+    result = run(capfdbinary, "health", "--cluster", "--http", str(node.server.server_port))
+    assert result == (0, b"healthy: ring 7 has 3 owners, but 9 copies were left out for lack of memory\n", "")

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, Cluster
 
+from zephyr.node.readiness import STALLED_MAX_S
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.ring.slots import key_slot
@@ -162,3 +163,23 @@ def test_a_third_of_the_capacity_keeps_three_copies_through_a_kill_a_join_and_a_
     assert cluster.copies(used) == {3}
     cluster.keys = used
     assert cluster.read_all("n1") == []
+
+
+@pytest.mark.thorough
+def test_a_restarted_node_is_not_ready_while_another_member_copies_slowly(monkeypatch):
+    cluster = FullCluster(IDS[:3])
+    for node_id in ("n1", "n2"):
+        cluster.simulation.crash(node_id)
+        cluster.simulation.start(node_id)
+    slow = cluster.node("n1").catch_up
+    on_answered = slow.on_answered
+
+    def pause_after_each_page(event, now):
+        source = next(item for item in slow._sources.values() if item.call_id == event.call_id)
+        on_answered(event, now)
+        source.due_s += STALLED_MAX_S / 4
+
+    monkeypatch.setattr(slow, "on_answered", pause_after_each_page)
+    cluster.wait(STALLED_MAX_S + 10)
+    assert cluster.node("n2").readiness() == ("waiting until n1 have copied their data",)
+    cluster.settle()

@@ -66,7 +66,9 @@ def _tell_cluster(document: dict[str, Any]) -> None:
         raise CommandError("the cluster is not healthy", EXIT_ERROR)
     ring = document["ring"]
     drained = f"; drained: {', '.join(document['drained'])}" if document.get("drained") else ""
-    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners, and all copies are made{drained}")
+    left_out = document.get("copies_left_out")
+    copies = f"but {left_out} copies were left out for lack of memory" if left_out else "and all copies are made"
+    click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners, {copies}{drained}")
 
 
 def url_of(settings: Settings) -> str:

@@ -268,7 +268,7 @@ class Node:
         self._surveys.poll(now)
         effects = self.coordinator.poll(now) + self._repair.poll(self.ring, links.living, now)
         self.cluster.progress.publish(
-            self.view.version, is_copying=self._repair.is_copying, copied=self.catch_up.transfers.records_taken
+            self.view.version, is_copying=self._repair.is_copying, copied=self.catch_up.transfers.progress
         )
         effects += self.hints.poll(self.ring, links.routable, now)
         self._expiry.poll(now)

@@ -5,7 +5,7 @@ death all other nodes copy, and some of them must serve clients meanwhile.
 
 A stricter rule holds for a node that has just started, or that was removed and joined again. It becomes ready when it
 has its place in the ring, and every member holds its data. A rolling restart that waits for readiness therefore never
-loses a key. The node waits as long as copying makes progress, and at most `STALLED_MAX_S` without progress. It has no
+loses a key. The node waits while any member's copying advances, and `STALLED_MAX_S` without progress. It has no
 limit for the place in the ring, because each node that restarts without one takes its copies away. Only a node that
 cannot get a place for now is ready without one: while etcd is away or refuses to write, or while the node is drained.
 """
@@ -80,7 +80,8 @@ class Readiness:
             self._progress_s = now.monotonic_s
             return False
         copying = self._copying(view)
-        progress = (self._catch_up.transfers.records_taken, self._catch_up.unsent, len(copying))
+        reported = [self._cluster.progress.report(node_id).copied for node_id in copying]
+        progress = (self._catch_up.transfers.progress, self._catch_up.unsent, *reported)
         if progress != self._progress:
             self._progress, self._progress_s = progress, now.monotonic_s
         is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S

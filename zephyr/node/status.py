@@ -30,6 +30,8 @@ class StoreStatus(NamedTuple):
     items: int
     bytes_used: int
     bytes_max: int
+    withheld_bytes: int
+    """By how much `bytes_max` is lowered, because the process is short of memory."""
     tombstones: int
     tombstone_bytes: int
     hint_bytes: int
@@ -45,7 +47,8 @@ def of_store(store: Store) -> StoreStatus:
     return StoreStatus(
         items=store.items,
         bytes_used=store.bytes_used,
-        bytes_max=store.bytes_max,
+        bytes_max=store.memory.limit_bytes,
+        withheld_bytes=store.bytes_max - store.memory.limit_bytes,
         tombstones=store.tombstones,
         tombstone_bytes=store.tombstone_bytes,
         hint_bytes=store.hint_bytes,
@@ -101,6 +104,9 @@ class RepairStatus(NamedTuple):
     left_s: float | None
     records_taken: int
     bytes_taken: int
+    left_out: int
+    left_out_total: int
+    """Copies left out for lack of memory: in the latest rebalancing, and since the start."""
     compared_slots: Mapping[str, int]
     hints: Mapping[str, int]
     hints_pending: int
@@ -113,6 +119,8 @@ def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
         left_s=repair.catch_up.seconds_left(now),
         records_taken=repair.catch_up.transfers.records_taken,
         bytes_taken=repair.catch_up.transfers.bytes_taken,
+        left_out=repair.catch_up.transfers.left_out,
+        left_out_total=repair.catch_up.transfers.left_out_total,
         compared_slots=dict(repair.comparisons.counts),
         hints=dict(hints.counts),
         hints_pending=hints.pending,

@@ -119,6 +119,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_store_items": _gauge("Live entries."),
         "zephyr_store_bytes": _gauge("Memory of values, tombstones and hints."),
         "zephyr_store_bytes_max": _gauge("Limit of `zephyr_store_bytes`."),
+        "zephyr_store_withheld_bytes": _gauge("Amount by which that limit is lowered to keep the process in bounds."),
         "zephyr_memory_bytes": _gauge("Memory by component; `ghosts` is an estimate.", "part", series_max=4),
         "zephyr_memory_limit_bytes": _gauge(
             "Memory available to this process: the container's limit, or the machine's memory."
@@ -181,6 +182,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
         "zephyr_repair_left_seconds": _gauge("Estimated time until those slots are fetched."),
         "zephyr_repair_records": _counter("Records fetched from other owners."),
+        "zephyr_repair_left_out": _counter("Copies that rebalancing refused or displaced for lack of memory."),
         "zephyr_repair_bytes": _counter("Bytes of the records fetched from other owners."),
         "zephyr_read_repairs": _counter(
             "Records sent to replicas after a read found a missing or outdated entry there."
@@ -367,6 +369,7 @@ def _data(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_store_items", store.items
     yield "zephyr_store_bytes", store.bytes_used
     yield "zephyr_store_bytes_max", store.bytes_max
+    yield "zephyr_store_withheld_bytes", store.withheld_bytes
     yield (
         "zephyr_memory_bytes",
         {
@@ -424,6 +427,7 @@ def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     if repair.left_s is not None:
         yield "zephyr_repair_left_seconds", repair.left_s
     yield "zephyr_repair_records", repair.records_taken
+    yield "zephyr_repair_left_out", repair.left_out_total
     yield "zephyr_repair_bytes", repair.bytes_taken
     yield "zephyr_read_repairs", requests.read_repairs
     yield "zephyr_compared_slots", repair.compared_slots

@@ -29,6 +29,7 @@ from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, Mem
 from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import Move
 from zephyr.ring.slots import key_slot
+from zephyr.system.heap import resident_bytes
 from zephyr.telemetry.metrics import disagreements
 from zephyr.telemetry.request_counts import RequestCounts
 
@@ -56,10 +57,13 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "items": store.items,
         "bytes": store.bytes_used,
         "bytes_max": store.bytes_max,
+        "bytes_withheld": store.withheld_bytes,
+        "resident_bytes": resident_bytes(),
         "tombstones": store.tombstones,
         "tombstone_bytes": store.tombstone_bytes,
         "ghosts": store.ghosts,
         "slots_pending": repair.pending_slots,
+        "copies_left_out": repair.left_out,
         "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
         "hints": {**repair.hints, "pending": repair.hints_pending},
         "requests_in_flight": status.requests.in_flight,

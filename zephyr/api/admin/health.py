@@ -32,9 +32,10 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "node": node_id,
         "healthy": not problems,
         "problems": problems,
-        "notices": [*_notices(own), *_of_keyrings(answered)],
+        "notices": [*_notices(own), *_of_keyrings(answered), *_of_memory(answered)],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
         "copies_missing": sum(copying.values()),
+        "copies_left_out": sum(_info(node).get("copies_left_out") or 0 for node in answered),
         "copying": copying,
         "drained": ring["drained"],
         "answered": [node["id"] for node in answered],
@@ -51,6 +52,14 @@ def doubts(node: Said) -> dict[NodeId, str]:
         for row in node["views"]["members"]
         if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
     }
+
+
+def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
+    for node in answered:
+        if left_out := _info(node).get("copies_left_out"):
+            yield f"{node['id']} had no memory for {left_out} copies in the last rebalancing"
+        if withheld_mib := (_info(node).get("bytes_withheld") or 0) >> 20:
+            yield f"{node['id']} is near its memory limit, and has shrunk its store by {withheld_mib} MiB"
 
 
 def _notices(own: Said) -> Iterable[str]:

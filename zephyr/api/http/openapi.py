@@ -453,6 +453,7 @@ INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
+    bytes_withheld=int, resident_bytes=int | None, copies_left_out=int,
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
 )  # fmt: skip
 """The part of `/info` that other nodes pass on."""
@@ -529,7 +530,7 @@ def _schemas() -> dict[str, Json]:
         "Health": _object(
             node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
-            not_asked=list[_Id], notices=list[str],
+            copies_left_out=int, not_asked=list[_Id], notices=list[str],
         ),
         "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipWitness, **versions)]),
         "Plan": _object(

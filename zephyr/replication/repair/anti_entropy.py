@@ -186,6 +186,7 @@ class Comparisons:
         except ValidationError:
             self._has_failed(now)
             return
+        self._catch_up.transfers.progress += self.is_awaited
         is_hurried = next(iter(self._members.values())) or self._transfer.lacking
         steps = self._catch_up.ring.replicas * self._store.items / STRETCH_KEYS
         pause_s = HURRY_PAUSE_S if is_hurried else max(PAUSE_MIN_S, min(PAUSE_S, ROUND_S / (steps + 1)))

@@ -268,7 +268,9 @@ class CatchUp:
         if is_complete and source.version < self.version:
             source.due_s = now.monotonic_s + OLDER_RING_RETRY_S
             source.restart()
-        elif is_complete:
+            return
+        self.transfers.progress += source.version >= self.version
+        if is_complete:
             source.complete()
 
     # --- answers to peers -----------------------------------------------------------------------------

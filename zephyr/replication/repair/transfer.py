@@ -79,6 +79,8 @@ class TransferContext:
         self.clock = clock
         self.calls = calls
         self.records_taken = self.bytes_taken = 0
+        self.progress = 0
+        """Rises while rebalancing advances, even if it brings no records."""
         self.left_out = self.left_out_total = 0
         """Copies that found no room or were displaced by hotter ones: in the latest rebalancing, and in all."""
         self._lists: OrderedDict[int, tuple[int, list[Key]]] = OrderedDict()

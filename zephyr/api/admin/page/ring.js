@@ -76,7 +76,9 @@ function pending(info) {
 function moves(document, moving, infos) {
   const { pending: joining } = document;
   const who = joining.length ? `${listed(joining)} ${joining.length > 1 ? "are" : "is"} joining. ` : "";
-  if (!moving.length) return `${who}No slot has to move.`;
+  const leftOut = [...infos.values()].reduce((sum, info) => sum + (info?.copies_left_out ?? 0), 0);
+  const lack = leftOut ? ` The last rebalancing left out ${count(leftOut)} copies for lack of memory.` : "";
+  if (!moving.length) return `${who}No slot has to move.${lack}`;
   const slots = moving.reduce((sum, owner) => sum + infos.get(owner.id).slots_pending, 0);
   const fetching = `${listed(moving.map((owner) => owner.id))} still ${moving.length > 1 ? "fetch" : "fetches"}`;
   const left = Math.max(...moving.map((owner) => infos.get(owner.id).copied_in_s ?? Infinity));
