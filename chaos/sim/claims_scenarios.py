@@ -7,6 +7,9 @@ only one kind. In some runs, hints expire so early that most are lost, the nodes
 entries, or copying takes seconds, as with much data. Then all faults end, and every node gets in sync again. The
 clients read everything through every node, and a survey records what each node holds. `checkers` judges the history.
 
+Half of the runs take place in a full cache (`full_cache`). The clients' keys are in use, so eviction is no excuse for
+losing one of them.
+
 With even seeds, one more client scans and flushes (`bulk_client`). Each flush is a new ring record, so the odd seeds
 cover long times without one.
 
@@ -32,6 +35,7 @@ from zephyr.chaos.checks.history import Run
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
+from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
 from zephyr.config import Settings
 from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
@@ -91,6 +95,9 @@ HINT_WINDOW_SHORT_S = 0.5
 EVICTING_SHARE = 0.15
 """Share of runs that also have too little memory for all keys."""
 assert EVICTING_SHARE < LOST_HINTS_SHARE
+FULL_SHARE = 0.5
+"""Share of runs in a full cache that has room for all keys in use."""
+assert FULL_SHARE + LOST_HINTS_SHARE < 1
 MEMORY_SMALL_BYTES = 256 << 10
 VALUE_LARGE_BYTES = 6000
 """Length of the values in these runs. A node has room for half of its keys, and for the marks of all evicted ones. A
@@ -107,10 +114,10 @@ def node_count(seed: int) -> int:
 
 
 def settings_of(seed: int) -> Settings:
-    """Return the settings for a seed: the usual ones, or a short time for hints, in some runs also little memory."""
+    """Return the settings for a seed: the usual ones, a full cache, or short-lived hints and maybe little memory."""
     share = random.Random(f"settings/{seed}").random()
     if share >= LOST_HINTS_SHARE:
-        return SETTINGS
+        return full_settings(SETTINGS) if share >= 1 - FULL_SHARE else SETTINGS
     memory = MEMORY_SMALL_BYTES if share < EVICTING_SHARE else SETTINGS.memory
     return replace(SETTINGS, hint_window=HINT_WINDOW_SHORT_S, memory=memory)
 
@@ -138,7 +145,7 @@ class ClaimsRun(FaultyCluster):
             request_timeout_s=SETTINGS.request_timeout,
             settle_s=SETTLE_S,
             ring_within_s=HEAL_MAX_S,
-            evicts=settings.memory < SETTINGS.memory,
+            evicts=settings.memory == MEMORY_SMALL_BYTES,
             seed=seed,
             replay=replay_command(seed, count),
         )
@@ -153,6 +160,7 @@ class ClaimsRun(FaultyCluster):
         self.keys += [b"deleted-%d" % number for number in range(DELETED_KEYS)]
         self.keys += [b"fleeting-%d" % number for number in range(FLEETING_KEYS)]
         self._bulk = BulkClient(self.simulation)
+        self._full = FullCache(self.simulation, ids) if settings.memory == MEMORY_BYTES else None
         self._written = 0
         self._value_bytes = VALUE_LARGE_BYTES if run.evicts else 0
         self._losses: list[float] = []
@@ -174,6 +182,8 @@ class ClaimsRun(FaultyCluster):
             simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
         if simulation.seed % 2 == 0:
             self._bulk.start(WARM_S, FAULTS_END_S + CALM_S)
+        if self._full:
+            self._full.start(FAULTS_END_S + CALM_S)
         if self.kinds:
             simulation.at(WARM_S + 1, self._next_fault)
         if self.kills:
@@ -183,19 +193,22 @@ class ClaimsRun(FaultyCluster):
         self._wait_until_in_sync()
         simulation.run_until(simulation.now_s + REPAIR_S)
         assert simulation.is_in_sync(self.ids), "the nodes were in sync, but are not any more"
-        simulation.take_stock(self.keys)
+        if not self._full:  # Anti-entropy adds nothing to a full node, so only reads repair it.
+            simulation.take_stock(self.keys)
         self._read_back()
         simulation.take_stock(self.keys)
         simulation.history.sort()
         report = check(simulation.history)
         report.verdicts += self._bulk_verdicts()
+        if self._full:
+            self._full.check(keeps_data=not Facts(simulation.history).eras_s)
         return report
 
     def _bulk_verdicts(self) -> list[Verdict]:
         facts = Facts(self.simulation.history)
 
         def keeps_data(from_s: float, until_s: float) -> bool:
-            return not facts.run.evicts and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
+            return not (facts.run.evicts or self._full) and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
 
         def has_one_ring(from_s: float, until_s: float) -> bool:
             return not any(began_s <= until_s and from_s <= ended_s for began_s, ended_s in facts.divided)
@@ -236,7 +249,7 @@ class ClaimsRun(FaultyCluster):
 
     def _request(self) -> ReadRequest | WriteRequest:
         rng = self.simulation.rng
-        if rng.random() < COLD_SHARE:
+        if rng.random() < COLD_SHARE and not self._full:
             self.keys.append(b"cold-%d" % len(self.keys))
             return WriteRequest(self.keys[-1], self._new_value())
         key = rng.choice(self.keys[:HOT_KEYS])

@@ -9,6 +9,7 @@ again. These conditions must hold:
 - a value that is read was written before;
 - `HEAL_MAX_S` after the last fault, all nodes are registered, and their rings are equal and contain all nodes;
 - after that, each node can read a value that was written through any node;
+- in half of the runs memory is full, and a working set that outlived the crashes has all its copies (`full_cache`);
 - scans and flushes run all the time, and after the faults they omit and leave no key (`bulk_client`).
 """
 
@@ -20,6 +21,7 @@ from collections.abc import Callable
 
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
+from zephyr.chaos.sim.full_cache import FullCache, full_settings
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.model import NO_RING, NodeId, Outcome, ReadRequest, RingVersion, WriteRequest
 from zephyr.store.record import record_value
@@ -39,7 +41,9 @@ class RandomRun(FaultyCluster):
 
     def __init__(self, seed: int, node_count: int) -> None:
         ids = [f"n{number}" for number in range(1, node_count + 1)]
-        super().__init__(Simulation(seed, settings=SETTINGS), ids, FAULTS_S)
+        is_full = seed % 4 >= 2
+        super().__init__(Simulation(seed, settings=full_settings(SETTINGS) if is_full else SETTINGS), ids, FAULTS_S)
+        self._full = FullCache(self.simulation, ids) if is_full else None
         self.written: dict[bytes, list[bytes]] = {}
         self.reads: list[tuple[bytes, tuple[str, int]]] = []
         self.answered = 0
@@ -61,6 +65,8 @@ class RandomRun(FaultyCluster):
             simulation.at(2 + step / 4, self._client)
         simulation.at(SAMPLE_S, self._sample)
         BulkClient(simulation).start(5, FAULTS_S)
+        if self._full:
+            self._full.start(FAULTS_S)
         simulation.run_until(FAULTS_S + 1)
         self._heal()
         simulation.run_until(FAULTS_S + 1 + HEAL_MAX_S)
@@ -70,6 +76,8 @@ class RandomRun(FaultyCluster):
         self._check_service()
         self._check_reads()
         self._check_scans_and_flushes()
+        if self._full:
+            self._full.check(keeps_data=False)
 
     def _fault(self) -> None:
         faults: list[Callable[[], None]] = [
