@@ -387,8 +387,11 @@ class Cluster:
 
 def process_cpu_s(pid: int) -> float:
     """Return the CPU time of all threads of a process, with the precision of the kernel's scheduler."""
-    tasks = Path(f"/proc/{pid}/task").iterdir()
-    return sum(int((task / "schedstat").read_text().split()[0]) for task in tasks) / 1e9
+    total_ns = 0
+    for task in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # The threads that read key files are brief.
+            total_ns += int((task / "schedstat").read_text().split()[0])
+    return total_ns / 1e9
 
 
 def wait_until(condition: Callable[[], bool], max_s: float) -> bool:

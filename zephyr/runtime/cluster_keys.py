@@ -35,6 +35,8 @@ class ClusterKeys:
         """Read the file now."""
         if self.file is not None:
             self.file.reload()
+        else:
+            log.info("keyring", keys=0)
 
     def status(self) -> dict[str, object]:
         """Return the field `keyring` of `/info`."""
