@@ -26,6 +26,7 @@ from zephyr.text.address_settings import (
     parse_etcd_endpoints,
     parse_host,
     parse_listener,
+    parse_redis_listener,
     parse_seeds,
     parse_url,
 )
@@ -68,6 +69,8 @@ Kind = Literal[
 
 FILE_SETTINGS = frozenset({"gossip_keyring", "etcd_ca", "etcd_cert", "etcd_key"})
 """Settings that hold a path."""
+SWITCH = ("on", "off")
+"""The choices of a setting whose flag alone means `on`."""
 _SYNONYMS = {
     "trace": "debug", "verbose": "debug", "information": "info", "notice": "info", "warn": "warning", "err": "error",
     "critical": "error", "fatal": "error", "text": "console", "plain": "console", "pretty": "console",
@@ -255,8 +258,14 @@ class Settings:
         low=0.1,
         high=600,
     )
-    redis: str = ""
-    redis_scripts: str = _setting("on", "text", "Whether a node with --redis runs Lua scripts.", choices=("on", "off"))
+    redis: str = _setting("", "listener", "Listener for Redis clients: a port of --host, or HOST:PORT. Default: none.")
+    redis_open: str = _setting(
+        "off", "text", "Whether --redis may listen beyond loopback without --tokens.", choices=SWITCH
+    )
+    redis_cluster: str = _setting(
+        "off", "text", "Whether --redis presents the ring as a Redis Cluster. Set it on all nodes.", choices=SWITCH
+    )
+    redis_scripts: str = _setting("on", "text", "Whether a node with --redis runs Lua scripts.", choices=SWITCH)
     log_format: str = _setting("console", "text", "Format of the log on stderr.", choices=("console", "json"))
     log_level: str = _setting("info", "text", "Minimum log level.", choices=("debug", "info", "warning", "error"))
     otlp_endpoint: str = _setting(
@@ -271,6 +280,11 @@ class Settings:
     def mapped(self) -> dict[str, str]:
         """Addresses that `advertise` maps to single listeners, by the name of the listener's setting."""
         return dict(part.split("=") for part in self.advertise.split(",")) if "=" in self.advertise else {}
+
+    @property
+    def listeners(self) -> tuple[str, ...]:
+        """The names of the settings of this node's listeners."""
+        return (*LISTENERS, "redis") if self.redis else LISTENERS
 
     @property
     def runs_scripts(self) -> bool:
@@ -358,7 +372,7 @@ def _read(name: str, text: str) -> Any:
     if spec.choices:
         return parse_word(text, spec.choices, _SYNONYMS)
     if spec.kind == "listener":
-        return parse_listener(text, DEFAULT_PORTS[name])
+        return parse_redis_listener(text) if name == "redis" else parse_listener(text, DEFAULT_PORTS[name])
     return _READ[spec.kind](text)
 
 
@@ -446,7 +460,7 @@ def _with_listeners(settings: Settings) -> Settings:
         host = advertise or LOOPBACK
     host = host or ALL_ADDRESSES  # This node announces an address to other machines, so it must listen there.
     listeners: dict[str, Any] = {}
-    for name in LISTENERS:
+    for name in settings.listeners:
         text = getattr(settings, name)
         listeners[name] = text if ":" in text else format_address(host, int(text))
         if name in settings.mapped and parse_address(listeners[name])[1] == 0:
@@ -467,9 +481,20 @@ def _with_etcd_scheme(settings: Settings) -> Settings:
     return settings
 
 
+def _check_redis(settings: Settings) -> None:
+    if not settings.redis:
+        if settings.redis_cluster == "on":
+            raise ConfigError("--redis-cluster: it needs a port in --redis")
+    elif not is_loopback(parse_address(settings.redis)[0]) and settings.redis_open == "off":
+        raise ConfigError(
+            f"--redis: other machines can reach {settings.redis}; set --tokens, or --redis-open on a trusted network"
+        )
+
+
 def validated(settings: Settings) -> Settings:
     """Check the settings against each other, and complete the addresses. Raises ConfigError with one line."""
     settings = _with_etcd_scheme(_with_listeners(settings))
+    _check_redis(settings)
     for name in ("read_quorum", "write_quorum"):
         wanted = getattr(settings, name)
         if settings.quorum(wanted, settings.replicas) > settings.replicas:

@@ -217,7 +217,7 @@ class Gate(_Queue):
 
 
 class Budget(_Queue):
-    """Bytes that holders take piece by piece, and give back all at once.
+    """Bytes that holders take piece by piece, and give back when their request ends.
 
     One holder at a time may go beyond the limit. So a single request always fits, and holders that wait for more cannot
     block each other. The memory in use is at most the limit plus one request.
@@ -258,6 +258,13 @@ class Budget(_Queue):
             if holder == self._overdrawn:
                 self._overdrawn = None
             self.wake()
+
+    def shrink(self, holder: object, size_bytes: int) -> None:
+        """Give back what a holder has beyond this size."""
+        if self.held.get(holder, 0) > size_bytes:
+            self.release(holder)
+            if size_bytes:
+                self._grant(holder, size_bytes)
 
     def _fits(self, holder: object, size_bytes: int) -> bool:
         return holder == self._overdrawn or self.shared_bytes + size_bytes <= self.bytes_max

@@ -124,7 +124,7 @@ def node(context: click.Context, /, **_texts: str) -> int:
     if settings.processes > 1:
         from zephyr.runtime.supervisor import Machine  # noqa: PLC0415  # rarely needed
 
-        return Machine(settings, partial(_run, shared_http=settings.http)).run()
+        return Machine(settings, partial(_run, shared_http=settings.http, shared_redis=settings.redis)).run()
     return _run(settings)
 
 
@@ -138,11 +138,11 @@ def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
         click.echo(json.dumps(line | {"detail": warning}), err=True)
 
 
-def _run(settings: Settings, shared_http: str = "") -> int:
+def _run(settings: Settings, shared_http: str = "", shared_redis: str = "") -> int:
     gc.disable()  # Nearly all objects of an import stay. `zephyr.runtime.runtime.run` enables the collector again.
     from zephyr.runtime.runtime import run  # noqa: PLC0415  # slow: it imports the whole program
 
-    return run(settings, shared_http)
+    return run(settings, shared_http, shared_redis)
 
 
 @zephyr.group(no_args_is_help=False)

@@ -20,6 +20,7 @@ from zephyr.config import (
     DEFAULTS,
     FILE_SETTINGS,
     SPECS,
+    SWITCH,
     Settings,
     environment_variable,
     flag,
@@ -70,6 +71,7 @@ def setting_options(command: Command) -> Command:
     for name, spec in reversed(SPECS.items()):
         find_default, told = DEFAULTS_FOUND.get(name, (None, None))
         option_class = ListOption if spec.kind in LIST_KINDS else VariableOption
+        optional_value: dict[str, Any] = {"is_flag": False, "flag_value": "on"} if spec.choices == SWITCH else {}
         command = click.option(
             flag(name),
             name,
@@ -79,6 +81,7 @@ def setting_options(command: Command) -> Command:
             show_default=told or not spec.secret,
             metavar="|".join(spec.choices) or spec.kind.upper(),
             help=spec.help,
+            **optional_value,
         )(command)
     for name in OLD_SETTINGS:
         variable = environment_variable(name)

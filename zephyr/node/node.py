@@ -180,6 +180,11 @@ class Node:
             lease=None if self.etcd is None else of_lease(self.etcd, now),
         )
 
+    @property
+    def placement_generation(self) -> int:
+        """A number that changes whenever `live_owners` may have."""
+        return self.coordinator.routes.placements.generation
+
     def live_owners(self, slot: int) -> tuple[NodeId, ...]:
         """Return the reachable owners of a slot. A scan with `is_primary_only` covers it at the first of them."""
         return self.coordinator.routes.placements.of(slot).reachable

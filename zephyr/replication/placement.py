@@ -80,6 +80,8 @@ class Placements:
     def __init__(self, settings: Settings, ring: AnyRing) -> None:
         self._settings = settings
         self._unreachable: frozenset[NodeId] = frozenset()
+        self.generation = 0
+        """Grows whenever a placement may have changed."""
         self.use(ring, NO_RING, None)
 
     def use(self, ring: AnyRing, version: RingVersion, second: AnyRing | None) -> None:
@@ -94,6 +96,7 @@ class Placements:
             self._forget()
 
     def _forget(self) -> None:
+        self.generation += 1
         self._by_slot: list[Placement | None] = [None] * SLOTS
         self._by_groups: dict[tuple[Owners, Owners], Placement] = {}
 

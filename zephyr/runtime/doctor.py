@@ -51,7 +51,7 @@ class Finding(NamedTuple):
 
 async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIterator[Finding]:
 
-    for name in LISTENERS:
+    for name in settings.listeners:
         address = getattr(settings, name)
         host, port = parse_address(address)
         kinds = (socket.SOCK_STREAM, socket.SOCK_DGRAM) if name == "gossip" else (socket.SOCK_STREAM,)

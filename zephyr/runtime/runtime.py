@@ -96,10 +96,11 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 class Runtime:
     """One running node."""
 
-    def __init__(self, settings: Settings, shared_http: Address = "") -> None:
-        """Create the runtime. `shared_http` is explained at `run`."""
+    def __init__(self, settings: Settings, shared_http: Address = "", shared_redis: Address = "") -> None:
+        """Create the runtime. The shared addresses are explained at `run`."""
         self.settings = settings
         self._shared_http = shared_http
+        self._shared_redis = shared_redis
         self.started = now()
         self._rng = random.Random()  # noqa: S311  # for jitter and back-off, not for secrets
         self.driver = Driver()
@@ -156,7 +157,7 @@ class Runtime:
         await self.api.bind(self._shared_http)
         stack.push_async_callback(self.api.close)
         bound = {"http": self.api.bound_address, "peer": self.peers.address, "gossip": self.gossip.address}
-        announced = await announce(settings, bound)
+        announced = await announce(settings, bound | await self._bind_redis())
         self.node = Node(settings, self._member(announced), self._rng, now())
         self.metrics.sources += [
             self.peers.counters.metrics,
@@ -189,6 +190,17 @@ class Runtime:
         )  # fmt: skip
         self.driver.dispatch(Started())
 
+    async def _bind_redis(self) -> dict[str, Address]:
+        """Open the Redis port, if there is one. Return its address if other members have to name it to clients."""
+        if not self.settings.redis:
+            return {}
+        from zephyr.api.resp.server import RedisApi  # noqa: PLC0415  # other nodes never load Lua
+
+        self.redis = RedisApi(self.api.listener)
+        await self.redis.bind(self._shared_redis)
+        log.info("redis-listening", address=self.redis.bound_address)
+        return {"redis": self.redis.bound_address} if self.redis.is_cluster else {}
+
     def _packet_identity(self) -> Identity:
         return self.node.swim.packet_identity()
 
@@ -204,6 +216,8 @@ class Runtime:
             weight=settings.weight,
             zone=settings.zone,
         ).extended(release=__version__)
+        if settings.redis_cluster == "on":
+            member = member.extended(redis=announced["redis"])
         try:
             return checked_member(astuple(member))
         except ValueError as error:
@@ -292,18 +306,18 @@ class Runtime:
                 self.driver.dispatch(LoopLagged(lag_s))
 
 
-def run(settings: Settings, shared_http: Address = "") -> int:
+def run(settings: Settings, shared_http: Address = "", shared_redis: Address = "") -> int:
     """Run a node to its end. Return the exit code: 0 if it left, 1 if it could not continue, or `EXIT_CONFIG`.
 
-    `shared_http` is an address for clients that several processes of this machine share. An unexpected exception ends
-    the process at once, with `EXIT_FAULT`.
+    `shared_http` and `shared_redis` are addresses for clients that several processes of this machine share. An
+    unexpected exception ends the process at once, with `EXIT_FAULT`.
     """
     configure_logging(settings, settings.id if shared_http else "")
     settings = with_files(settings)
     tune_collector()
     try:
         with output_queued(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(Runtime(settings, shared_http).run())
+            return runner.run(Runtime(settings, shared_http, shared_redis).run())
     except ConfigError as error:
         log_file.write(f"zephyr: {error}\n")
         return EXIT_CONFIG

@@ -5,6 +5,7 @@ name and ports.
 
 Clients see one address. All members listen at the port of `--http`, and the kernel distributes the connections
 (`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the pages at `/debug`.
+`--redis` works alike, and its own ports are for cluster clients.
 
 The members form one zone, unless `--zone` names a larger one. A machine that dies therefore loses only one copy of a
 key, if there are at least as many machines as copies.
@@ -23,7 +24,6 @@ from typing import NoReturn
 import structlog
 
 from zephyr.config import (
-    LISTENERS,
     LOOPBACK,
     Settings,
     format_address,
@@ -41,6 +41,8 @@ from zephyr.telemetry.log import configure_logging, log_file
 RESTART_PAUSE_S = 1.0
 """Pause before a member that ended by itself is started again. It keeps its name, and so its place in the ring."""
 PORT_MAX = 65535
+SHARED = ("http", "redis")
+"""The listeners for clients."""
 SIGNALS = signals.SIGNALS
 """Signals that this process forwards to every member."""
 
@@ -54,17 +56,17 @@ def members_of(settings: Settings) -> list[Settings]:
     if settings.mapped:
         raise ConfigError("--processes: --advertise maps ports, and each process has ports of its own")
     hosts, firsts = {}, {}
-    for name in LISTENERS:
+    for name in settings.listeners:
         hosts[name], firsts[name] = parse_address(getattr(settings, name))
         if not firsts[name]:
             raise ConfigError(f"--processes: --{name} needs a port that stays, not port 0")
-    shared = firsts["http"]
-    firsts["http"] += 1
-    taken = {shared, *(first + number for first in firsts.values() for number in range(count))}
-    if len(taken) <= len(firsts) * count or max(taken) > PORT_MAX:
+    shared = {name: firsts[name] for name in SHARED if name in firsts}
+    firsts |= {name: port + 1 for name, port in shared.items()}
+    taken = {*shared.values(), *(first + number for first in firsts.values() for number in range(count))}
+    if len(taken) < len(firsts) * count + len(shared) or max(taken) > PORT_MAX:
         raise ConfigError(
             f"--processes: {count} processes need {count} ports in a row from --peer and --gossip on, and "
-            f"{count + 1} from --http on"
+            f"{count + 1} from --{' and --'.join(shared)} on"
         )
     seed = LOOPBACK if is_unspecified(hosts["gossip"]) else hosts["gossip"]
     members = []
@@ -80,6 +82,7 @@ def members_of(settings: Settings) -> list[Settings]:
             http=own["http"],
             peer=own["peer"],
             gossip=own["gossip"],
+            redis=own.get("redis", ""),
         )
         members.append(validated(member))
     return members
@@ -95,7 +98,9 @@ class Machine:
         """
         self._members = members_of(settings)
         # This check reports a port in use. Without it, another cluster of the same user would silently share the port.
-        check_listener(settings, "http")
+        for name in SHARED:
+            if name in settings.listeners:
+                check_listener(settings, name)
         self._settings = settings
         self._run = run
         self._running: dict[int, Settings] = {}

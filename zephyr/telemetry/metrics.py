@@ -82,8 +82,8 @@ def _histogram(text: str, *labels: str, series_max: int = 1) -> Spec:
 CATALOGUE: dict[str, dict[str, Spec]] = {
     "Client requests": {
         "zephyr_requests": _counter(
-            "Client requests, by operation and HTTP status.", "op", "code",
-            series_max=len(OPERATIONS) * CODES_MAX,
+            "Client requests, by operation and HTTP status. Redis commands count as their HTTP equivalents.",
+            "op", "code", series_max=len(OPERATIONS) * CODES_MAX,
         ),
         "zephyr_request_duration_seconds": _histogram(
             "Request latency, from headers received to response.", "op",
@@ -113,6 +113,17 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
         "zephyr_saturation_ratio": _gauge(
             "Utilisation of each bounded resource. At 1, requests wait or are rejected.", "resource", series_max=8
+        ),
+    },
+    "Redis clients": {
+        "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
+        "zephyr_redis_commands": _counter(
+            "Redis commands, by name; `unknown` also counts those with a wrong arity or size.", "command",
+            series_max=128,
+        ),
+        "zephyr_redis_split_commands": _counter(
+            "Transactions and writes over several keys, which ran key by key and were not atomic.", "command",
+            series_max=5,
         ),
     },
     "Data and memory": {

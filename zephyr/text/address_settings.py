@@ -24,6 +24,7 @@ DEFAULT_PORTS = {"http": 8080, "peer": 7846, "gossip": 7946}
 LISTENERS = tuple(DEFAULT_PORTS)
 """Settings of the listeners. Each listener has a port of its own."""
 ETCD_PORT = 2379
+REDIS_PORT = 6379
 LOOPBACK = "127.0.0.1"
 ALL_ADDRESSES = "::"
 """Host at which a listener receives both IPv6 and IPv4."""
@@ -87,6 +88,16 @@ def parse_listener(text: str, default_port: int) -> str:
     return _completed(address, default_port)
 
 
+def parse_redis_listener(text: str) -> str:
+    """Like `parse_listener`, for a listener that can be turned off and on. Return an empty text for off."""
+    if not text or is_word(text, *_OFF_WORDS):
+        return ""
+    if not text.isdigit() and is_word(text, *TRUE_WORDS):
+        return str(REDIS_PORT)
+    url = re.fullmatch(r"redis://([^/]*)(/0?)?", text, re.IGNORECASE)
+    return parse_listener(url[1] if url else text, REDIS_PORT)
+
+
 def parse_advertised(text: str) -> str:
     """Return a host, or LISTENER=HOST:PORT pairs joined by commas."""
     if "=" not in text:
@@ -95,7 +106,7 @@ def parse_advertised(text: str) -> str:
     for pair in split_list("=".join(part.strip() for part in text.split("="))):
         listener, address = pair.split("=")
         _, host, port = _address(address)
-        if listener.lower() not in LISTENERS or not parse_host(host) or not port:
+        if listener.lower() not in (*LISTENERS, "redis") or not parse_host(host) or not port:
             raise ValueError(text)
         pairs.append(f"{listener.lower()}={format_address(host, port)}")
     return ",".join(pairs)

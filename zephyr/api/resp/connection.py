@@ -1,0 +1,255 @@
+"""A Redis client's connection: reads commands within the node's budgets, and takes each run through its gate.
+
+Data is parsed only when all earlier commands have their replies. Until then the node reads at most `SMALL_BYTES` ahead,
+with one exception. Many clients send a whole pipeline before they read any reply, so the node reads on while replies
+are unread. Otherwise both sides would wait for each other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from collections import deque
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from zephyr.api.admission import SMALL_BYTES
+from zephyr.api.connection import OUTPUT_BYTES_MAX, Connection, Step
+from zephyr.api.errors import RefusedError
+from zephyr.api.queues import Stage
+from zephyr.api.resp.encoding import encode
+from zephyr.api.resp.failures import NOT_AUTHENTICATED, error_reply
+from zephyr.api.resp.parser import Parser
+from zephyr.api.resp.pipeline import Pipeline
+from zephyr.config import format_address
+from zephyr.protocol.model import Instant
+from zephyr.redis.replies import Error
+
+if TYPE_CHECKING:
+    from zephyr.api.resp.server import RedisApi
+
+AHEAD_BYTES_MAX: Final = 32 << 20
+"""Limit of the data that a client may send while it reads no replies."""
+CHUNK_OVERHEAD_BYTES: Final = 128
+"""Memory of a read beyond its length."""
+EARNEST_BYTES: Final = SMALL_BYTES // 2
+"""A large argument gets its memory once this much has arrived, so that a length alone reserves nothing."""
+_NEW: Final = Stage.NEW
+
+
+class RedisConnection(Connection):
+    """The connection of one Redis client."""
+
+    __slots__ = (
+        "_ahead", "_ahead_bytes", "_awaits_memory", "_bodies", "_commands", "_is_running", "_parser", "_pipeline",
+        "_session",
+    )  # fmt: skip
+
+    def __init__(self, api: RedisApi, accept_reading_s: float | None = None) -> None:
+        super().__init__(api.listener, accept_reading_s)
+        self._commands = api.commands
+        self._bodies = api.commands.admission.bodies
+        self._session = api.new_session(self.caller)
+        self._parser = Parser(api.command_bytes_max)
+        self._pipeline = Pipeline(self._session, self._parser.commands, self._on_run_ended)
+        self._ahead: deque[tuple[bytes, float]] = deque()
+        """Data that is not parsed yet, each with the reading of `Pauses` from before its arrival."""
+        self._ahead_bytes = 0
+        self._is_running = False
+        """Whether a run waits at its gate or for its outcomes."""
+        self._awaits_memory = False
+
+    # --- what the transport reports -----------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Register the client. Its connection has no idle timeout, so TCP has to notice if its machine is gone."""
+        session = self._session
+        session.api.sessions[session.id] = session
+        for label, name in (("addr", "peername"), ("laddr", "sockname")):
+            if address := transport.get_extra_info(name):
+                session.labels[label] = format_address(address[0].removeprefix("::ffff:"), address[1])
+        if (own := transport.get_extra_info("socket")) is not None:
+            with contextlib.suppress(OSError):
+                own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        super().connection_made(transport)
+
+    def data_received(self, data: bytes) -> None:
+        """Queue data, and run the commands in it."""
+        self._ahead.append((data, self.backlog.reading_s))
+        self._ahead_bytes += len(data) + CHUNK_OVERHEAD_BYTES
+        if self.step in {"body", "answer"}:
+            self.moved()
+        self.proceed()
+
+    def pause_writing(self) -> None:
+        """Read on, because the client may still be sending."""
+        super().pause_writing()
+        self._regulate()
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        """Drop the commands that have not begun."""
+        super().connection_lost(error)
+        self._session.api.sessions.pop(self._session.id, None)
+        self._session.reset()
+        self._pipeline.close()
+        self._ahead.clear()
+
+    def last_words(self, refused: RefusedError) -> bytes:
+        """Encode the error with which the connection ends."""
+        return encode(error_reply(refused), self._session.protocol)
+
+    def _due_s(self) -> float:
+        """Keep idle clients, as Redis does. Many libraries report a closed connection as an error."""
+        if self.step in {"opened", "idle"} and self._session.is_authenticated:
+            return inf
+        return super()._due_s()
+
+    # --- from one run to the next -------------------------------------------------------------------
+
+    def proceed(self) -> None:
+        """Run the commands that have arrived, until one has to wait or none is left."""
+        parser = self._parser
+        while not self._is_running:
+            if self.step == "end" or self.transport.is_closing():
+                return
+            if self.unread_bytes:
+                if self.step != "answer":
+                    self.enter("answer")
+                break
+            if self.caller.response_bytes:
+                self.release_responses()
+            if parser.commands:
+                self._admit()
+            elif self._ahead:
+                self._parse()
+            else:
+                self._await_command()
+                break
+        self._regulate()
+
+    def _parse(self) -> None:
+        data, reading_s = self._ahead.popleft()
+        self._ahead_bytes -= len(data) + CHUNK_OVERHEAD_BYTES
+        self.caller.arrival_reading_s = reading_s
+        if rest := self._parser.feed(data):
+            self._ahead.appendleft((rest, reading_s))
+            self._ahead_bytes += len(rest) + CHUNK_OVERHEAD_BYTES
+
+    def _admit(self) -> None:
+        commands, caller = self._commands, self.caller
+        self.step, self._is_running, now = "node", True, commands.now()
+        gate = caller.gate = commands.admission.heavy if caller in self._bodies.held else commands.admission.light
+        if gate.is_open(_NEW, now.monotonic_s):
+            self._run(now, None)
+        else:
+            gate.wait(_NEW, caller.waiter(self._after_gate, self._after_gate, commands.patience_s(_NEW, None)))
+
+    def _after_gate(self, refusal: RefusedError | None = None) -> None:
+        self._run(self._commands.now(), refusal)
+        self.proceed()
+
+    def _run(self, now: Instant, refusal: RefusedError | None) -> None:
+        try:
+            self._commands.begin(self.caller, None, now)
+        except RefusedError as refused:
+            refusal = refused.with_traceback(None)
+        parser = self._parser
+        is_alone = len(parser.commands) == 1 and not parser.size_bytes and not self._ahead
+        if self._pipeline.run(now, refusal, is_alone=is_alone):
+            self._end_run()
+
+    def _on_run_ended(self) -> None:
+        self._end_run()
+        self.proceed()
+
+    def _end_run(self) -> None:
+        replies, self._is_running = self._pipeline.replies, False
+        if self.caller.response_bytes <= OUTPUT_BYTES_MAX:
+            self.write(b"".join(replies))
+        else:
+            for reply in replies:
+                self.write(reply)
+        replies.clear()
+        if self._session.has_quit:
+            self.linger()
+
+    def _await_command(self) -> None:
+        parser, session = self._parser, self._session
+        if parser.failure is not None:
+            self.write(encode(parser.failure, session.protocol))
+            self.all.count_closed("protocol-error")
+            self.linger()
+        elif self.is_half_closed or (self.all.is_draining and not parser.size_bytes and session.transaction is None):
+            self.linger()
+        elif not self._awaits_memory:
+            step: Step = "body" if self._needed_bytes() > SMALL_BYTES else "rest" if parser.size_bytes else "idle"
+            if step != self.step:
+                self.enter(step)
+
+    # --- memory -------------------------------------------------------------------------------------
+
+    def _needed_bytes(self) -> int:
+        """Return the memory of the commands that are still arriving, or wait for EXEC."""
+        parser, transaction = self._parser, self._session.transaction
+        arrived_bytes = max(0, parser.size_bytes - parser.missing_bytes)
+        size_bytes = parser.size_bytes if arrived_bytes >= EARNEST_BYTES else arrived_bytes
+        return size_bytes + (transaction.size_bytes if transaction else 0)
+
+    def _regulate(self) -> None:
+        """Read from the socket if there is memory for more data, and pause it otherwise."""
+        if self.step == "end" or self.transport.is_closing():
+            return
+        self.expect(0)
+        if self._awaits_memory:
+            may_read = False
+        elif self.unread_bytes and self._session.is_authenticated:
+            may_read = self._ahead_bytes < AHEAD_BYTES_MAX and self._reserve(self._needed_bytes() + self._ahead_bytes)
+        elif self._is_running or self.unread_bytes:
+            may_read = self._ahead_bytes < SMALL_BYTES
+        else:
+            may_read = self._reserve_for_command()
+        self.backlog.update(is_unfinished=not may_read or self._parser.size_bytes > 0)
+        if not may_read:
+            self.transport.pause_reading()
+        elif not self.is_half_closed:
+            self.transport.resume_reading()
+
+    def _reserve_for_command(self) -> bool:
+        """Hold exactly the memory for what is arriving. All earlier commands have their replies."""
+        needed_bytes = self._needed_bytes()
+        self._bodies.shrink(self.caller, needed_bytes if needed_bytes > SMALL_BYTES else 0)
+        if needed_bytes <= SMALL_BYTES:
+            return True
+        if not self._session.is_authenticated:
+            self._give_up_command(Error(NOT_AUTHENTICATED))
+            return True
+        self.expect(min(needed_bytes, self._parser.missing_bytes))
+        return self._reserve(needed_bytes)
+
+    def _reserve(self, size_bytes: int) -> bool:
+        """Hold at least this much memory. Return False if the connection has to wait for it."""
+        caller, held_bytes = self.caller, self._bodies.held.get(self.caller, 0)
+        if size_bytes <= max(held_bytes, SMALL_BYTES) or self._bodies.take(caller, size_bytes - held_bytes):
+            return True
+        self._awaits_memory = True
+        if self.step != "answer":
+            self.step = "node"
+        stage = Stage.RECEIVED if held_bytes else _NEW
+        timeout_s = self._commands.patience_s(stage, None)
+        self._bodies.wait(
+            stage, caller.waiter(self._after_budget, self._after_budget, timeout_s, size_bytes - held_bytes)
+        )
+        return False
+
+    def _after_budget(self, refusal: RefusedError | None = None) -> None:
+        self._awaits_memory = False
+        if refusal is not None and self._needed_bytes() > SMALL_BYTES:
+            self._give_up_command(error_reply(refusal))
+        self.proceed()
+
+    def _give_up_command(self, error: Error) -> None:
+        if self._parser.size_bytes:
+            self._parser.skip(error)
+        if self._session.transaction is not None:
+            self._session.transaction.abort(error.text)

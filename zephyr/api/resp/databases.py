@@ -1,0 +1,85 @@
+"""Commands on a whole database."""
+
+from __future__ import annotations
+
+import re
+
+from zephyr.api.keyspace import Selection, all_keys, count_keys, scan_slots
+from zephyr.api.limits import FLUSH_TIMEOUT_S
+from zephyr.api.queues import Stage
+from zephyr.api.resp.failures import succeeded
+from zephyr.api.resp.session import Session
+from zephyr.protocol.keys import ALL_DATABASES, DATABASES
+from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.replies import OK, CommandError
+from zephyr.store.record import ValueType
+
+_WILDCARD = re.compile(rb"[*?[\\]")
+_CURSOR = re.compile(rb"[-+]?[0-9]{1,20}")
+_TYPES = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
+
+
+def select(session: Session, index: bytes) -> object:
+    """SELECT index."""
+    database = integer(index)
+    if not 0 <= database < DATABASES:
+        raise CommandError("ERR DB index is out of range")
+    session.database = database
+    return OK
+
+
+async def _selection(session: Session, pattern: bytes = b"*", value_type: int | None = None) -> Selection:
+    """Describe the keys of a scan, and wait for its turn."""
+    matches, prefix = glob(pattern), _WILDCARD.split(pattern, 1)[0]
+    await session.pass_heavy_gate(Stage.NEW)
+    is_prefix = pattern == prefix + b"*"
+    return Selection(session.database, prefix, value_type, None if is_prefix else matches, session.api.is_cluster)
+
+
+async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
+    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
+    if not _CURSOR.fullmatch(cursor):
+        raise CommandError("ERR invalid cursor")
+    pattern, count, type_name = b"*", 1, None
+    for at in range(0, len(options), 2):
+        match options[at].lower(), *options[at + 1 : at + 2]:
+            case b"match", value:
+                pattern = value
+            case b"count", value if integer(value) > 0:
+                count = integer(value)
+            case b"type", value:
+                type_name = value.lower()
+            case _:
+                raise CommandError(SYNTAX_ERROR)
+    if type_name is not None and type_name not in _TYPES:
+        return [b"0", []]
+    selection = await _selection(session, pattern, _TYPES.get(type_name or b""))
+    following, names = await scan_slots(session.commands, session.caller, selection, int(cursor), count)
+    return [b"%d" % following, names]
+
+
+async def keys(session: Session, pattern: bytes) -> object:
+    """KEYS pattern."""
+    return await all_keys(session.commands, session.caller, await _selection(session, pattern))
+
+
+async def dbsize(session: Session) -> object:
+    """DBSIZE."""
+    return await count_keys(session.commands, session.caller, await _selection(session))
+
+
+async def flushdb(session: Session, *options: bytes) -> object:
+    """FLUSHDB [ASYNC | SYNC]."""
+    return await _flush(session, session.database, options)
+
+
+async def flushall(session: Session, *options: bytes) -> object:
+    """FLUSHALL [ASYNC | SYNC]."""
+    return await _flush(session, ALL_DATABASES, options)
+
+
+async def _flush(session: Session, database: int, options: tuple[bytes, ...]) -> object:
+    if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
+        raise CommandError(SYNTAX_ERROR)
+    succeeded(await session.commands.flush(session.caller, b"", FLUSH_TIMEOUT_S, database=database))
+    return OK

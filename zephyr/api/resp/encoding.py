@@ -1,0 +1,47 @@
+"""Replies in RESP2 and RESP3. `zephyr.redis.replies` lists the basic types."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from zephyr.redis.replies import Error
+
+
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """A reply that is ready in both protocol versions."""
+
+    resp2: bytes
+    resp3: bytes
+
+
+NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
+
+
+def verbatim(text: str) -> Encoded:
+    """Return text that redis-cli prints without quotes."""
+    data = text.encode()
+    return Encoded(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
+
+
+def encode(reply: object, protocol: int) -> bytes:  # one for each type
+    """Encode a reply. A tuple is a set in RESP3."""
+    if type(reply) is bytes:
+        return b"$%d\r\n%b\r\n" % (len(reply), reply)
+    if type(reply) is str:
+        return b"+%b\r\n" % reply.encode()
+    if reply is None:
+        return b"$-1\r\n" if protocol == 2 else b"_\r\n"
+    if type(reply) is int:
+        return b":%d\r\n" % reply
+    if type(reply) is Error:
+        return b"-%b\r\n" % reply.text.encode()
+    if type(reply) is Encoded:
+        return reply.resp2 if protocol == 2 else reply.resp3
+    if type(reply) is dict:
+        head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)
+        return b"".join([head, *[encode(item, protocol) for pair in reply.items() for item in pair]])
+    assert isinstance(reply, list | tuple), type(reply)
+    head = b"~%d\r\n" % len(reply) if type(reply) is tuple and protocol == 3 else b"*%d\r\n" % len(reply)
+    return b"".join([head, *[encode(item, protocol) for item in reply]])

@@ -1,0 +1,61 @@
+"""The node's failures as error replies.
+
+Clients resend a command after TRYAGAIN, and go-redis resends its whole pipeline. So that code is only for a command
+that applied nothing and came alone. An unknown outcome is a plain ERR, which no client repeats.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import structlog
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.protocol.model import Outcome
+from zephyr.redis.replies import CommandError, Error, one_line
+
+UNKNOWN_STATUS: Final = 504
+NOT_AUTHENTICATED: Final = "NOAUTH Authentication required."
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+def refusal_of(outcome: Outcome) -> RefusedError:
+    """Return the failure of an outcome as an exception."""
+    assert outcome.failure is not None
+    return RefusedError(errors.FAILURES[outcome.failure], outcome.detail)
+
+
+def succeeded(outcome: Outcome) -> Outcome:
+    """Return an outcome, or raise its failure."""
+    if outcome.failure is not None:
+        raise refusal_of(outcome)
+    return outcome
+
+
+def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
+    """Return the reply for an exception, and log an unexpected one."""
+    if isinstance(error, CommandError):
+        return Error(str(error))
+    if not isinstance(error, RefusedError):
+        log.error("request-failed", protocol="redis", exc_info=error)
+        return Error("ERR outcome unknown: the node failed, and its log says more")
+    problem, detail = error.problem, one_line((error.detail or error.problem.title).encode(errors="replace"))
+    if problem.status == 401:
+        return Error(NOT_AUTHENTICATED)
+    if problem.status == 403:
+        return Error(f"NOPERM {detail}")
+    if problem.status == UNKNOWN_STATUS:
+        return Error(f"ERR outcome unknown: {detail}")
+    if problem is errors.UNKNOWN_PAGE:  # To HTTP, an empty key is a wrong path.
+        return Error(f"ERR {detail}")
+    code = "TRYAGAIN" if problem.retryable and may_repeat else "ERR"
+    return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}")
+
+
+def status_of(error: Exception) -> int:
+    """Return the HTTP status under which metrics count an exception."""
+    if isinstance(error, RefusedError):
+        return error.problem.status
+    return 400 if isinstance(error, CommandError) else 500

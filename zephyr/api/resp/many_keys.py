@@ -1,0 +1,219 @@
+"""Commands on several keys. They are split into one atomic block for each key, and are not atomic as a whole."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple, NoReturn
+
+from zephyr.api import errors
+from zephyr.api.batch import AT_ONCE_MAX, TOO_LARGE, VALUES_BYTES_MAX, Batch
+from zephyr.api.errors import RefusedError
+from zephyr.api.limits import check_value_length, checked_key
+from zephyr.api.queues import Stage
+from zephyr.api.resp.failures import UNKNOWN_STATUS, refusal_of, status_of, succeeded
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.redis.arguments import wrong_arity
+from zephyr.redis.blocks import has_script
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import OK, CommandError, Error, Reply, reply_bytes
+from zephyr.redis.requests import replies_for, request_for, watch_condition
+from zephyr.store.entry import unpack_entry
+
+LIGHT_KEYS_MAX: Final = 32
+"""More keys pass the gate of batches."""
+KEYS_PER_TURN_MAX: Final = 1024
+"""Splitting a command lets the event loop turn after this many keys."""
+ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
+_UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
+
+
+class Partial(NamedTuple):
+    """A reply with failures inside, and the status under which metrics count it."""
+
+    reply: object
+    status: int
+
+
+@dataclass(slots=True, eq=False)
+class Share:
+    """The block of one key."""
+
+    key: Key
+    block: list[list[bytes]] = field(default_factory=list)
+    watched: Condition | None = None
+    result: list[Reply] | Exception | None = None
+
+
+class Pending(NamedTuple):
+    """A command whose reply is spread over blocks."""
+
+    spec: Spec
+    shares: list[Share]
+    places: list[int]
+    """The position of the command in each of the shares."""
+
+    def reply(self) -> Reply:
+        """Combine the replies of all keys. Raises the failure of any of them."""
+        failures = [share.result for share in self.shares if isinstance(share.result, Exception)]
+        if failures and len(failures) < len(self.shares) and "write" in self.spec.flags:
+            raise RefusedError(_UNKNOWN, f"{len(failures)} of {len(self.shares)} keys failed: {failures[0]}")
+        if failures:
+            raise max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS).with_traceback(None)
+        results: list[Any] = [share.result for share in self.shares]
+        replies = [result[place] for result, place in zip(results, self.places, strict=True)]
+        first: Reply = next((reply for reply in replies if type(reply) is Error), replies[0])
+        if len(replies) == 1 or isinstance(first, str | Error):
+            return first
+        return sum(replies) if type(first) is int else [reply[0] for reply in replies]
+
+
+class Blocks:
+    """Collects commands by key, and runs the block of each key."""
+
+    def __init__(self, session: Session) -> None:
+        self.shares: dict[Key, Share] = {}
+        self._session = session
+        self._value_max = session.commands.settings.value_max
+        self._room_bytes = VALUES_BYTES_MAX + self._value_max
+
+    async def add(self, spec: Spec, words: list[bytes]) -> Pending:
+        """Split a command of `Kind.KEYS`. If one of its keys or values is invalid, none of it is added."""
+        _, last, step = spec.keys
+        if last > 0:
+            return self.add_one(spec, words[1], words)
+        if (len(words) - 1) % step:
+            raise CommandError(wrong_arity(spec.name))
+        checked_key(min(words[1::step], key=len))
+        checked_key(max(words[1::step], key=len))
+        if step > 1:
+            check_value_length(self._value_max, max(map(len, words[2::step])))
+        pending = Pending(spec, [], [])
+        for at in range(1, len(words), step):
+            self._append(pending, words[at], [words[0], *words[at : at + step]])
+            if not len(pending.shares) % KEYS_PER_TURN_MAX:
+                await asyncio.sleep(0)
+        return pending
+
+    def add_one(self, spec: Spec, name: bytes, words: list[bytes]) -> Pending:
+        """Add a command on one key."""
+        pending = Pending(spec, [], [])
+        self._append(pending, name, words)
+        return pending
+
+    def _append(self, pending: Pending, name: bytes, words: list[bytes]) -> None:
+        key = self._session.key(name)
+        share = self.shares.get(key) or self.shares.setdefault(key, Share(key))
+        pending.shares.append(share)
+        pending.places.append(len(share.block))
+        share.block.append(words)
+
+    def keeps(self, size_bytes: int) -> bool:
+        """Count a reply, and return whether it is within the limit of one command or transaction."""
+        self._room_bytes -= size_bytes
+        return self._room_bytes >= 0
+
+    def too_large(self) -> Error:
+        """Return what replaces a reply beyond that limit."""
+        return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + self._value_max} bytes")
+
+    async def run(self, *, has_scripts: bool = False) -> None:
+        """Give each share its result. Those with a script go last, as an unlock does in a pipeline."""
+        shares, self.shares = [*self.shares.values()], {}
+        if has_scripts:
+            await self._run_all([share for share in shares if not has_script(share.block)])
+        await self._run_all([share for share in shares if share.result is None])
+
+    async def _run_all(self, shares: list[Share]) -> None:
+        try:
+            for start in range(0, len(shares), AT_ONCE_MAX):
+                if len(shares) > LIGHT_KEYS_MAX:
+                    await self._session.pass_heavy_gate(Stage.RUNNING if start else Stage.NEW)
+                wave = shares[start : start + AT_ONCE_MAX]
+                await self._run_wave(wave)
+                for share in wave:
+                    if share.result is TOO_LARGE:  # The reply may be much smaller than the value.
+                        await self._run_alone(share)
+        except RefusedError as refused:
+            for share in shares:
+                share.result = share.result or refused.with_traceback(None)
+
+    async def _run_wave(self, shares: list[Share]) -> None:
+        commands = self._session.commands
+        batch = Batch(None, commands.settings.request_timeout)
+        for share in shares:
+            try:
+                batch.add(request_for(share.key, share.block, self._value_max, share.watched))
+            except CommandError as error:
+                share.result = error.with_traceback(None)
+        ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
+        if isinstance(
+            end := commands.run_batch(self._session.caller, batch, ends.put_nowait) or await ends.get(), Exception
+        ):
+            raise end
+        started = [share for share in shares if share.result is None]
+        for share, request, result in zip(started, batch.requests, batch.results, strict=True):
+            share.result = result if isinstance(result, RefusedError) else self._result(share, request, result)
+
+    async def _run_alone(self, share: Share) -> None:
+        if self._room_bytes < 0:
+            share.result = [self.too_large()] * len(share.block)
+        else:
+            request = ReadRequest(share.key)
+            share.result = self._result(
+                share, request, await self._session.commands.outcome(self._session.caller, request)
+            )
+
+    def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
+        if outcome.failure is not None:
+            return refusal_of(outcome)
+        replies = replies_for(request, share.block, outcome, self._session.commands.now().unix_ms, self._value_max)
+        return replies if self.keeps(reply_bytes(replies)) else [self.too_large()] * len(replies)
+
+
+async def run(session: Session, spec: Spec, words: list[bytes]) -> Reply:
+    """MGET, MSET, DEL, UNLINK, EXISTS or TOUCH with several keys."""
+    blocks = Blocks(session)
+    pending = await blocks.add(spec, words)
+    if len(blocks.shares) > 1 and "write" in spec.flags:
+        session.api.splits[spec.name] += 1
+    await blocks.run()
+    return pending.reply()
+
+
+async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
+    """RENAME key newkey: read, write, delete. A value that is written to the old key meanwhile stays there."""
+    commands, caller, value_max = session.commands, session.caller, session.commands.settings.value_max
+    record = succeeded(await commands.outcome(caller, ReadRequest(session.key(old_name)))).record
+    old = Draft(unpack_entry(record), commands.now().unix_ms, value_max)
+    if not old.exists:
+        raise CommandError("ERR no such key")
+    if old_name == new_name:
+        return OK
+    session.api.splits["rename"] += 1
+    block = _copying(old, new_name)
+    request = request_for(session.key(new_name), block, value_max)
+    for reply in replies_for(request, block, succeeded(await commands.outcome(caller, request)), 0, value_max):
+        if isinstance(reply, Error):
+            return reply
+    deleted = await commands.outcome(caller, UpdateRequest(session.key(old_name), "delete", (watch_condition(record),)))
+    if deleted.failure not in (None, Failure.PRECONDITION):
+        raise RefusedError(_UNKNOWN, f"the new key was written, but the old one may remain: {deleted.detail}")
+    return OK
+
+
+def _copying(old: Draft, name: bytes) -> list[list[bytes]]:
+    """Return the commands that give a key the value and the expiry of another."""
+    if old.type_name == "hash":
+        block = [[b"del", name], [b"hset", name, *(word for pair in old.fields().items() for word in pair)]]
+    else:
+        block = [[b"set", name, old.string() or b""]]
+    return [*block, [b"pexpireat", name, b"%d" % old.expires_unix_ms]] if old.expires_unix_ms else block
+
+
+def refuse(_session: Session, *_arguments: bytes) -> NoReturn:
+    """MSETNX and RENAMENX."""
+    raise CommandError(f"ERR this command lets one key decide about another, and {ACROSS_KEYS}")

@@ -1,0 +1,104 @@
+"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from functools import cached_property
+from typing import Final
+
+from zephyr.api.resp.session import Session
+from zephyr.redis.blocks import SCRIPTS_OFF
+from zephyr.redis.replies import OK, CommandError
+from zephyr.redis.requests import run_without_key
+from zephyr.redis.scripts import Scripts, script_key, script_sha
+
+CACHE_BYTES_MAX: Final = 4 << 20
+SCRIPT_OVERHEAD_BYTES: Final = 256
+
+
+class ScriptCache:
+    """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
+
+    def __init__(self) -> None:
+        self.texts: OrderedDict[bytes, bytes] = OrderedDict()
+        self._size_bytes = 0
+
+    @cached_property
+    def interpreter(self) -> Scripts:
+        """Checks new scripts, and runs those without a key."""
+        return Scripts()
+
+    def add(self, text: bytes) -> bytes:
+        """Keep a script, and return its SHA. Raises `CommandError` if it does not compile."""
+        sha = script_sha(text)
+        if self.get(sha) is None:
+            self.interpreter.compile(text)
+            self.texts[sha] = text
+            self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
+            while self._size_bytes > CACHE_BYTES_MAX:
+                self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
+        return sha
+
+    def get(self, sha: bytes) -> bytes | None:
+        """Return the text of a script."""
+        text = self.texts.get(sha.lower())
+        if text is not None:
+            self.texts.move_to_end(sha.lower())
+        return text
+
+    def text_of(self, words: list[bytes]) -> bytes | None:
+        """Return the script that a command calls, if any."""
+        name = words[0].lower() if len(words) > 1 else b""
+        return words[1] if name == b"eval" else self.get(words[1]) if name == b"evalsha" else None
+
+    def clear(self) -> None:
+        """Forget all scripts."""
+        self.texts.clear()
+        self._size_bytes = 0
+
+
+def _cache(session: Session) -> ScriptCache:
+    if not session.commands.settings.runs_scripts:
+        raise CommandError(SCRIPTS_OFF)
+    return session.api.scripts
+
+
+def eval_(session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
+    """EVAL script numkeys [key] [argument ...]."""
+    words = [b"eval", text, *arguments]
+    script_key(words)
+    _cache(session).add(text)
+    return words
+
+
+def evalsha(session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
+    """EVALSHA sha numkeys [key] [argument ...]."""
+    text = _cache(session).get(sha)
+    if text is None:
+        raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+    return [b"eval", text, *arguments]
+
+
+def run_here(session: Session, words: list[bytes]) -> object:
+    """Run an EVAL that has no key."""
+    commands = session.commands
+    return run_without_key(words, _cache(session).interpreter, commands.now().unix_ms, commands.settings.value_max)
+
+
+def load(session: Session, text: bytes) -> object:
+    """SCRIPT LOAD script."""
+    return _cache(session).add(text)
+
+
+def exists(session: Session, *shas: bytes) -> object:
+    """SCRIPT EXISTS sha [sha ...]."""
+    cache = _cache(session)
+    return [int(cache.get(sha) is not None) for sha in shas]
+
+
+def flush(session: Session, *options: bytes) -> object:
+    """SCRIPT FLUSH [ASYNC | SYNC]."""
+    if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    _cache(session).clear()
+    return OK

@@ -1,0 +1,55 @@
+"""The description of a command."""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Any
+
+from zephyr.telemetry.request_counts import OTHER
+
+
+class Kind(enum.Enum):
+    """How a command runs."""
+
+    KEYS = enum.auto()
+    """As a block on each of its keys (`zephyr.redis`). It has no handler."""
+    SCRIPT = enum.auto()
+    """As a block on its key, if it has one. The handler returns the words of the EVAL to run."""
+    LOCAL = enum.auto()
+    """At once, on this node. It is never shed, because the meaning of later commands may depend on it."""
+    TASK = enum.auto()
+    """In several steps. The handler is a coroutine function."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Spec:
+    """One row of `zephyr.api.resp.table`."""
+
+    name: str
+    """In lower case. A subcommand is `client|id`."""
+    arity: int
+    """The number of words, including the name. If negative, their minimum."""
+    kind: Kind
+    handler: Callable[..., Any] | None
+    """Takes the `Session` and the arguments, and returns the reply. Raises `CommandError` or `RefusedError`."""
+    flags: tuple[str, ...] = ()
+    keys: tuple[int, int, int] = (0, 0, 0)
+    """The positions of the first key and the last, and the step between keys."""
+    operation: int = OTHER
+    """How request metrics count it."""
+    one_key: range = range(0)
+    """The numbers of words with which it is valid and has exactly one key. Only for `Kind.KEYS`."""
+    is_queued: bool = True
+    """Whether it waits for EXEC after a MULTI."""
+    subcommands: dict[bytes, Spec] = field(default_factory=dict)
+
+    def accepts(self, count: int) -> bool:
+        """Return whether a number of words fits the arity."""
+        return count == self.arity or count >= -self.arity > 0
+
+    def call(self, session: object, words: list[bytes]) -> Any:
+        """Call the handler with the words after the name."""
+        assert self.handler is not None
+        return self.handler(session, *words[2 if "|" in self.name else 1 :])

@@ -1,0 +1,185 @@
+"""All commands of the Redis listener, and COMMAND, which describes them to clients."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from inspect import iscoroutinefunction
+from typing import Any, Final
+
+from zephyr.api.resp import cluster, databases, handshake, info, many_keys, scripts, transactions
+from zephyr.api.resp.parser import WORDS_MAX
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Kind, Spec
+from zephyr.redis.arguments import integer, wrong_arity
+from zephyr.redis.commands import COMMANDS, Command
+from zephyr.redis.replies import CommandError, one_line
+from zephyr.telemetry.request_counts import BATCH, DELETE, GET, INCR, PATCH, PUT, SCAN
+
+QUOTED_BYTES_MAX: Final = 128
+"""Limit of a client's text in an error."""
+_OPERATIONS = {
+    **dict.fromkeys(("del", "unlink", "getdel"), DELETE),
+    **dict.fromkeys(("incr", "incrby", "decr", "decrby", "hincrby"), INCR),
+    **dict.fromkeys(("expire", "pexpire", "expireat", "pexpireat", "persist", "getex"), PATCH),
+}
+_ALL_SHARDS = b"request_policy:all_shards"
+_TIPS = {
+    "dbsize": (_ALL_SHARDS, b"response_policy:agg_sum"),
+    "keys": (_ALL_SHARDS,),
+    "scan": (b"request_policy:special", b"response_policy:special"),
+}
+"""They tell cluster clients which commands need every node."""
+
+
+def find(words: list[bytes]) -> Spec:
+    """Return the command or subcommand of a request, after a check of its arity. Raises `CommandError`."""
+    spec = TABLE.get(words[0].lower())
+    if spec is None:
+        arguments = b""
+        for word in words[1:QUOTED_BYTES_MAX]:
+            if len(arguments) < QUOTED_BYTES_MAX:
+                arguments += b"'%b' " % word[: QUOTED_BYTES_MAX - len(arguments)]
+        name = one_line(words[0][:QUOTED_BYTES_MAX])
+        raise CommandError(f"ERR unknown command '{name}', with args beginning with: {one_line(arguments)}")
+    if spec.subcommands and len(words) > 1:
+        if words[1].lower() not in spec.subcommands:
+            name = one_line(words[1][:QUOTED_BYTES_MAX])
+            raise CommandError(f"ERR unknown subcommand '{name}'. Try {spec.name.upper()} HELP.")
+        spec = spec.subcommands[words[1].lower()]
+    if not spec.accepts(len(words)):
+        raise CommandError(wrong_arity(spec.name))
+    return spec
+
+
+# --- COMMAND ------------------------------------------------------------------------------------------
+
+
+def _command_info(_session: Session, *names: bytes) -> object:
+    if len(names) > len(_BY_FULL_NAME):
+        raise CommandError("ERR too many command names")
+    specs = [_BY_FULL_NAME.get(name.lower()) for name in names] or list(TABLE.values())
+    return [spec and _described(spec) for spec in specs]
+
+
+def _described(spec: Spec) -> object:
+    categories = tuple(name for flag, name in (("readonly", "@read"), ("write", "@write")) if flag in spec.flags)
+    subcommands = [*map(_described, spec.subcommands.values())]
+    tips = _TIPS.get(spec.name, ())
+    return [spec.name.encode(), spec.arity, spec.flags, *spec.keys, categories, tips, _key_specs(spec), subcommands]
+
+
+def _key_specs(spec: Spec) -> tuple[object, ...]:
+    first, last, step = spec.keys
+    if spec.kind is Kind.SCRIPT:
+        first, keys = 2, {b"type": b"keynum", b"spec": {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}}
+    else:
+        keys = {b"type": b"range", b"spec": {b"lastkey": max(-1, last - first), b"keystep": step, b"limit": 0}}
+    start = {b"type": b"index", b"spec": {b"index": first}}
+    flags = ("RO" if "readonly" in spec.flags else "RW",)
+    return ({b"flags": flags, b"begin_search": start, b"find_keys": keys},) if first else ()
+
+
+def _command_getkeys(_session: Session, *words: bytes) -> object:
+    spec = TABLE.get(words[0].lower())
+    if spec is None:
+        raise CommandError("ERR Invalid command specified")
+    if not _key_specs(spec):
+        raise CommandError("ERR The command has no key arguments")
+    if not spec.accepts(len(words)):
+        raise CommandError("ERR Invalid number of arguments specified for command")
+    first, last, step = (3, 2 + max(0, integer(words[2])), 1) if spec.kind is Kind.SCRIPT else spec.keys
+    return [*words[first : last + 1 or None : step]]
+
+
+# --- the table ----------------------------------------------------------------------------------------
+
+
+def _on_keys(command: Command) -> Spec:
+    fewest = abs(command.arity)
+    most = WORDS_MAX if command.arity < 0 < command.last_key else fewest
+    operation = GET if "readonly" in command.flags else _OPERATIONS.get(command.name, PUT)
+    keys = command.first_key, command.last_key, command.key_step
+    return Spec(command.name, command.arity, Kind.KEYS, None, command.flags, keys, operation, range(fewest, most + 1))
+
+
+def _row(name: str, arity: int, handler: Callable[..., Any] | None, flags: str = "", **fields: Any) -> Spec:
+    kind = Kind.TASK if iscoroutinefunction(handler) else Kind.LOCAL
+    return Spec(name, arity, kind, handler, tuple(flags.split()), **fields)
+
+
+def _group(name: str, *rows: Spec, handler: Callable[..., Any] | None = None) -> Spec:
+    subcommands = {row.name.partition("|")[2].encode(): row for row in rows}
+    lines = [f"{name.upper()} has these subcommands:", *(word.decode().upper() for word in subcommands)]
+    subcommands[b"help"] = _row(f"{name}|help", 2, lambda _session: lines)
+    return _row(name, -1 if handler else -2, handler, subcommands=subcommands)
+
+
+_ROWS = (
+    *map(_on_keys, COMMANDS.values()),
+    _row("rename", 3, many_keys.rename, "write", keys=(1, 2, 1), operation=BATCH),
+    _row("renamenx", 3, many_keys.refuse, "write", keys=(1, 2, 1)),
+    _row("msetnx", -3, many_keys.refuse, "write", keys=(1, -1, 2)),
+    # Transactions and scripts
+    _row("multi", 1, transactions.multi, "fast", is_queued=False),
+    _row("exec", 1, transactions.exec_, is_queued=False, operation=BATCH),
+    _row("discard", 1, transactions.discard, "fast", is_queued=False),
+    _row("watch", -2, transactions.watch, "fast", keys=(1, -1, 1), is_queued=False, operation=GET),
+    _row("unwatch", 1, transactions.unwatch, "fast"),
+    Spec("eval", -3, Kind.SCRIPT, scripts.eval_, ("movablekeys",), operation=PUT),
+    Spec("evalsha", -3, Kind.SCRIPT, scripts.evalsha, ("movablekeys",), operation=PUT),
+    _group(
+        "script",
+        _row("script|load", 3, scripts.load),
+        _row("script|exists", -3, scripts.exists),
+        _row("script|flush", -2, scripts.flush),
+    ),
+    # Databases
+    _row("select", 2, databases.select, "fast"),
+    _row("scan", -2, databases.scan, "readonly", operation=SCAN),
+    _row("keys", 2, databases.keys, "readonly", operation=SCAN),
+    _row("dbsize", 1, databases.dbsize, "readonly", operation=SCAN),
+    _row("flushdb", -1, databases.flushdb, "write", operation=DELETE),
+    _row("flushall", -1, databases.flushall, "write", operation=DELETE),
+    # The connection
+    _row("auth", -2, handshake.auth, "fast no_auth"),
+    _row("hello", -1, handshake.hello, "fast no_auth"),
+    _row("quit", -1, handshake.quit_, "fast no_auth", is_queued=False),
+    _row("reset", 1, handshake.reset, "fast no_auth", is_queued=False),
+    _row("ping", -1, handshake.ping, "fast"),
+    _row("echo", 2, lambda _session, text: text, "fast"),
+    _group(
+        "client",
+        _row("client|id", 2, lambda session: session.id),
+        _row("client|getname", 2, lambda session: session.labels["name"].encode() or None),
+        _row("client|setname", 3, handshake.client_setname),
+        _row("client|setinfo", 4, handshake.client_setinfo),
+        _row("client|info", 2, handshake.client_info),
+        _row("client|list", -2, handshake.client_list),
+    ),
+    # The server
+    _row("time", 1, info.time_, "fast"),
+    _row("info", -1, info.info),
+    _row("role", 1, lambda _session: [b"master", 0, []], "fast"),
+    _group("config", _row("config|get", -3, info.config_get)),
+    _group(
+        "command",
+        _row("command|count", 2, lambda _session: len(TABLE)),
+        _row("command|list", 2, lambda _session: [*_BY_FULL_NAME]),
+        _row("command|info", -2, _command_info),
+        _row("command|getkeys", -4, _command_getkeys),
+        handler=_command_info,
+    ),
+    _group(
+        "cluster",
+        _row("cluster|slots", 2, cluster.slots),
+        _row("cluster|shards", 2, cluster.shards),
+        _row("cluster|nodes", 2, cluster.nodes),
+        _row("cluster|info", 2, cluster.info),
+        _row("cluster|myid", 2, cluster.myid),
+        _row("cluster|keyslot", 3, cluster.keyslot),
+    ),
+    *(_row(name, 1, cluster.accept, "fast") for name in ("readonly", "readwrite", "asking")),
+)
+TABLE: Final[dict[bytes, Spec]] = {spec.name.encode(): spec for spec in _ROWS}
+"""By lower-case name."""
+_BY_FULL_NAME: dict[bytes, Spec] = {row.name.encode(): row for top in _ROWS for row in (top, *top.subcommands.values())}
