@@ -31,6 +31,13 @@ def test_a_read_asks_suspects_last_and_those_that_cannot_be_reached_never():
     assert completed(coordinator.failed(calls[0].call_id, "lost", at(1.1), sent=True)).failure is Failure.UNAVAILABLE
 
 
+def test_the_reads_of_a_turn_share_one_frame_and_each_node_prefers_another_peer():
+    requests = [ReadRequest(b"key-%d" % number) for number in range(20)]
+    for node_id, preferred in (("n1", "n2"), ("n2", "n3"), ("n3", "n1")):
+        _, [frame] = build("n1", "n2", "n3", id=node_id).begin_all(requests, at(1))
+        assert frame.node_id == preferred
+
+
 def test_the_ranking_of_replicas_by_silence_is_kept_for_a_moment():
     coordinator, silence = build("n1", "n2", "n3"), {"n2": 0.0, "n3": 0.0}
     coordinator.routes.phi = lambda node_id, _now: silence[node_id]

@@ -87,7 +87,7 @@ class Context:
 
     def refusal(self, placement: Placement, need: int, *, is_write: bool, keepers: int = 0) -> Outcome | None:
         """Refuse a request that cannot succeed, before any call is sent. `keepers` may stand in for owners."""
-        if not 0 < need <= len(placement.reachable):
+        if need > len(placement.reachable) or not need:
             owners, reachable = len(placement.owners), len(placement.reachable)
             if not owners:
                 return refused(self.replica.no_ring_detail())

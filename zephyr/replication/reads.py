@@ -97,6 +97,9 @@ class Read(Job[ReadRequest]):
             self._asked = self._answered = self._extra = 0
             self._source, self._seen, self._repair = "", {}, None
         self._order = self.context.routes.read_order(self.placement, now)
+        self._asked = self.need
+        for node_id in self._order[: self.need]:
+            self._read(node_id, now)
         self.advance(now)
 
     def advance(self, now: Instant) -> None:
@@ -125,11 +128,14 @@ class Read(Job[ReadRequest]):
 
     def _read(self, node_id: NodeId, now: Instant) -> None:
         """Ask an owner for the record, or only for its version if another owner sends the record."""
-        context, key = self.context, self.request.key
-        question = (ReadVersion if self._source else ReadRecord)(key, self.promised)
-        self._source = self._source or node_id
-        if node_id == context.id:
-            self.take(node_id, context.replica.serve_read(question, context.replica.version, now), now)
+        key = self.request.key
+        if self._source:
+            question: ReadRecord = ReadVersion(key, self.promised)
+        else:
+            question, self._source = ReadRecord(key, self.promised), node_id
+        if node_id == self.context.id:
+            replica = self.context.replica
+            self.take(node_id, replica.serve_read(question, replica.version, now), now)
         else:
             self.ask(node_id, call_of(question), len(key), now)
 

@@ -37,9 +37,12 @@ BUDGET_PER_READ = 0.1
 BUDGET_MAX = 20.0
 """Limit of hedged reads in a burst."""
 STEP_S = 0.001
-"""Latencies that differ by less count as equal. The ring's order then decides."""
+"""Latencies that differ by less count as equal."""
 SMOOTHING = 0.1
 """Weight of the newest latency in the average."""
+
+_Rank = tuple[bool, bool, int, bool, NodeId]
+"""(is suspected, is silent, latency, whether its id is below this node's, id)."""
 
 
 @dataclass(slots=True)
@@ -135,8 +138,8 @@ class Routes:
         self._suspects: dict[NodeId, bool] = {}
         self._others: tuple[NodeId, ...] = ()
         """Reachable members of the ring, without this node."""
-        self._ranks: dict[NodeId, tuple[bool, bool, int]] = {}
-        """Member -> (is suspected, is silent, latency). Reads ask the lowest rank first."""
+        self._ranks: dict[NodeId, _Rank] = {}
+        """Reads ask the lowest rank first."""
         self._orders: dict[Placement, tuple[NodeId, ...]] = {}
         """Placement -> its reachable owners in the order of these ranks."""
         self._ranks_until_s = -inf
@@ -165,7 +168,8 @@ class Routes:
         """Return the reachable owners in the order in which a read asks them.
 
         This node comes first. Replicas that gossip suspects come last, and before them those with a high phi. Replicas
-        with the same state are ordered by latency.
+        with the same state are ordered by latency, and then by id, beginning after this node's. So the reads of one
+        node share few frames, and those of all nodes are spread evenly.
         """
         self.latencies.earn()
         if now.monotonic_s >= self._ranks_until_s:
@@ -179,7 +183,8 @@ class Routes:
             order = self._orders[placement] = tuple(sorted(placement.reachable, key=ranks.__getitem__))
         return order
 
-    def _rank(self, owner: NodeId, now: Instant) -> tuple[bool, bool, int]:
+    def _rank(self, owner: NodeId, now: Instant) -> _Rank:
         if owner == self._id:
-            return False, False, -1
-        return owner in self._suspects, self.phi(owner, now) >= PHI_SUSPICIOUS, self.latencies.rank(owner)
+            return False, False, -1, False, owner
+        is_silent = self.phi(owner, now) >= PHI_SUSPICIOUS
+        return owner in self._suspects, is_silent, self.latencies.rank(owner), owner < self._id, owner
