@@ -5,7 +5,14 @@ from sides import UNIX_MS, at, build, completed, found, key_owned_by, record_at,
 
 from zephyr.protocol.model import NO_RING, Failure, ReadRequest, Trace
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.routes import BUDGET_MAX, HEDGE_DELAY_UNKNOWN_S, PHI_SUSPICIOUS, RANKS_KEPT_S, STEP_S
+from zephyr.replication.routes import (
+    BUDGET_MAX,
+    HEDGE_DELAY_MAX_S,
+    HEDGE_DELAY_UNKNOWN_S,
+    PHI_SUSPICIOUS,
+    RANKS_KEPT_S,
+    STEP_S,
+)
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record, record_value, record_version
 
@@ -153,6 +160,14 @@ def test_hedged_reads_have_a_budget():
         coordinator.begin(ReadRequest(b"key-%d" % number), at(2))
     asked = sends(coordinator.poll(at(2 + HEDGE_DELAY_UNKNOWN_S)))
     assert sum(len(frame.arguments) for frame in asked) == int(BUDGET_MAX)
+    asked = sends(coordinator.poll(at(2 + HEDGE_DELAY_MAX_S)))
+    assert sum(len(frame.arguments) for frame in asked) == 200 - BUDGET_MAX, "no read fails for lack of budget"
+
+
+def test_an_owner_that_is_unfit_for_updates_is_read_last():
+    coordinator = build("n1", "n2", "n3")
+    coordinator.updates.fitness.unfit.add("n2")
+    assert [call.node_id for call in sends(coordinator.begin(ReadRequest(b"key"), at(1)).effects)] == ["n3"]
 
 
 def test_a_failed_replica_is_replaced_by_the_next_one():

@@ -37,6 +37,7 @@ from zephyr.protocol.operations import (
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import UNCONFIRMED, Job, refused
 from zephyr.replication.placement import Placement
+from zephyr.replication.routes import HEDGE_DELAY_MAX_S
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
 
 NO_VERSION: Version = b""
@@ -282,7 +283,12 @@ class Read(Job[ReadRequest]):
         self.wake_at(self.deadline_s)
         for node_id in self.waiting:
             latencies.waited(node_id, now.monotonic_s - self._asked_s)
-        if not self._extra and self._asked < len(self._order) and latencies.spend():
+        if self._extra or self._asked == len(self._order):
+            return
+        overdue_s = self._asked_s + HEDGE_DELAY_MAX_S
+        if not latencies.spend(is_overdue=now.monotonic_s >= overdue_s):
+            self.wake_at(overdue_s)
+        else:
             self._extra = 1
             if self._source not in self._seen:
                 self._source = ""  # The owner of the full record may be the slow one.

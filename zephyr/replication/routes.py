@@ -4,7 +4,7 @@ The order depends on gossip's state of each replica, and on its latency. This mo
 
 A *hedged read* asks a second replica when the first one is slower than its 95th percentile. This *hedge delay* has a
 minimum and a maximum. Hedged reads also have a budget, because a cluster that is slow everywhere must not get twice the
-work.
+work. It does not apply to a read that has waited for the longest hedge delay, and is about to fail.
 
 Source: Dean and Barroso, "The Tail at Scale" (2013), on hedged requests.
 """
@@ -114,11 +114,12 @@ class Latencies:
         if self.budget < BUDGET_MAX:
             self.budget += BUDGET_PER_READ
 
-    def spend(self) -> bool:
-        """Take one hedged read from the budget. Return False if none is left."""
-        if self.budget < 1.0:
+    def spend(self, *, is_overdue: bool) -> bool:
+        """Take one hedged read from the budget. Return False if none is left, unless the read is overdue."""
+        if self.budget >= 1.0:
+            self.budget -= 1.0
+        elif not is_overdue:
             return False
-        self.budget -= 1.0
         self.hedged_reads += 1
         return True
 
@@ -133,6 +134,8 @@ class Routes:
         self.unreachable: dict[NodeId, bool] = {}
         self.forwarding_back: set[NodeId] = set()
         """Members of release 0.1. They hand each update to its first owner, so they cannot stand in for that one."""
+        self.unfit: set[NodeId] = set()
+        """Members that fail their probes (`zephyr.replication.updates.fitness`). They rank like suspects."""
         self.phi = phi
         self._id = node_id
         self._suspects: dict[NodeId, bool] = {}
@@ -187,4 +190,5 @@ class Routes:
         if owner == self._id:
             return False, False, -1, False, owner
         is_silent = self.phi(owner, now) >= PHI_SUSPICIOUS
-        return owner in self._suspects, is_silent, self.latencies.rank(owner), owner < self._id, owner
+        is_suspected = owner in self._suspects or owner in self.unfit
+        return is_suspected, is_silent, self.latencies.rank(owner), owner < self._id, owner

@@ -57,7 +57,7 @@ class Fitness:
     """This node's opinion of the other owners."""
 
     def __init__(self, context: Context) -> None:
-        self.unfit: set[NodeId] = set()
+        self.unfit = context.routes.unfit
         """The owners that are passed over."""
         self._context = context
         self._probes: dict[NodeId, _Probe] = {}
