@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
+from full_nodes import FullNodes
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
 
@@ -37,6 +38,17 @@ async def test_docker_kill_of_one_of_five_fails_no_request_and_closes_the_ring(s
         await assert_all_readable(cluster, others, known)
     assert traffic.requests > 0
     assert traffic.failures == []
+
+
+async def test_docker_kill_in_a_full_cache_leaves_three_copies_of_each_key_in_use(start_cluster, docker, monkeypatch):
+    monkeypatch.setenv("MEMORY", "16MiB")
+    cluster = await start_cluster(5)
+    victim, *others = await cluster.nodes()
+    cache = FullNodes(cluster.session, [node.url for node in others])
+    await cache.fill()
+    await docker("kill", victim.name)
+    await cluster.wait_ring(4, EVICTED_WITHIN_S)
+    await cache.check_healed()
 
 
 async def test_docker_stop_of_one_of_five_fails_no_request(start_cluster, docker):

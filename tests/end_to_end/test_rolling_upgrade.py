@@ -1,6 +1,7 @@
 """The upgrade from the previous release, on real processes under load."""
 
 import pytest
+from full_nodes import FullNodes
 from upgrading import NEW, Upgrade, old_program
 from waiting import WAIT_MAX_S, until
 
@@ -64,3 +65,16 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(st
     traffic = upgrade.traffic
     figure("requests served", traffic.done, f"and {len(traffic.failed)} failed")
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]
+
+
+@pytest.mark.timeout(600)
+async def test_a_full_cluster_keeps_the_keys_in_use_through_the_upgrade(start_cluster):
+    cluster = await start_cluster(3, "--memory", "16MiB", program=old_program())
+    cache = FullNodes(cluster.session, [f"http://{node.http}" for node in cluster.nodes])
+    await cache.write_unread()
+    async with Upgrade(cluster, keys=1000, value_bytes=2000) as upgrade:
+        await upgrade.roll(NEW)
+        for info in await cache.infos():
+            assert info["bytes"] > 0.97 * info["bytes_max"], "fetches fill the whole memory"
+        await upgrade.finish()
+        await upgrade.roll(NEW, cluster.nodes[0])
