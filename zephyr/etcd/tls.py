@@ -10,17 +10,15 @@ import asyncio
 import contextlib
 import ssl
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 import structlog
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
+from zephyr.system.pem import check_key, parse_certificates
 from zephyr.system.tasks import in_thread
 from zephyr.text.readers import decode_text
-
-if TYPE_CHECKING:
-    from cryptography import x509
 
 RELOAD_PERIOD_S = 10.0
 FILE_BYTES_MAX = 4 << 20
@@ -115,34 +113,10 @@ def _checked_expiries(settings: Settings, pem: Pem) -> dict[str, float]:
     """
     expiries = {}
     if settings.etcd_ca and pem.authorities:
-        authorities = _parse(f"--etcd-ca: {settings.etcd_ca}", pem.authorities)
+        authorities = parse_certificates(f"--etcd-ca: {settings.etcd_ca}", pem.authorities)
         expiries["etcd-ca"] = max(authority.not_valid_after_utc.timestamp() for authority in authorities)
     if pem.chain and pem.key:
-        own, *_ = _parse(f"--etcd-cert: {settings.etcd_cert}", pem.chain)
-        _check_key(f"--etcd-key: {settings.etcd_key}", pem.key, own)
+        own, *_ = parse_certificates(f"--etcd-cert: {settings.etcd_cert}", pem.chain)
+        check_key(f"--etcd-key: {settings.etcd_key}", pem.key, own, "--etcd-cert")
         expiries["etcd-cert"] = own.not_valid_after_utc.timestamp()
     return expiries
-
-
-def _parse(file: str, content: bytes) -> list[x509.Certificate]:
-    from cryptography import x509  # noqa: PLC0415  # slow, and many clusters have no certificates
-
-    # The parser skips a last block that is cut off. A whole block has four runs of dashes.
-    if content.rpartition(b"-----BEGIN")[2].count(b"-----") >= 3:
-        with contextlib.suppress(ValueError, x509.InvalidVersion):
-            return x509.load_pem_x509_certificates(content)
-    raise ConfigError(f"{file} is not a complete file of PEM certificates")
-
-
-def _check_key(file: str, content: bytes, certificate: x509.Certificate) -> None:
-    from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415  # as in `_parse`
-    from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
-
-    try:
-        # Only the public half is used. Validating an RSA key would hold the GIL, and so the event loop, for long.
-        key = load_pem_private_key(content, None, unsafe_skip_rsa_key_validation=True)
-        is_pair = key.public_key() == certificate.public_key()
-    except (ValueError, TypeError, UnsupportedAlgorithm):
-        raise ConfigError(f"{file} is not a complete PEM key without a password") from None
-    if not is_pair:
-        raise ConfigError(f"{file} is not the key of --etcd-cert")

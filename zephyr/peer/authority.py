@@ -6,10 +6,7 @@ random private key. A certificate therefore proves that its holder knows the sha
 
 from __future__ import annotations
 
-import os
 import ssl
-from collections.abc import Iterator
-from contextlib import contextmanager
 from datetime import UTC, datetime
 
 from cryptography import x509
@@ -19,6 +16,7 @@ from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from zephyr.peer.tls import Credentials
+from zephyr.system.pem import as_path
 
 VALIDITY = datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, tzinfo=UTC)
 """No wrong clock may split a cluster. Removing the key is what revokes its certificates."""
@@ -40,7 +38,7 @@ def derive_credentials(key: bytes, cluster: str) -> Credentials:
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(cadata=root.decode())
-        with _as_path(leaf) as leaf_path, _as_path(private) as private_path:
+        with as_path(leaf) as leaf_path, as_path(private) as private_path:
             context.load_cert_chain(leaf_path, private_path)
     return Credentials(name, client, server)
 
@@ -62,15 +60,3 @@ def _certificate(name: str, holder: Ed25519PrivateKey, authority: Ed25519Private
         .sign(authority, None)
         .public_bytes(Encoding.PEM)
     )
-
-
-@contextmanager
-def _as_path(content: bytes) -> Iterator[str]:
-    """Offer a few hundred bytes through a pipe. `ssl` loads keys only by path, and this one must not reach a disk."""
-    reader, writer = os.pipe()
-    try:
-        with os.fdopen(writer, "wb") as file:
-            file.write(content)
-        yield f"/dev/fd/{reader}"
-    finally:
-        os.close(reader)
