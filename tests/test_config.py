@@ -240,7 +240,7 @@ def test_a_flag_beats_the_environment_beats_the_file_beats_the_default(capsys, m
 def test_every_setting_has_its_flag_its_variable_and_its_key_in_a_file(name, capsys, monkeypatch, settings_file):
     spec = SPECS[name]
     partners = {"etcd_cert": "etcd_key", "etcd_key": "etcd_cert", "etcd_user": "etcd_password",
-                "etcd_password": "etcd_user"}  # fmt: skip
+                "etcd_password": "etcd_user", "tls_cert": "tls_key", "tls_key": "tls_cert"}  # fmt: skip
     text = {
         "listener": "127.0.0.1:1",
         "addresses": "127.0.0.1:1",

@@ -25,6 +25,7 @@ from zephyr.text.address_settings import (
     parse_advertised,
     parse_etcd_endpoints,
     parse_host,
+    parse_host_patterns,
     parse_listener,
     parse_redis_listener,
     parse_seeds,
@@ -47,7 +48,7 @@ from zephyr.text.readers import (
 from zephyr.text.readers import format_address as format_address
 from zephyr.text.readers import parse_address as parse_address
 from zephyr.text.readers import parse_duration_s as parse_duration_s
-from zephyr.text.redact import MASK, redact_url
+from zephyr.text.redact import MASK, looks_secret, redact_url
 
 NODE_ID_PATTERN = re.compile(r"[A-Za-z0-9._-]{1,64}")
 CLUSTER_NAMES_RESERVED = frozenset({"members", "ring"})
@@ -64,10 +65,10 @@ MEMBERS_MAX = 200
 
 Kind = Literal[
     "text", "id", "zone", "cluster", "host", "listener", "advertised", "addresses", "seeds",
-    "duration", "bytes", "count", "number", "quorum", "url",
+    "duration", "bytes", "count", "number", "quorum", "url", "hosts",
 ]  # fmt: skip
 
-FILE_SETTINGS = frozenset({"gossip_keyring", "etcd_ca", "etcd_cert", "etcd_key"})
+FILE_SETTINGS = frozenset({"gossip_keyring", "etcd_ca", "etcd_cert", "etcd_key", "tokens", "tls_cert", "tls_key"})
 """Settings that hold a path."""
 SWITCH = ("on", "off")
 """The choices of a setting whose flag alone means `on`."""
@@ -244,6 +245,24 @@ class Settings:
         low=1,
         high=86_400,
     )
+    tokens: str = _setting(
+        "",
+        "text",
+        "File with a line NAME ROLE SECRET for each client; all others are refused. Reloaded when it changes.",
+    )
+    tls_cert: str = _setting("", "text", "PEM certificate chain. Enables TLS for clients. Reloaded when it changes.")
+    tls_key: str = _setting("", "text", "PEM file of the private key for --tls-cert.")
+    tls_mode: str = _setting(
+        "required",
+        "text",
+        "With --tls-cert: optional also serves plaintext, while clients move to TLS.",
+        choices=("required", "optional"),
+    )
+    allowed_hosts: tuple[str, ...] = _setting(
+        ("*",),
+        "hosts",
+        "Host names that HTTP requests may use, against DNS rebinding. IP addresses and localhost always pass.",
+    )
     shutdown_delay: float = _setting(
         5.0,
         "duration",
@@ -290,6 +309,18 @@ class Settings:
     def runs_scripts(self) -> bool:
         """Whether this node runs Lua scripts, for its clients or for peers."""
         return bool(self.redis) and self.redis_scripts == "on"
+
+    @property
+    def scheme(self) -> str:
+        """The scheme of this node's HTTP URLs."""
+        return "https" if self.tls_cert else "http"
+
+    def is_reachable(self, *listeners: str) -> bool:
+        """Return whether other machines may reach one of these listeners, by the names of their settings."""
+        addresses = filter(None, (getattr(self, name) for name in listeners))
+        return not all(
+            is_loopback(parse_address(item)[0] if ":" in item else self.host or LOOPBACK) for item in addresses
+        )
 
     @property
     def etcd_tls(self) -> bool:
@@ -351,6 +382,8 @@ def parse_setting(name: str, text: str) -> Any:
     Raises ConfigError with one line that names the flag, the text and the expected form.
     """
     spec = SPECS[name]
+    if name in FILE_SETTINGS and looks_secret(text):
+        raise ConfigError(f"{flag(name)}: give the path of a file, not its content")
     try:
         value = _read(name, text)
     except ValueError as error:
@@ -391,6 +424,7 @@ _EXPECTED: dict[str, str] = {
     "advertised": "HOST, or http=HOST:PORT,peer=HOST:PORT,gossip=HOST:PORT",
     "addresses": "HOST:PORT,... or none",
     "seeds": "HOST:PORT, dns:NAME:PORT or srv:NAME, separated by commas, or none",
+    "hosts": "a list of names such as cache.example.com,*.example.org",
     "duration": "a duration such as 500ms, 10s, 2m, 1h or 7d",
     "bytes": "a size such as 64KiB, 256MiB or 2GiB",
     "count": "a whole number",
@@ -425,6 +459,7 @@ _READ: dict[Kind, Callable[[str], Any]] = {
     "advertised": parse_advertised,
     "addresses": parse_etcd_endpoints,
     "seeds": parse_seeds,
+    "hosts": parse_host_patterns,
     "duration": parse_duration_s,
     "bytes": parse_size_bytes,
     "count": parse_whole_number,
@@ -505,6 +540,8 @@ def validated(settings: Settings) -> Settings:
         raise ConfigError("--id: this machine has no host name to use as the id; set one")
     if bool(settings.etcd_cert) != bool(settings.etcd_key):
         raise ConfigError("--etcd-cert and --etcd-key: set both or neither")
+    if bool(settings.tls_cert) != bool(settings.tls_key):
+        raise ConfigError("--tls-cert and --tls-key: set both or neither")
     if bool(settings.etcd_user) != bool(settings.etcd_password):
         raise ConfigError("--etcd-user and --etcd-password: set both or neither")
     if settings.shutdown_delay >= settings.drain_timeout:
@@ -534,7 +571,7 @@ def format_value(spec: Spec, value: Any) -> str:
             return _format_scaled(value, (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)), ("ms", 0.001))
         case "bytes":
             return _format_scaled(value, (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)), ("", 1))
-        case "addresses" | "seeds":
+        case "addresses" | "seeds" | "hosts":
             return ",".join(value) or "none"
         case "number":
             return f"{value:g}"

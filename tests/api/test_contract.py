@@ -645,7 +645,7 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     write = answers.write_request("PUT", Target(b"/kv/a", query))
     write.value = bytes(value_bytes)
     commands = Commands(Settings(id="n1", value_max=64 << 20), FakeNode(), now, Metrics(), Pauses())
-    commands.submit(Caller(commands.admission.heavy), write, now(), print)
+    commands.submit(Caller(commands.admission.heavy, commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s
 
 

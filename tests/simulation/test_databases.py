@@ -7,6 +7,7 @@ from simulated_cluster import IDS, Cluster
 from test_flushes import ended
 
 from zephyr.api import keyspace
+from zephyr.api.access import Access
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
@@ -63,7 +64,8 @@ def through(cluster, node_id):
     commands = SimpleNamespace(
         backend=SimpleNamespace(submit=submit), now=cluster.simulation.instant, served_node=lambda: None
     )
-    return commands, SimpleNamespace(is_closed=False)
+    commands.access = Access(is_locked=False)
+    return commands, SimpleNamespace(is_closed=False, token=commands.access.anonymous)
 
 
 def assert_on_all_owners(cluster, key, record):

@@ -30,6 +30,7 @@ _SECTIONS = {
     "virtual_nodes": "Ring placement",
     "lease_ttl": "Membership changes",
     "value_max": "Clients",
+    "tokens": "Access control and TLS",
     "shutdown_delay": "Shutdown",
     "log_format": "Logging",
 }
@@ -44,6 +45,7 @@ _FORMS = {
     "advertised": "host, or a list of addresses",
     "addresses": "`HOST:PORT,...` or `none`",
     "seeds": "list of seeds, or `none`",
+    "hosts": "`NAME,*.NAME,...` or `*`",
     "duration": "duration",
     "bytes": "size",
     "count": "whole number",

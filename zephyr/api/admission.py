@@ -18,6 +18,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.api import errors
+from zephyr.api.access import Token
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Budget, Gate, Stage, Turn, Waiter, Window
 from zephyr.config import Settings
@@ -78,9 +79,23 @@ class Admission:
 class Caller:
     """One client connection as the command layer sees it. The front end keeps it up to date for each request."""
 
-    __slots__ = ("_is_reset", "arrival_reading_s", "gate", "is_closed", "response_bytes")
+    __slots__ = (
+        "_is_reset",
+        "address",
+        "arrival_reading_s",
+        "authorization",
+        "gate",
+        "is_closed",
+        "response_bytes",
+        "token",
+    )
 
-    def __init__(self, gate: Gate, is_reset: Callable[[], bool] | None = None) -> None:
+    def __init__(self, gate: Gate, token: Token, is_reset: Callable[[], bool] | None = None) -> None:
+        self.token = token
+        self.authorization = ""
+        """The HTTP header that proved the token."""
+        self.address = ""
+        """The client's HOST:PORT."""
         self.gate = gate
         """The gate of the current request."""
         self.arrival_reading_s = 0.0

@@ -8,6 +8,8 @@ the result:
     scan         a page of keys
     flush        all keys with a prefix
 
+Each of them checks the caller's role (`zephyr.api.access`).
+
 A `RefusedError` means that nothing was applied. Callbacks never run inside the call that they were passed to.
 """
 
@@ -18,10 +20,12 @@ from collections.abc import Callable
 from functools import partial
 from math import inf
 from typing import Final, TypeAlias
+from urllib.parse import quote_from_bytes
 
 from msgspec import Struct
 
 from zephyr.api import errors
+from zephyr.api.access import Access, Role, audit
 from zephyr.api.admission import SMALL_BYTES, Admission, Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.batch import Batch
@@ -32,6 +36,7 @@ from zephyr.api.scan import Scan
 from zephyr.config import KEY_BYTES_MAX, Settings
 from zephyr.node import Node
 from zephyr.protocol.keys import (
+    ALL_DATABASES,
     in_database,
     key_name,
 )
@@ -47,6 +52,7 @@ RUNNING_PATIENCE: Final = 5
 """A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
 READ_SIZE_SMOOTHING: Final = 16
 """The number of recent reads from which the size of the next one is estimated."""
+_READ, _WRITE = Role.READ, Role.WRITE
 
 
 class _InFlight(Struct):
@@ -72,6 +78,7 @@ class Commands:
         self.metrics = metrics
         self.counts = metrics.requests
         self.pauses = pauses
+        self.access = Access(is_locked=bool(settings.tokens))
         self.admission = Admission(settings, metrics.requests.shed)
         self.node: Node | None = None
         """None while the node is starting."""
@@ -105,8 +112,11 @@ class Commands:
     def submit(self, caller: Caller, request: Request, now: Instant, done: Done) -> Outcome | None:
         """Start one operation. Return its outcome if it is known at once; otherwise `done` gets it later.
 
-        Raises `RefusedError` for a key or a value beyond the limits.
+        Raises `RefusedError` for a missing role, and for a key or a value beyond the limits.
         """
+        role = _READ if type(request) is ReadRequest else _WRITE
+        if caller.token.role < role:  # It saves a call for each operation.
+            self.access.require(caller, role)
         if not 0 < len(request.key) <= KEY_BYTES_MAX:
             checked_key(key_name(request.key))
         if isinstance(request, ReadRequest):
@@ -206,6 +216,7 @@ class Commands:
         """Fill a page of keys. Raises `RefusedError`."""
         began_s = monotonic_s()
         while not caller.is_closed and (request := scan.due(monotonic_s() - began_s)) is not None:
+            self.access.require(caller, Role.READ)
             scan.take(await ask(self.backend, request, self.now()))
         return scan
 
@@ -215,6 +226,10 @@ class Commands:
         The flush needs a version that owners have acknowledged, and gets it by deleting an unused key with this prefix.
         The outcome has a failure if that write failed. Raises `RefusedError` if the flush is refused or unconfirmed.
         """
+        self.access.require(caller, Role.WRITE)
+        audit(
+            caller, "flush", prefix=quote_from_bytes(prefix), database="all" if database == ALL_DATABASES else database
+        )
         began = self.now()
         outcome = self.served_node().flush_objection(prefix, began)
         if outcome is None:

@@ -35,6 +35,9 @@ MALFORMED = Problem("malformed-request", 400, "The request cannot be read")
 BAD_KEY = Problem("malformed-key", 400, "The key cannot be read")
 BAD_PARAMETER = Problem("bad-parameter", 400, "A parameter is wrong")
 BAD_HEADER = Problem("bad-header", 400, "A header is wrong")
+TLS_REQUIRED = Problem("tls-required", 400, "The connection must use TLS")
+UNAUTHORIZED = Problem("unauthorized", 401, "A valid token is required")
+FORBIDDEN = Problem("forbidden", 403, "The token's role does not allow this")
 CROSS_ORIGIN = Problem("cross-origin", 403, "A web page of another origin asks for a change")
 UNKNOWN_PAGE = Problem("unknown-page", 404, "There is no such page")
 UNKNOWN_MEMBER = Problem("unknown-member", 404, "There is no such member")
@@ -53,6 +56,7 @@ ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch ar
 KEY_TOO_LONG = Problem("key-too-long", 414, "The key is too long")
 UNSUPPORTED_ENCODING = Problem("unsupported-encoding", 415, "The encoding of the body is not supported")
 EXPECTATION_FAILED = Problem("expectation-failed", 417, "The expectation cannot be met")
+HOST_NOT_ALLOWED = Problem("host-not-allowed", 421, "The node does not serve this host name")
 TOO_MANY_BODIES = Problem(
     "too-many-bodies", 429, "The node is receiving too much at once; nothing was done", retryable=True
 )

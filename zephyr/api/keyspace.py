@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from zephyr.api import errors
+from zephyr.api.access import Role
 from zephyr.api.admission import Caller
 from zephyr.api.backend import ask
 from zephyr.api.commands import Commands
@@ -99,6 +100,7 @@ def _request(
 async def _page(commands: Commands, caller: Caller, request: ScanRequest) -> ScanPage:
     if caller.is_closed:
         raise RefusedError(errors.DEADLINE_PASSED, "the client has gone")
+    commands.access.require(caller, Role.READ)
     commands.served_node()
     page: ScanPage = await ask(commands.backend, request, commands.now())
     if page.failure is not None:

@@ -15,6 +15,7 @@ from zephyr.api import errors
 from zephyr.api.commands import Commands
 from zephyr.api.connection import WAITING, ClientLimits, Connection, Connections
 from zephyr.api.errors import RefusedError
+from zephyr.api.tls import ServerTls, TlsLayer
 from zephyr.system.pauses import Backlog
 from zephyr.system.tasks import Tasks, spawn
 
@@ -46,11 +47,17 @@ class Listener(Connections):
 
     def __init__(self, commands: Commands, limits: ClientLimits) -> None:
         super().__init__(commands, limits)
+        self.tls: ServerTls | None = None
+        """It applies to all ports."""
         self._ports: list[_Port] = []
 
     def listen(self, bound: socket.socket, factory: Factory) -> None:
         """Accept connections at a bound socket, which belongs to the listener from now on."""
-        self._ports.append(_Port(self, bound, factory))
+
+        def protocol(reading_s: float) -> asyncio.BaseProtocol:
+            return factory(reading_s) if self.tls is None else TlsLayer(self.tls, factory(reading_s))
+
+        self._ports.append(_Port(self, bound, protocol))
         self.commands.metrics.connections = self.open.__len__
 
     def admit(self, connection: Connection) -> None:
@@ -101,7 +108,9 @@ class Listener(Connections):
 class _Port:
     """One listening socket. Its connections, and their requests, may have waited through a pause."""
 
-    def __init__(self, listener: Listener, bound: socket.socket, factory: Factory) -> None:
+    def __init__(
+        self, listener: Listener, bound: socket.socket, factory: Callable[[float], asyncio.BaseProtocol]
+    ) -> None:
         self.opening: Tasks = set()
         self._socket = bound
         self._factory = factory
@@ -111,7 +120,7 @@ class _Port:
         self._readings_s: deque[float] = deque(maxlen=LISTEN_BACKLOG + 2)
         """`Pauses.polled_s` at the latest accepts. The queue of a busy socket is never empty, but it is shorter than
         this one, so the next connection arrived after the oldest of these."""
-        bound.setblocking(False)  # noqa: FBT003  # it takes no keyword
+        bound.setblocking(False)  # it takes no keyword
         bound.listen(LISTEN_BACKLOG)
         self._watch()
 

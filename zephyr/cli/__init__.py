@@ -39,6 +39,7 @@ from zephyr.cli.output import (
     print_warnings,
 )
 from zephyr.cli.settings import setting_options, settings_from, source_of
+from zephyr.cli.tokens import token
 from zephyr.cli.top import top
 from zephyr.compat.commands import release
 from zephyr.config import SPECS, Settings, format_setting
@@ -171,6 +172,7 @@ for command in (
 ):  # fmt: skip
     zephyr.add_command(command)
 zephyr.add_command(upgrade.upgrade)
+zephyr.add_command(token)
 zephyr.add_command(chaos)
 operators.views.add_command(release)
 for command in (faults.run_scenario, faults.list_scenarios):

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from zephyr.cli.health import ask_nodes, settings_here, url_of
+from zephyr.cli.health import ask_nodes, settings_here
 from zephyr.cli.output import EXIT_UNHEALTHY, CommandError, output_option, print_json, print_table
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 def doctor(output: str, flags: tuple[str, ...]) -> int:
     """Check whether a node would work on this machine, and say how to fix what is wrong.
 
-    The checks cover ports, addresses, the clock, etcd, seeds, the keyring, and resource limits. They
+    The checks cover ports, addresses, the clock, etcd, seeds, the keyring, tokens, TLS, and resource limits. They
     use the flags, ZEPHYR_ variables and --config of `zephyr node`. The exit code is 5 when a check failed.
     """
     import asyncio  # noqa: PLC0415  # slow
@@ -34,7 +34,7 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
 
     def is_running() -> bool:
         with contextlib.suppress(CommandError):
-            return ask_nodes([url_of(settings)], "/healthz").status == 200
+            return ask_nodes(settings, "/healthz").status == 200
         return False
 
     findings = asyncio.run(examination.examine(settings, is_running))

@@ -11,11 +11,12 @@ import click
 
 from zephyr.cli.client import ask, credential_options, document_of
 from zephyr.cli.lists import ListOption
+from zephyr.cli.local_node import ask_local_node
 from zephyr.cli.output import EXIT_ERROR, CommandError, printable
 from zephyr.cli.settings import setting_options, settings_from
 from zephyr.cli.urls import urls_of
 from zephyr.client import Response
-from zephyr.config import LOOPBACK, Settings, format_address, is_unspecified, parse_address
+from zephyr.config import Settings
 from zephyr.text.readers import unquoted
 
 TIMEOUT_S = 2.0
@@ -42,18 +43,18 @@ def health(*, ready: bool, cluster: str | None, url: str | None, flags: tuple[st
     """Ask the node on this machine, or the whole cluster, whether it is healthy. The exit code is 0 or 1.
 
     The command finds the node by the flags, ZEPHYR_ variables and --config of `zephyr node`. In a container whose first
-    process is the node, it also reads the flags of that process.
+    process is the node, it also reads the flags of that process. The node's own files replace --token and --ca.
     """
     is_whole = cluster == _WHOLE
     if url is None and is_whole and not flags:
         url = unquoted(os.environ.get("ZEPHYR_URL", ""))
     named = () if cluster is None or is_whole else ("--cluster", cluster)
-    urls = urls_of(url) if url else [url_of(settings_here([*flags, *named]))]
+    nodes = urls_of(url) if url else settings_here([*flags, *named])
     if ready or not is_whole:
-        answer = ask_nodes(urls, "/readyz" if ready else "/healthz")
+        answer = ask_nodes(nodes, "/readyz" if ready else "/healthz")
         click.echo(answer.body.decode(errors="replace").rstrip())
     if is_whole:
-        _tell_cluster(document_of(ask_nodes(urls, "/cluster/health"), "healthy", "problems", "ring"))
+        _tell_cluster(document_of(ask_nodes(nodes, "/cluster/health"), "healthy", "problems", "ring"))
 
 
 def _tell_cluster(document: dict[str, Any]) -> None:
@@ -71,16 +72,12 @@ def _tell_cluster(document: dict[str, Any]) -> None:
     click.echo(f"healthy: ring {ring['epoch']} has {ring['owners']} owners, {copies}{drained}")
 
 
-def url_of(settings: Settings) -> str:
-    """Return the URL of the node that runs on this machine with these settings."""
-    host, port = parse_address(settings.http)
-    return format_address(LOOPBACK if is_unspecified(host) else host, port)
-
-
-def ask_nodes(urls: Sequence[str], path: str) -> Response:
-    """Return the answer of the first node that can be reached. Raises CommandError with exit code 1."""
+def ask_nodes(nodes: Sequence[str] | Settings, path: str) -> Response:
+    """Return the response from the first reachable URL, or the local node. Raises CommandError with exit code 1."""
     try:
-        return ask(urls, TIMEOUT_S, "GET", path)
+        if isinstance(nodes, Settings):
+            return ask_local_node(nodes, TIMEOUT_S, path)
+        return ask(nodes, TIMEOUT_S, "GET", path)
     except CommandError as error:
         raise CommandError(str(error), EXIT_ERROR) from None  # Docker accepts only 0 and 1 from a health check.
 

@@ -217,7 +217,7 @@ class Demo:
             seeds = ",".join(node.gossip for node in self.nodes)
             self.arguments = ["--etcd", "none", "--join", seeds]
         # No load balancer uses these nodes, so their shutdown needs no delay.
-        self.arguments += ["--cluster", plan.cluster, "--shutdown-delay", "0s"]
+        self.arguments += ["--cluster", plan.cluster, "--shutdown-delay", "0s", "--allowed-hosts", "localhost"]
         stack.push_async_callback(self._stop)
         self.say(f"Starting {plan.nodes} nodes ...")
         for node in self.nodes:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import structlog
 
 from zephyr.config import Settings
+from zephyr.errors import ConfigError
 from zephyr.gossip.envelope import Envelope
 from zephyr.node.node import Node
 from zephyr.peer.tcp import PeerTransport
@@ -81,8 +82,15 @@ def read_keyring(settings: Settings) -> Keyring | None:
 
 
 def _open(settings: Settings) -> WatchedFiles[Keyring] | None:
-    return WatchedFiles("--gossip-keyring", [settings.gossip_keyring], _parse) if settings.gossip_keyring else None
+    """Tokens are worthless beside an open peer port, so neither a start nor a reload may combine the two."""
+    must_lock = bool(settings.tokens) and settings.is_reachable("peer", "gossip")
 
+    def parse(content: bytes) -> Keyring:
+        keyring = Keyring.parse(decode_text(content, errors="replace"))
+        if must_lock and keyring.accepts_plaintext:
+            raise ConfigError("the line `plaintext` would let anyone bypass --tokens at the peer port")
+        return keyring
 
-def _parse(content: bytes) -> Keyring:
-    return Keyring.parse(decode_text(content, errors="replace"))
+    if must_lock and not settings.gossip_keyring:
+        raise ConfigError("--tokens: anyone could bypass them at the peer port; lock it with --gossip-keyring")
+    return WatchedFiles("--gossip-keyring", [settings.gossip_keyring], parse) if settings.gossip_keyring else None

@@ -25,6 +25,7 @@ from zephyr.errors import ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
+from zephyr.runtime.client_security import expiry_text, exposures, is_expired, open_certificate, open_tokens
 from zephyr.runtime.cluster_keys import read_keyring
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
 from zephyr.system.addresses import announce, open_socket, preferred
@@ -156,6 +157,35 @@ def _keyring(settings: Settings) -> Iterator[Finding]:
         yield Finding("keyring", "failed", str(error), advice)
 
 
+def _tokens(settings: Settings) -> Iterator[Finding]:
+    try:
+        if file := open_tokens(settings):
+            yield Finding("tokens", "ok", f"{settings.tokens} is valid; tokens in it: {len(file.value)}")
+    except ConfigError as error:
+        yield Finding("tokens", "failed", str(error), "each line is NAME ROLE SECRET, as `zephyr token new` prints it")
+
+
+def _tls(settings: Settings) -> Iterator[Finding]:
+    try:
+        files = open_certificate(settings)
+    except ConfigError as error:
+        yield Finding("tls", "failed", str(error), "use PEM files, with this node's certificate first in the chain")
+        return
+    if files is None:
+        return
+    if is_expired(files.value):
+        yield Finding("tls", "failed", f"{settings.tls_cert} expired on {expiry_text(files.value)}", "renew it")
+    elif settings.tls_mode == "optional":
+        yield Finding("tls", "warning", "clients may still use plaintext", "drop --tls-mode once all of them use TLS")
+    else:
+        yield Finding("tls", "ok", f"{settings.tls_cert} is valid until {expiry_text(files.value)}")
+
+
+def _exposure(settings: Settings) -> Iterator[Finding]:
+    for exposure in exposures(settings, "" if settings.gossip_keyring else "there is no --gossip-keyring"):
+        yield Finding("security", "warning", exposure, "set it, unless the network is trusted: see docs/security.md")
+
+
 def _files(settings: Settings) -> Iterator[Finding]:
 
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -210,6 +240,6 @@ async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Fi
     """
     found = [finding async for finding in _ports(settings, is_running)]
     found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
-    found += _keyring(settings)
+    found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
     return found + [finding for check in machine for finding in check(settings)]

@@ -68,6 +68,7 @@ from zephyr.protocol.model import (
     RingVersion,
 )
 from zephyr.protocol.operations import Broadcasts, Done, Relay, call_of
+from zephyr.runtime.client_security import ClientSecurity, exposures
 from zephyr.runtime.cluster_keys import ClusterKeys, serves_version_1
 from zephyr.runtime.driver import Driver, now
 from zephyr.runtime.faults import end_at_once, on_loop_error
@@ -81,6 +82,7 @@ from zephyr.system.tasks import spawn
 from zephyr.telemetry.log import configure_logging, log_file, log_metrics, output_queued
 from zephyr.telemetry.metrics import Metrics
 
+EXPOSURE_CHECK_PERIOD_S = 5.0
 LAG_PERIOD_S = 0.1
 """Period of the measurements of the event loop's lag."""
 LAG_TOLD_S = 0.05
@@ -154,6 +156,7 @@ class Runtime:
             metrics=self.metrics,
             pauses=self._pauses,
         )
+        self.security = ClientSecurity(settings, self.api)
         await self.api.bind(self._shared_http)
         stack.push_async_callback(self.api.close)
         bound = {"http": self.api.bound_address, "peer": self.peers.address, "gossip": self.gossip.address}
@@ -163,6 +166,7 @@ class Runtime:
             self.peers.counters.metrics,
             self.gossip.counters.metrics,
             self.keys.metrics,
+            self.security.metrics,
             log_metrics,
         ]
         self.api.commands.admission.are_peers_behind = self.peers.are_behind
@@ -178,11 +182,18 @@ class Runtime:
         await self.peers.start()
         self.gossip.start()
         memory = MemoryGuard(settings, self.node.store)
-        for work in (memory.run(), self._measure_lag(), self._end_when_moved(announced), self.keys.watch()):
+        for work in (
+            memory.run(),
+            self._measure_lag(),
+            self._end_when_moved(announced),
+            self.keys.watch(),
+            self.security.watch(),
+            self._warn_while_open(),
+        ):
             stack.callback(spawn(self._loop, work, set()).cancel)
         stack.enter_context(signals.handled_by(lambda number: self._loop.call_soon_threadsafe(self._on_signal, number)))
         self.api.serve(self.node)
-        self.api.pages.keyring_status = self.keys.status
+        self.api.pages.security_status = self._security_status
         self.api.pages.use_peer_links(self.peers.send)
         log.info(
             "started", id=settings.id, version=__version__, http=self.node.member.http, peer=self.node.member.peer,
@@ -200,6 +211,20 @@ class Runtime:
         await self.redis.bind(self._shared_redis)
         log.info("redis-listening", address=self.redis.bound_address)
         return {"redis": self.redis.bound_address} if self.redis.is_cluster else {}
+
+    def _security_status(self) -> dict[str, object]:
+        return {"keyring": self.keys.status(), "security": self.security.status(self.peers.keys.plaintext_reason())}
+
+    async def _warn_while_open(self) -> None:
+        """Log each way in when it opens. The cluster version and the keyring can open one after the start."""
+        known: list[str] = []
+        while True:
+            found = exposures(self.settings, self.peers.keys.plaintext_reason())
+            for exposure in found:
+                if exposure not in known:
+                    log.warning("unprotected", detail=f"{exposure}; see docs/security.md")
+            known = found
+            await asyncio.sleep(EXPOSURE_CHECK_PERIOD_S)
 
     def _packet_identity(self) -> Identity:
         return self.node.swim.packet_identity()
@@ -231,6 +256,7 @@ class Runtime:
         """Follow the table in `zephyr.system.signals`."""
         if number == signal.SIGHUP:
             self.keys.reload()
+            self.security.reload()
             if self.etcd is not None:
                 self.etcd.reload_certificates()
         elif not self._is_draining:

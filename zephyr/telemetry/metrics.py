@@ -92,6 +92,10 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_hits": _counter("Cache hits."),
         "zephyr_misses": _counter("Cache misses."),
         "zephyr_connections": _gauge("Open client connections."),
+        "zephyr_plaintext_connections": _gauge("Open client connections without TLS."),
+        "zephyr_access_denied": _counter("Requests refused for their token, role or host.", "cause", series_max=5),
+        "zephyr_client_secret_files_unusable": _gauge("Token or TLS files that are invalid, and so not in use."),
+        "zephyr_tls_certificate_expiry_timestamp_seconds": _gauge("When `--tls-cert` expires; 0 without it."),
         "zephyr_connections_closed": _counter(
             "Client connections closed by this node, by cause.", "cause", series_max=16
         ),

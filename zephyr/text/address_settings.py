@@ -76,6 +76,17 @@ def parse_host(text: str) -> str:
     return host
 
 
+def parse_host_patterns(text: str) -> tuple[str, ...]:
+    """Return lower-case names, `*.NAME` for all names below one, or `*` for all. Django's `.NAME` gives both forms."""
+    patterns: list[str] = []
+    for item in [] if is_word(text, *_OFF_WORDS) else split_list(text.lower()):
+        name = item if item == "*" else parse_typed_address(item.removeprefix("*.").removeprefix(".")).host
+        if not (name := name.removesuffix(".").encode("idna").decode()):
+            raise ValueError(text)
+        patterns += [f"*.{name}"] if item.startswith("*.") else [name, f"*.{name}"] if item[0] == "." else [name]
+    return tuple(patterns) or ("*",)
+
+
 def parse_listener(text: str, default_port: int) -> str:
     """Return HOST:PORT, or PORT for a port of `--host`."""
     address = _address(text.removesuffix("/tcp").removesuffix("/udp"))

@@ -4,6 +4,13 @@ from __future__ import annotations
 
 import re
 
+TOKEN_PREFIX, TOKEN_BYTES = "zephyr_", 24
+"""The form of generated secrets: a prefix for secret scanners, and random bytes in hex, which no URL has to escape."""
+_FILE_CONTENT = re.compile(
+    rf"-----BEGIN|{TOKEN_PREFIX}[0-9a-f]{{{2 * TOKEN_BYTES}}}|^[\w+/-]{{43}}=$"
+    r"|^[\w.@-]+[ \t]+(monitor|read|write|admin)[ \t]+\S{16}",
+    re.MULTILINE,
+)
 MASK = "********"
 
 _SCHEME = re.compile(r"[^:@]*://")
@@ -29,3 +36,8 @@ def redact(text: str) -> str:
     """Mask the credentials of each `SCHEME://` URL in a message, and the query of a library's failed request."""
     text = _FAILED_QUERY.sub(rf"\1{MASK}", text)
     return re.sub(r"://\S+", lambda url: redact_url(url[0]), text)
+
+
+def looks_secret(text: str) -> bool:
+    """Tell whether a text that should be a path is a token, a key or PEM content, which no error may repeat."""
+    return bool(_FILE_CONTENT.search(text.strip()))

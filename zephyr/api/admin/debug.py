@@ -76,6 +76,11 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
     }
 
 
+def without_key_names(info: dict[str, Any]) -> dict[str, Any]:
+    """Return `/info` as the role `monitor` sees it."""
+    return {**info, "hot_keys": {}}
+
+
 def _hot_key_text(key: Key) -> str:
     return key_text(key) if isinstance(key, bytes) else f"{key_text(key.name)} (database {key.database})"
 
@@ -238,9 +243,9 @@ def view_event(view: ClusterView) -> dict[str, Any]:
     return {"authority": view.authority, "digest": _digest(view), "disagreements": disagreements(view)}
 
 
-def certificate_page(held: Certificate | Stub) -> dict[str, Any]:
+def certificate_page(held: Certificate | Stub, scheme: str = "http") -> dict[str, Any]:
     """Return the report on a member's last death, or the URL of the report if another node made it."""
-    url = f"http://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
+    url = f"{scheme}://{held.accuser_http}/debug/certificate/{quote(held.member.id, safe='')}"
     stub = {
         "member": held.member.id,
         "accuser": held.accuser,

@@ -29,6 +29,7 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
+from zephyr.api.admin.debug import without_key_names
 from zephyr.api.admin.health import doubts
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.http.openapi import CERTIFICATE, INFO, VIEWS
@@ -64,6 +65,8 @@ class Gathered(NamedTuple):
     nodes: list[Document]
     """The same answers by id, without the members about which another node has no doubts. All would take MBs."""
     not_asked: list[NodeId]
+    without_keys: bytes
+    """`document` without the names of keys."""
 
 
 class Gatherer:
@@ -117,15 +120,18 @@ class Gatherer:
         try:
             said = await asyncio.gather(*(self._ask(row.member) for row in asked))
             # Each part became JSON when it arrived. With many members, all at once would block the loop.
-            said = sorted([(mine, json.dumps(mine)), *said], key=lambda entry: entry[0]["id"])
+            said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
             now_unix_ms, took_ms = mine["views"]["now_unix_ms"], _ms_since(began_s)
             rest = {"node": self._node_id, "now_unix_ms": now_unix_ms, "took_ms": took_ms, "not_asked": left_out}
-            document = f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(text for _, text in said)}]}}\n'.encode()
-            return Gathered(document, [entry for entry, _ in said], left_out)
+            nodes, *variants = zip(*said, strict=True)
+            document, without_keys = (
+                f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode() for texts in variants
+            )
+            return Gathered(document, list(nodes), left_out, without_keys)
         finally:
             self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * len(asked))
 
-    async def _ask(self, member: Member) -> tuple[Document, str]:
+    async def _ask(self, member: Member) -> tuple[Document, str, str]:
         """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
         began_s = monotonic_s()
         said = _silence(member.id, member.http)
@@ -140,11 +146,11 @@ class Gatherer:
             if not said["answered"]:
                 said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
         said["took_ms"] = _ms_since(began_s)
-        text = json.dumps(said)
+        texts = _texts(said)
         if said["answered"]:
             doubted = doubts(said)
             views["members"] = [row for row in views["members"] if row["id"] in doubted]
-        return said, text
+        return said, *texts
 
     async def _get(self, member: Member, path: str, schema: Document) -> Document:
         """Return the parts of a page that match this schema. Raises `_NoAnswerError` or TimeoutError."""
@@ -194,6 +200,11 @@ class Gatherer:
 
 class _NoAnswerError(Exception):
     """A member gave no usable answer. The text is the reason in a few words."""
+
+
+def _texts(said: Document) -> tuple[str, str]:
+    """Return a node's entry as JSON, with and without the names of keys."""
+    return json.dumps(said), json.dumps({**said, "info": said["info"] and without_key_names(said["info"])})
 
 
 def _body_of(page: PageText | Refusal) -> bytes:

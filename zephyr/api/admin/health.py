@@ -32,7 +32,7 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "node": node_id,
         "healthy": not problems,
         "problems": problems,
-        "notices": [*_notices(own), *_of_keyrings(answered), *_of_memory(answered)],
+        "notices": [*_notices(own), *_of_keyrings(answered), *_of_client_security(answered), *_of_memory(answered)],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
         "copies_missing": sum(copying.values()),
         "copies_left_out": sum(_info(node).get("copies_left_out") or 0 for node in answered),
@@ -86,6 +86,19 @@ def _of_keyrings(answered: Iterable[Said]) -> Iterable[str]:
     for reason, ids in by_reason.items():
         if reason and any(by_keys):
             yield f"plaintext is still accepted from peers on {', '.join(ids)}: {reason}"
+
+
+def _of_client_security(answered: Iterable[Said]) -> Iterable[str]:
+    """Yield unusable files, and what is left to do when locking the client ports."""
+    states = {node["id"]: _info(node).get("security", {}) for node in answered}
+    by_notice: dict[str, list[NodeId]] = {}
+    for node_id, state in states.items():
+        for notice in state.get("notices", ()):
+            by_notice.setdefault(notice, []).append(node_id)
+    yield from (f"{', '.join(ids)}: {notice}" for notice, ids in by_notice.items())
+    unlocked = [node["id"] for node in answered if node["info"] and states[node["id"]].get("tokens") is None]
+    if unlocked and any(state.get("tokens") is not None for state in states.values()):
+        yield f"{', '.join(unlocked)}: no token is required, unlike on the other nodes"
 
 
 def _info(node: Said) -> dict[str, Any]:

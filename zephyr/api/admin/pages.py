@@ -12,17 +12,20 @@ import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, cast
+from urllib.parse import quote
 
 import structlog
 from aiohttp import web
 
 from zephyr.api import errors
+from zephyr.api.access import Access, Role, audit
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.peer_pages import PeerPages
+from zephyr.api.admission import Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
@@ -32,6 +35,7 @@ from zephyr.api.http.page import Page
 from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_unix_ms
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
+from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
 from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
@@ -71,10 +75,12 @@ class Pages:
     now: Callable[[], Instant]
     metrics: Metrics
     limits: HttpLimits
+    access: Access
     node: Node | None = None
     """None while the node is starting."""
     is_draining: bool = False
-    keyring_status: Callable[[], dict[str, object]] = lambda: {"fingerprints": [], "plaintext": "", "problem": ""}
+    security_status: Callable[[], dict[str, object]] = dict
+    """Returns the fields `keyring` and `security` of `/info`."""
     streams: dict[Page, asyncio.Event] = field(default_factory=dict)
     """The endless answers in progress. Each has an event that wakes it."""
 
@@ -157,6 +163,8 @@ class Pages:
             # The router decodes a path before it compares. Only the last part of a path may be spelled in several ways.
             if resource is not None and not request.raw_path.startswith(resource.canonical.partition("{")[0]):
                 raise web.HTTPNotFound  # noqa: TRY301  # refused like the rest
+            if resource is not None:
+                self._authorize(request, resource.canonical)
             response = await handler(request)
         except web.HTTPMethodNotAllowed as error:
             allowed = tuple(method for method in KV_METHODS if method in error.allowed_methods)
@@ -173,6 +181,13 @@ class Pages:
             response = _written(self.answers.problem(errors.INTERNAL_ERROR, "the node's log says more"))
         self.metrics.requests.observe(OTHER if resource is None else PAGE, response.status, monotonic_s() - began_s)
         return response
+
+    def _authorize(self, request: web.Request, route: str) -> None:
+        """Check the role of the route that will run, so that no spelling of a path gets around it."""
+        role = role_of(request.method, PAGE_PATH.decode() if route.encode() in assets() else route)
+        self.access.require(_caller(request), role)
+        if role is Role.ADMIN:
+            audit(_caller(request), f"{request.method} {quote(_target(request).path, safe='/%')}")
 
     def served_node(self) -> Node:
         """Return the node. Raises `RefusedError` (503) while it is starting."""
@@ -206,12 +221,13 @@ class Pages:
         asset = assets()[request.path.encode()]
         return _written(asset.response(request.headers.get("If-None-Match", "").encode("utf-8", "surrogateescape")))
 
-    async def _cluster(self, _request: web.Request) -> web.Response:
-        return self._page((await self._gathered()).document, b"application/json")
+    async def _cluster(self, request: web.Request) -> web.Response:
+        gathered = await self._gathered()
+        return self._page(gathered.document if _sees_keys(request) else gathered.without_keys, b"application/json")
 
     async def _health(self, _request: web.Request) -> web.Response:
-        _, nodes, not_asked = await self._gathered()
-        return self._json(health_page(self.settings.id, nodes, not_asked))
+        gathered = await self._gathered()
+        return self._json(health_page(self.settings.id, gathered.nodes, gathered.not_asked))
 
     async def _gathered(self) -> Gathered:
         node = self.served_node()
@@ -236,18 +252,19 @@ class Pages:
             case ["", "debug", "views"]:
                 return self._own_views()
             case ["", "debug", "certificate", node_id] if held := self.served_node().death_certificate(node_id):
-                return debug.certificate_page(held)
+                return debug.certificate_page(held, self.settings.scheme)
         return None
 
     def _own_info(self) -> dict[str, Any]:
         page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
-        return {**page, "keyring": self.keyring_status()}
+        return {**page, **self.security_status()}
 
     def _own_views(self) -> dict[str, Any]:
         return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())
 
-    async def _info(self, _request: web.Request) -> web.Response:
-        return self._json(self._own_info())
+    async def _info(self, request: web.Request) -> web.Response:
+        info = self._own_info()
+        return self._json(info if _sees_keys(request) else debug.without_key_names(info))
 
     async def _show_metrics(self, request: web.Request) -> web.Response:
         body, content_type = self.metrics.exposition(request.headers.get("Accept", ""))
@@ -311,7 +328,7 @@ class Pages:
         held = self.served_node().death_certificate(node_id)
         if held is None:
             raise RefusedError(errors.NO_CERTIFICATE, f"this node has no report of a death of {node_id}")
-        return self._json(debug.certificate_page(held))
+        return self._json(debug.certificate_page(held, self.settings.scheme))
 
     async def _explain(self, request: web.Request) -> web.Response:
         key = parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
@@ -337,6 +354,8 @@ class Pages:
         try:
             await response.prepare(request)
             while (piece := follower.take()) or not (self.is_draining or page.connection.is_half_closed):
+                if not page.connection.caller.token.role:  # It was revoked.
+                    break
                 await response.write(piece or await self._next(news))
         finally:
             del self.streams[page]
@@ -407,6 +426,16 @@ async def _hide_server(_request: web.Request, response: web.StreamResponse) -> N
 def _target(request: web.Request) -> Target:
     """Return the target as the client wrote it. aiohttp would decode keys as text."""
     return cast("Page", request.transport).target
+
+
+def _caller(request: web.Request) -> Caller:
+    if request.transport is None:
+        raise ConnectionResetError
+    return cast("Page", request.transport).connection.caller
+
+
+def _sees_keys(request: web.Request) -> bool:
+    return _caller(request).token.role >= KEY_NAMES_ROLE
 
 
 def _named(request: web.Request) -> NodeId:

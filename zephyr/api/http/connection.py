@@ -184,7 +184,7 @@ class HttpConnection(Connection):
             self._fail(request.error)
             return
         self.caller.arrival_reading_s = request.arrival_reading_s
-        exchange = self._exchange = self._router.route(request)
+        exchange = self._exchange = self._router.route(request, self.caller)
         gate = exchange.gate
         if gate is None:
             exchange.start(self, now)

@@ -18,6 +18,7 @@ from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
 from zephyr.api.http.batch import JsonBatch
+from zephyr.api.http.guard import Guard
 from zephyr.api.http.headers import (
     check_no_body,
     check_no_conditions,
@@ -31,6 +32,7 @@ from zephyr.api.http.parser import Request
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import Responses, server_timing
+from zephyr.api.http.roles import KEY_ROUTE, role_of
 from zephyr.api.http.scan import scan_request, scan_response
 from zephyr.api.http.targets import ACTION_METHODS, KV_METHODS, KV_PREFIX, PAGE_METHODS, Target, parse_target
 from zephyr.api.queues import Gate
@@ -48,6 +50,7 @@ _TIMEOUT_S_MIN: Final = 0.001
 _PAGE_HEADERS: Final = ("Accept", "If-None-Match", "Last-Event-Id")
 """The request headers that admin endpoints use."""
 _OPERATIONS: Final = {"GET": GET, "HEAD": HEAD, "PUT": PUT, "POST": PUT, "DELETE": DELETE, "PATCH": PATCH}
+_KEY_ROLES: Final = {method: role_of(method, KEY_ROUTE) for method in _OPERATIONS}
 _MANY_KEYS: Final = {
     BATCH_PATH: (BATCH, ACTION_METHODS),
     SCAN_PATH: (SCAN, PAGE_METHODS),
@@ -175,26 +178,31 @@ class Router:
         self.tracer = Tracer(settings) if settings.otlp_endpoint else None
         self._requests = Requests(settings)
         self._admission = commands.admission
+        self._guard = Guard(settings, commands.access)
 
-    def route(self, request: Request) -> Exchange:
+    def route(self, request: Request, caller: Caller) -> Exchange:
         """Check all that the headers tell. Raises `RefusedError`."""
         check_origin(request.method, request.headers)
         target = parse_target(request.target)
+        if self._guard.is_needed:
+            self._guard.admit(request.headers, target.path, caller)
         if target.path in _MANY_KEYS:
-            return self._many_keys(request, target)
+            return self._many_keys(request, target, caller)
         if target.path.startswith(KV_PREFIX):
-            return self._one_key(request, target)
+            return self._one_key(request, target, caller)
         if request.method == "CONNECT" or not target.path.startswith(b"/"):  # aiohttp would log a traceback.
             raise RefusedError(errors.UNKNOWN_PAGE, "there is no page at this path")
         if len(target.path) > PATH_BYTES_MAX:
             raise RefusedError(errors.KEY_TOO_LONG, f"the path of a page has at most {PATH_BYTES_MAX} bytes")
         return _Admin(self, request, None, None, None, target)
 
-    def _one_key(self, request: Request, target: Target) -> Exchange:
+    def _one_key(self, request: Request, target: Target, caller: Caller) -> Exchange:
         method, headers = request.method, request.headers
         if method not in _OPERATIONS:
             raise errors.method_not_allowed(KV_METHODS)
         request.operation = INCR if method == "POST" and b"incr=" in target.query else _OPERATIONS[method]
+        if caller.token.role < _KEY_ROLES[method]:  # It saves a call for each request.
+            self.commands.access.require(caller, _KEY_ROLES[method])
         conditions = parse_conditions(method, headers)
         gate = self._admission.light
         check_length: Callable[[int], None] | None = None
@@ -215,11 +223,12 @@ class Router:
             command.trace = {}
         return _Key(self, request, gate, command.timeout_s, check_length, command, conditions)
 
-    def _many_keys(self, request: Request, target: Target) -> Exchange:
+    def _many_keys(self, request: Request, target: Target, caller: Caller) -> Exchange:
         operation, methods = _MANY_KEYS[target.path]
         if request.method not in methods:
             raise errors.method_not_allowed(methods)
         request.operation = operation
+        self.commands.access.require(caller, role_of(request.method, target.path.decode()))
         heavy, default_s = self._admission.heavy, self.commands.settings.request_timeout
         if operation == SCAN:
             scan = Scan(scan_request(self._requests.options("/scan", target.query)), default_s)

@@ -19,6 +19,7 @@ from zephyr.api.batch import VALUES_BYTES_MAX
 from zephyr.api.errors import FAILURES, Problem
 from zephyr.api.http import batch, cache_control, scan
 from zephyr.api.http.parameters import PARAMETERS, Options
+from zephyr.api.http.roles import role_of
 from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
@@ -34,7 +35,8 @@ Json = dict[str, Any]
 
 _EVERYWHERE = (
     errors.MALFORMED, errors.TOO_SLOW, errors.KEY_TOO_LONG, errors.HEADERS_TOO_LARGE,
-    errors.TOO_MANY_CONNECTIONS, errors.DEADLINE_PASSED,
+    errors.TOO_MANY_CONNECTIONS, errors.DEADLINE_PASSED, errors.TLS_REQUIRED,
+    errors.UNAUTHORIZED, errors.FORBIDDEN, errors.HOST_NOT_ALLOWED,
 )  # fmt: skip
 """Refusals that any request may get before the node knows its purpose."""
 _WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)
@@ -66,11 +68,34 @@ def document(settings: Settings) -> Json:
             {"name": "pages", "description": "What a node is, what it believes, and what happened."},
             {"name": "orders", "description": "What operators may ask of a node."},
         ],
-        "paths": {"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_orders()},
-        "components": {"parameters": _parameters(settings), "headers": _headers(), "schemas": _schemas()},
+        "paths": _with_roles({"/kv/{key}": _values(settings), **_many_values(), **_pages(), **_orders()}, settings),
+        "components": {
+            "parameters": _parameters(settings),
+            "headers": _headers(),
+            "schemas": _schemas(),
+            "securitySchemes": _SECURITY_SCHEMES,
+        },
     }
 
 
+def _with_roles(paths: dict[str, Json], settings: Settings) -> dict[str, Json]:
+    """Add the role of each operation. An open node names it too, but requires no token."""
+    for path, item in paths.items():
+        for method in item.keys() - {"parameters"}:
+            operation, role = item[method], role_of(method.upper(), path)
+            operation["x-role"] = str(role)
+            if not role:
+                for problem in (errors.UNAUTHORIZED, errors.FORBIDDEN, errors.HOST_NOT_ALLOWED):
+                    del operation["responses"][str(problem.status)]
+            elif settings.tokens:
+                operation["security"] = [{scheme: [str(role)]} for scheme in _SECURITY_SCHEMES]
+    return paths
+
+
+_SECURITY_SCHEMES = {
+    "bearer": {"type": "http", "scheme": "bearer", "description": "A secret from the file of `--tokens`."},
+    "basic": {"type": "http", "scheme": "basic", "description": "Any user name, and the secret as the password."},
+}
 _DESCRIPTION = """\
 Keys are any bytes, 1 to 1,024 of them: the path after `/kv/`, percent-decoded once, without any normalisation. In JSON
 a key is a percent-encoded string. Values are opaque. Errors are problem+json (RFC 9457); 503 means that nothing was
@@ -455,6 +480,7 @@ INFO = _object(
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int,
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
+    security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
 )  # fmt: skip
 """The part of `/info` that other nodes pass on."""
 CERTIFICATE = _object(

@@ -137,6 +137,8 @@ class Responses:
         lines = _CONTENT % (b"application/problem+json", len(body)) + (origin or self._origin)
         if problem.status in errors.WAIT_STATUSES:
             lines += b"Retry-After: %d\r\n" % problem.retry_after_s
+        elif problem is errors.UNAUTHORIZED:  # Browsers read only the first challenge of a line.
+            lines += b'WWW-Authenticate: Basic realm="ZephyrCache"\r\nWWW-Authenticate: Bearer realm="ZephyrCache"\r\n'
         return Response(problem.status, lines, body)
 
     def refusal(self, refused: RefusedError) -> Response:

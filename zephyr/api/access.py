@@ -1,0 +1,114 @@
+"""Who a client is and what it may do, in any protocol.
+
+A front end turns a secret into a `Token` with `Access.find`, and keeps it in its `Caller`. `Access.require` is the only
+place that refuses a role. The command layer calls it for every operation, so a front end cannot forget it.
+
+A reload changes the `Token` objects in place. Whatever holds one, such as an open connection or a running batch, has
+its new role from the next operation on.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from hashlib import blake2s
+from math import inf
+from typing import Final, Protocol
+
+import structlog
+
+from zephyr.api import errors
+from zephyr.api.errors import Problem, RefusedError
+from zephyr.protocol.tokens import Role as Role  # noqa: PLC0414  # front ends import it from here
+from zephyr.protocol.tokens import TokenLine
+from zephyr.system.clock import monotonic_s
+
+DENIAL_LOG_PERIOD_S: Final = 10.0
+"""At most one refusal is logged in this time, so that strangers cannot flood the log."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+_audit_log = structlog.wrap_logger(None, wrapper_class=structlog.make_filtering_bound_logger(logging.INFO))
+"""It ignores `--log-level`."""
+
+
+@dataclass(slots=True, eq=False)
+class Token:
+    """A client's identity. It does not hold the secret."""
+
+    name: str
+    role: Role
+    """`Role.NONE` once the token is revoked."""
+
+
+class Holder(Protocol):
+    """The part of a `Caller` that says who it is."""
+
+    token: Token
+    address: str
+
+
+class Access:
+    """The tokens of one node."""
+
+    def __init__(self, *, is_locked: bool) -> None:
+        """A locked node lets nobody in before `load`."""
+        self.is_locked = is_locked
+        self.anonymous = Token("-", Role.NONE if is_locked else Role.ADMIN)
+        """The token of a client that has shown none."""
+        self.denied = Counter(dict.fromkeys(("no-token", "wrong-token", "revoked-token", "role", "host"), 0))
+        self._tokens: dict[bytes, Token] = {}
+        self._hash_key = os.urandom(32)
+        self._logged_s = -inf
+
+    def load(self, lines: Iterable[TokenLine]) -> None:
+        """Replace all tokens, and revoke those that are gone."""
+        earlier, self._tokens = self._tokens, {}
+        for line in lines:
+            digest = self._digest(line.secret.encode())
+            token = self._tokens[digest] = earlier.pop(digest, None) or Token(line.name, line.role)
+            token.name, token.role = line.name, line.role
+        for token in earlier.values():
+            token.role = Role.NONE
+
+    def _digest(self, secret: bytes) -> bytes:
+        """Only keyed hashes are compared, so the time of a lookup says nothing about any secret."""
+        return blake2s(secret, key=self._hash_key).digest()
+
+    def find(self, secret: bytes, address: str = "") -> Token:
+        """Return the token with the secret that the client at `address` has sent. Raises `RefusedError`.
+
+        An open node accepts any secret, so that clients can get their tokens before the nodes require them.
+        """
+        token = self._tokens.get(self._digest(secret)) if self.is_locked else self.anonymous
+        if token is None:
+            raise self.refusal("wrong-token", address, errors.UNAUTHORIZED, "the token is wrong or revoked")
+        return token
+
+    def require(self, caller: Holder, role: Role) -> None:
+        """Raise `RefusedError` unless the caller has at least this role now."""
+        token = caller.token
+        if token.role >= role:
+            return
+        if token is self.anonymous:
+            raise self.refusal("no-token", caller.address, errors.UNAUTHORIZED, "this node requires a token")
+        if not token.role:
+            detail = f"the token {token.name} is revoked"
+            raise self.refusal("revoked-token", caller.address, errors.UNAUTHORIZED, detail)
+        detail = f"this needs the role {role}, and the token {token.name} has {token.role}"
+        raise self.refusal("role", caller.address, errors.FORBIDDEN, detail)
+
+    def refusal(self, cause: str, address: str, problem: Problem, detail: str) -> RefusedError:
+        """Count a refusal, and return its error."""
+        self.denied[cause] += 1
+        if (now_s := monotonic_s()) - self._logged_s >= DENIAL_LOG_PERIOD_S:
+            self._logged_s = now_s
+            log.warning("access-denied", client=address, detail=detail, total=self.denied.total())
+        return RefusedError(problem, detail)
+
+
+def audit(caller: Holder, command: str, **fields: object) -> None:
+    """Log who gave a flush or an admin command. Call it before the command, which may outlive its client."""
+    _audit_log.info("audit", command=command, token=caller.token.name, client=caller.address, **fields)

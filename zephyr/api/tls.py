@@ -1,0 +1,249 @@
+"""TLS for clients, as a layer between a socket and a `Connection` of any protocol.
+
+The layer keeps no data of its own beyond one record. So the connection's budgets, time limits, back-pressure and
+half-close work on the socket as without TLS, which the event loop's TLS transport does not allow.
+
+    new -> handshake -> open -> ended
+    new -> plaintext              The first byte is not TLS. The client gets an error, unless TLS is optional.
+
+A connection counts towards `--connections-max` from its first moment.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ssl
+from collections.abc import Iterable
+from typing import Any, Final, Literal, NamedTuple, cast
+
+from zephyr.api import errors
+from zephyr.api.connection import Connection
+from zephyr.api.errors import RefusedError
+from zephyr.errors import ConfigError
+from zephyr.peer.tls import HANDSHAKE_RECORD, RECORD_BYTES_MAX
+from zephyr.system.pem import as_path, check_key, parse_certificates
+from zephyr.text.readers import decode_text
+
+HANDSHAKES_MAX: Final = 1024
+"""Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
+
+
+class Certificate(NamedTuple):
+    """The content of `--tls-cert` and `--tls-key`, ready to use."""
+
+    context: ssl.SSLContext
+    serial: str
+    expires_unix_s: int
+
+
+def parse_certificate(chain: bytes, key: bytes) -> Certificate:
+    """Check and load a certificate chain and its key. Raises ConfigError or ValueError."""
+    chain, key = _tidy(chain), _tidy(key)
+    own, *_ = parse_certificates("the certificate file", chain)
+    check_key("the key file", key, own, "the first certificate")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.options |= ssl.OP_NO_RENEGOTIATION
+    try:
+        with as_path(chain) as chain_path, as_path(key) as key_path:
+            context.load_cert_chain(chain_path, key_path, password="")
+    except OSError as error:
+        raise ConfigError(f"OpenSSL cannot use them: {error}") from None
+    return Certificate(context, f"{own.serial_number:X}", int(own.not_valid_after_utc.timestamp()))
+
+
+def _tidy(pem: bytes) -> bytes:
+    """Undo what editors and YAML do to a PEM file."""
+    text = decode_text(pem, errors="replace").encode("ascii", "ignore").replace(b"-" * 10, b"-----\n-----")
+    return b"".join(line.strip() + b"\n" for line in text.splitlines() if line.strip())
+
+
+class ServerTls:
+    """What the TLS connections of one node share."""
+
+    def __init__(self, context: ssl.SSLContext, *, is_optional: bool) -> None:
+        self.context = context
+        """For new connections. Open ones keep theirs."""
+        self.is_optional = is_optional
+        self.handshakes: dict[TlsLayer, None] = {}
+        """The unfinished ones, oldest first."""
+        self.plaintext: set[TlsLayer] = set()
+        """The open connections that are served without TLS."""
+
+
+class TlsLayer(asyncio.BufferedProtocol):
+    """The protocol of one socket, and the transport of its `Connection`."""
+
+    __slots__ = ("_connection", "_incoming", "_outgoing", "_server", "_socket", "_state", "_timer", "_tls")
+
+    def __init__(self, server: ServerTls, connection: Connection) -> None:
+        self._server = server
+        self._connection = connection
+        self._state: Literal["new", "handshake", "open", "ended", "plaintext"] = "new"
+        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        self._tls: ssl.SSLObject
+        self._socket: asyncio.Transport
+        self._timer: asyncio.TimerHandle
+
+    # --- from the socket ----------------------------------------------------------------------------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the handshake."""
+        connection = self._connection
+        self._socket = cast("asyncio.Transport", transport)
+        self._timer = connection.loop.call_later(connection.all.limits.header_s, self._fail, "slow-handshake")
+        connection.connection_made(cast("asyncio.Transport", self))
+
+    def get_buffer(self, size_hint: int) -> memoryview:
+        """Read as much as the connection would."""
+        return self._connection.get_buffer(size_hint)
+
+    def buffer_updated(self, size_bytes: int) -> None:
+        """Pass on what the client has sent."""
+        connection = self._connection
+        data = connection.all.read_view[:size_bytes]
+        if self._state == "new":
+            self._begin(is_tls=data[0] == HANDSHAKE_RECORD)
+        if self._state == "plaintext":
+            connection.buffer_updated(size_bytes)
+        elif connection.step != "end" and not connection.is_half_closed:
+            self._receive(data)
+
+    def _begin(self, *, is_tls: bool) -> None:
+        server, connection = self._server, self._connection
+        if is_tls:
+            if len(server.handshakes) >= HANDSHAKES_MAX:
+                TlsLayer._fail(next(iter(server.handshakes)), "slow-handshake")
+            self._state, server.handshakes[self] = "handshake", None
+            self._tls = server.context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+            return
+        self._state = "plaintext"
+        self._timer.cancel()
+        if server.is_optional:
+            server.plaintext.add(self)
+        else:
+            refused = RefusedError(errors.TLS_REQUIRED, "this port requires TLS: use https:// or rediss://")
+            connection.all.count_closed("plaintext")
+            connection.write(connection.last_words(refused))
+            connection.linger()
+
+    def _receive(self, data: memoryview) -> None:
+        connection, pieces = self._connection, list[bytes]()
+        try:
+            ends_at = self._decrypt(data, pieces)
+        except ssl.SSLError:
+            self._send_pending()  # The alert tells the client why.
+            self._fail("tls-error")
+            return
+        self._send_pending()
+        reading_s = connection.backlog.reading_s
+        if pieces:
+            connection.data_received(b"".join(pieces))
+        elif connection.step == "body":
+            connection.moved()
+        elif ends_at == "handshake":
+            connection.backlog.update()
+        if ends_at == "fragment":  # It may belong to a request that has waited through a pause.
+            connection.backlog.held_s = reading_s
+        elif ends_at == "close":
+            self.eof_received()
+
+    def _decrypt(self, data: memoryview, pieces: list[bytes]) -> Literal["handshake", "record", "fragment", "close"]:
+        """Append the plaintext of all complete records to `pieces`, and return what the data ended with."""
+        ends_at: Literal["handshake", "record", "fragment"] = "handshake"
+        for start in range(0, len(data), RECORD_BYTES_MAX):  # A memory buffer never shrinks, so it gets small pieces.
+            self._incoming.write(data[start : start + RECORD_BYTES_MAX])
+            try:
+                if self._state == "handshake":
+                    self._tls.do_handshake()
+                    self._leave_handshake("open")
+                while self._incoming.pending:
+                    ends_at = "fragment"
+                    if not (piece := self._tls.read(RECORD_BYTES_MAX)):
+                        return "close"
+                    pieces.append(piece)
+                    ends_at = "record"
+            except ssl.SSLWantReadError:
+                continue
+        return ends_at
+
+    def _leave_handshake(self, state: Literal["open", "ended"]) -> None:
+        self._state = state
+        self._timer.cancel()
+        self._server.handshakes.pop(self, None)
+
+    def _fail(self, cause: str) -> None:
+        self._leave_handshake("ended")
+        if self._connection.step != "end":
+            self._connection.end(cause)
+        self._socket.abort()
+
+    def eof_received(self) -> bool:
+        """Report the end of the client's direction once, whether TLS or TCP announces it."""
+        if not self._connection.is_half_closed and not self._connection.eof_received():
+            self.close()
+        return True
+
+    def pause_writing(self) -> None:
+        """Pass it on."""
+        self._connection.pause_writing()
+
+    def resume_writing(self) -> None:
+        """Pass it on."""
+        self._connection.resume_writing()
+
+    def connection_lost(self, error: BaseException | None) -> None:
+        """Pass it on, and break the cycle with the connection: the collector does not see OpenSSL's memory."""
+        self._leave_handshake("ended")
+        self._server.plaintext.discard(self)
+        self._connection.transport = self._socket
+        self._connection.connection_lost(error)
+        self._connection.backlog.attach(self._socket)
+
+    # --- from the connection ------------------------------------------------------------------------
+
+    def write(self, data: bytes) -> None:
+        """Send data, or drop it if there is no session."""
+        self.writelines((data,))
+
+    def writelines(self, pieces: Iterable[bytes]) -> None:
+        """Like `write`."""
+        if self._state == "plaintext":
+            self._socket.writelines(pieces)
+        elif self._state == "open":
+            records = []
+            for view in map(memoryview, pieces):
+                for start in range(0, len(view), RECORD_BYTES_MAX):
+                    self._tls.write(view[start : start + RECORD_BYTES_MAX])
+                    records.append(self._outgoing.read())
+            self._socket.write(b"".join(records))
+
+    def write_eof(self) -> None:
+        """End the node's direction."""
+        self._end_session()
+        self._socket.write_eof()
+
+    def close(self) -> None:
+        """Close the socket once all is sent."""
+        self._end_session()
+        self._socket.close()
+
+    def _end_session(self) -> None:
+        if self._state == "open":
+            self._state = "ended"
+            with contextlib.suppress(ssl.SSLError):  # The client's own close_notify is not awaited.
+                self._tls.unwrap()
+            self._send_pending()
+
+    def _send_pending(self) -> None:
+        if self._outgoing.pending and not self._socket.is_closing():
+            self._socket.write(self._outgoing.read())
+
+    def is_closing(self) -> bool:
+        """Ask the socket. Each request calls this, and `__getattr__` is slow."""
+        return self._socket.is_closing()
+
+    def __getattr__(self, name: str) -> Any:
+        """Leave flow control, `abort` and `get_extra_info` to the socket."""
+        return getattr(self._socket, name)

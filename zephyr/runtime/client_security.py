@@ -1,0 +1,136 @@
+"""The files that lock the client ports, `--tokens`, `--tls-cert` and `--tls-key`, and what they leave open."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from typing import Any
+
+import structlog
+
+from zephyr.api.http.server import HttpApi
+from zephyr.api.tls import Certificate, ServerTls, parse_certificate
+from zephyr.config import Settings
+from zephyr.errors import ConfigError
+from zephyr.protocol.tokens import TokenLine, parse_tokens
+from zephyr.system.watched_files import WatchedFiles
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+class ClientSecurity:
+    """Gives the listeners their tokens and their certificate, at the start and after each change of the files."""
+
+    def __init__(self, settings: Settings, api: HttpApi) -> None:
+        """Read the files. Call this before the first port opens. Raises ConfigError."""
+        self._settings = settings
+        self._api = api
+        self._tokens = open_tokens(settings)
+        self._certificate = open_certificate(settings)
+        self._files: list[WatchedFiles[Any]] = [file for file in (self._tokens, self._certificate) if file]
+        if self._tokens is not None:
+            api.commands.access.load(self._tokens.value)
+        if self._certificate is not None:
+            api.listener.tls = ServerTls(self._certificate.value.context, is_optional=settings.tls_mode == "optional")
+
+    async def watch(self) -> None:
+        """Follow the files until cancelled."""
+        async with asyncio.TaskGroup() as tasks:
+            if self._tokens is not None:
+                tasks.create_task(self._tokens.watch(self._on_tokens, "tokens"))
+            if self._certificate is not None:
+                tasks.create_task(self._certificate.watch(self._on_certificate, "tls-certificate"))
+
+    def reload(self) -> None:
+        """Read the files now."""
+        for file in self._files:
+            file.reload()
+
+    def _on_tokens(self, lines: list[TokenLine]) -> None:
+        self._api.commands.access.load(lines)
+        self._api.pages.happened()  # Event streams check their tokens when they wake.
+        log.info("tokens", count=len(lines))
+
+    def _on_certificate(self, certificate: Certificate) -> None:
+        assert self._api.listener.tls is not None
+        self._api.listener.tls.context = certificate.context
+        log.info("tls-certificate", serial=certificate.serial, expires=expiry_text(certificate))
+
+    def status(self, peer_plaintext: str) -> dict[str, object]:
+        """Return the field `security` of `/info`. `peer_plaintext` is as in `exposures`."""
+        certificate = self._certificate.value if self._certificate else None
+        notices = [f"{file.problem}; the earlier content stays in use" for file in self._files if file.problem]
+        if certificate is not None and is_expired(certificate):
+            notices.append(f"the TLS certificate expired on {expiry_text(certificate)}")
+        if certificate is not None and self._settings.tls_mode == "optional":
+            notices.append("plaintext is still accepted from clients: --tls-mode is optional")
+        return {
+            "tokens": len(self._tokens.value) if self._tokens else None,
+            "tls": self._settings.tls_mode if certificate else "off",
+            "certificate_serial": certificate.serial if certificate else None,
+            "exposures": exposures(self._settings, peer_plaintext),
+            "notices": notices,
+        }
+
+    def metrics(self) -> dict[str, Any]:
+        """Return the values by metric."""
+        tls = self._api.listener.tls
+        return {
+            "zephyr_access_denied": self._api.commands.access.denied,
+            "zephyr_client_secret_files_unusable": sum(bool(file.problem) for file in self._files),
+            "zephyr_tls_certificate_expiry_timestamp_seconds": (
+                self._certificate.value.expires_unix_s if self._certificate else 0
+            ),
+            "zephyr_plaintext_connections": len(self._api.listener.open if tls is None else tls.plaintext),
+        }
+
+
+def exposures(settings: Settings, peer_plaintext: str) -> list[str]:
+    """Describe how other machines can get in. `peer_plaintext` is why the cluster ports are unlocked, if they are."""
+    found = []
+    if settings.is_reachable("http", "redis"):
+        if not settings.tokens:
+            found.append("anyone who reaches a client port can read and change all data: there is no --tokens")
+        elif not settings.tls_cert:
+            found.append("tokens and values cross the network in clear text: there is no --tls-cert")
+    if peer_plaintext and settings.is_reachable("peer", "gossip"):
+        found.append(f"anyone who reaches the cluster ports can act as a member: {peer_plaintext}")
+    return found
+
+
+def open_tokens(settings: Settings) -> WatchedFiles[list[TokenLine]] | None:
+    """Read `--tokens`, if it is set. Raises ConfigError."""
+    if not settings.tokens:
+        return None
+    file = WatchedFiles("--tokens", [settings.tokens], parse_tokens)
+    if not file.value:
+        raise ConfigError(f"--tokens: {settings.tokens} holds no token; add one with `zephyr token new`")
+    return file
+
+
+def open_certificate(settings: Settings) -> WatchedFiles[Certificate] | None:
+    """Read `--tls-cert` and `--tls-key`, if they are set. Raises ConfigError.
+
+    An expired certificate replaces no other, but a node starts with one: its peers still need its replicas.
+    """
+    files: WatchedFiles[Certificate] | None = None
+
+    def parse(chain: bytes, key: bytes) -> Certificate:
+        certificate = parse_certificate(chain, key)
+        if files is not None and is_expired(certificate):
+            raise ConfigError(f"the certificate expired on {expiry_text(certificate)}")
+        return certificate
+
+    if settings.tls_cert:
+        files = WatchedFiles("--tls-cert and --tls-key", [settings.tls_cert, settings.tls_key], parse)
+    return files
+
+
+def is_expired(certificate: Certificate) -> bool:
+    """Return whether clients refuse the certificate for its age."""
+    return certificate.expires_unix_s <= time.time()
+
+
+def expiry_text(certificate: Certificate) -> str:
+    """Return the end of the certificate's validity for a message."""
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(certificate.expires_unix_s))
