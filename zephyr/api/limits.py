@@ -35,4 +35,7 @@ def check_value_length(value_bytes_max: int, value_bytes: int) -> None:
 
 def request_bytes(request: WriteRequest | UpdateRequest) -> int:
     """Return the size of the data that a request sends to each owner."""
-    return len(request.key) + len(request.value or b"")
+    size_bytes = len(request.key) + len(request.value or b"")
+    if type(request) is UpdateRequest and request.commands:
+        size_bytes += sum(len(word) for words in request.commands for word in words)
+    return size_bytes

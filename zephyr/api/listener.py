@@ -120,7 +120,7 @@ class _Port:
         self._readings_s: deque[float] = deque(maxlen=LISTEN_BACKLOG + 2)
         """`Pauses.polled_s` at the latest accepts. The queue of a busy socket is never empty, but it is shorter than
         this one, so the next connection arrived after the oldest of these."""
-        bound.setblocking(False)  # it takes no keyword
+        bound.setblocking(False)
         bound.listen(LISTEN_BACKLOG)
         self._watch()
 

@@ -2,11 +2,13 @@
 
 Every request goes the same way, and stops wherever it has to wait:
 
-    _begin     route it, and pass its gate
+    _route     check its target and headers
+    _admit     pass its gate
     _receive   get memory for its body, read it, and start its command
-    _respond   write its response
+    _complete  turn the result into a response
+    _respond   write that, and `proceed` to the next request
 
-Whatever ends a wait calls `_resume`, which continues this request and then the following ones.
+`Connections.defer` leads from one to the next, and `_resume` continues after a wait.
 """
 
 from __future__ import annotations
@@ -31,7 +33,6 @@ from zephyr.api.http.responses import CLOSE
 from zephyr.api.http.targets import Target
 from zephyr.api.queues import Budget, Gate, Stage
 from zephyr.protocol.model import Instant
-from zephyr.system.clock import monotonic_s
 from zephyr.system.tasks import spawn
 
 CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
@@ -116,26 +117,22 @@ class HttpConnection(Connection):
     # --- from one request to the next ---------------------------------------------------------------
 
     def proceed(self) -> None:
-        """Handle the requests that have arrived, until one has to wait or none is left."""
+        """Take up the next request, unless one is in progress or the client has yet to read a response."""
         parser = self._parser
-        while self._request is None:
-            if self.unread_bytes:
-                if self.step not in {"answer", "end"}:
-                    self.enter("answer")
-                break
+        if self._request is not None or self.step == "end":
+            pass
+        elif self.unread_bytes:
+            if self.step != "answer":
+                self.enter("answer")
+        else:
             if self.caller.response_bytes:
                 self.release_responses()
             if not parser.requests:
                 self._await_request()
-                break
-            if self.transport.is_closing():
-                return
-            self.step = "node"
-            request = self._request = parser.requests.popleft()
-            try:
-                self._begin(request)
-            except Exception as error:  # noqa: BLE001  # every request gets a response
-                self._fail(error)
+            elif not self.transport.is_closing():
+                self.step = "node"
+                request = self._request = parser.requests.popleft()
+                self.all.defer(self, self._route, request)
         is_behind = self.backlog.held_s is not None or self._commands.pauses.is_recent  # A paused socket is behind.
         if is_behind or parser.requests or not parser.request.is_whole:
             self._regulate()
@@ -173,18 +170,21 @@ class HttpConnection(Connection):
         try:
             action(self._exchange, argument, self._commands.now())
         except Exception as error:  # noqa: BLE001  # every request gets a response
-            self._fail(error)
+            self.fail(error)
         self.proceed()
 
     # --- one request --------------------------------------------------------------------------------
 
-    def _begin(self, request: Request) -> None:
-        now = self._began = self._commands.now()
+    def _route(self, request: Request) -> None:
         if request.error is not None:
-            self._fail(request.error)
+            self.fail(request.error)
             return
         self.caller.arrival_reading_s = request.arrival_reading_s
-        exchange = self._exchange = self._router.route(request, self.caller)
+        self.all.defer(self, self._admit, self._router.route(request, self.caller))
+
+    def _admit(self, exchange: Exchange) -> None:
+        self._exchange, request = exchange, exchange.request
+        now = self._began = self._commands.now()
         gate = exchange.gate
         if gate is None:
             exchange.start(self, now)
@@ -218,6 +218,7 @@ class HttpConnection(Connection):
                 exchange.check_length(request.body_bytes)
             if not request.is_whole:
                 self._await_body(exchange)
+                self._regulate()
                 return
         if stage is not None:
             self.step = "node"
@@ -228,12 +229,12 @@ class HttpConnection(Connection):
         self._commands.begin(self.caller, exchange.timeout_s, now)
         result = exchange.start(self, now)
         if result is not None:
-            self._respond(exchange.response(result, self._began, now), now)
+            self.all.defer(self, self._complete, result)
 
     def _await_body(self, exchange: Exchange) -> None:
         request = exchange.request
         if request.error is not None:
-            self._fail(request.error)
+            self.fail(request.error)
         elif self.is_half_closed:
             self._finish(CLOSE)
         elif self._reserve_body(exchange):
@@ -267,19 +268,21 @@ class HttpConnection(Connection):
     def body_timed_out(self, refused: RefusedError) -> None:
         """Respond with 408."""
         self._parser.request.error = refused
-        self.complete(refused)
+        self.fail(refused)
 
     def complete(self, result: Any) -> None:
         """Respond with a result that was not known at once, or with an exception."""
-        self._resume(self._complete, result)
+        self.all.defer(self, self._complete, result)
 
-    def _complete(self, exchange: Exchange, result: Any, now: Instant) -> None:
+    def _complete(self, result: Any) -> None:
+        assert self._exchange is not None
         if isinstance(result, Exception):
-            self._fail(result)
+            self.fail(result)
         elif type(result) is Page:
             self._finish(result.header)
         else:
-            self._respond(exchange.response(result, self._began, now), now)
+            now = self._commands.now()
+            self._respond(self._exchange.response(result, self._began, now), now)
 
     def complete_after(self, work: Coroutine[Any, Any, Any]) -> None:
         """Run work in a task, and `complete` with its result."""
@@ -312,7 +315,8 @@ class HttpConnection(Connection):
 
     # --- responses ----------------------------------------------------------------------------------
 
-    def _fail(self, error: Exception) -> None:
+    def fail(self, error: Exception) -> None:
+        """Respond to the request in progress with an error."""
         assert self._request is not None
         if not isinstance(error, RefusedError):
             log.error("request-failed", method=self._request.method, exc_info=error)
@@ -322,7 +326,10 @@ class HttpConnection(Connection):
         if self.step == "body":
             self.step = "node"
         self.expect(0)
-        self._respond(self._router.responses.refusal(error), self._commands.now())
+        now = self._commands.now()
+        if self._exchange is None:
+            self._began = now
+        self._respond(self._router.responses.refusal(error), now)
 
     def _drop_backlog(self) -> None:
         """Make the current request the last one, if the socket has not been empty since it arrived.
@@ -336,7 +343,7 @@ class HttpConnection(Connection):
     def _respond(self, response: Response, now: Instant) -> None:
         request, router = self._request, self._router
         assert request is not None
-        self._commands.counts.observe(request.operation, response.status, monotonic_s() - self._began.monotonic_s)
+        self._commands.counts.observe(request.operation, response.status, now.monotonic_s - self._began.monotonic_s)
         if router.tracer is not None:
             router.export_trace(request, self._exchange, response.status, self._began)
         header = self._connection_header(request)
@@ -357,6 +364,7 @@ class HttpConnection(Connection):
         self._request = self._exchange = None
         if connection_header is CLOSE:
             self._parser.stop()
+        self.proceed()
 
     def _connection_header(self, request: Request) -> bytes:
         """Decide whether the connection continues after the response, and return the header that says so."""

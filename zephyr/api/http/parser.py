@@ -72,6 +72,8 @@ class Parser:
         self._fields_max = 2 * headers_max
         self._llhttp: Any = HttpRequestParser(self)
         self._reading_s = 0.0
+        self._fed_bytes = 0
+        """Size of the reads since one ended between two requests. No header block can be larger."""
         self._fields: list[bytes] = []
         """Names and values of all headers in the block that is arriving."""
         self._silent_bytes = 0
@@ -87,7 +89,9 @@ class Parser:
         if self.is_over:
             return
         self._reading_s = reading_s
-        self._silent_bytes += len(data)
+        size_bytes = len(data)
+        self._silent_bytes += size_bytes
+        self._fed_bytes = size_bytes if self.request.is_whole else self._fed_bytes + size_bytes
         rest: bytes | memoryview = data
         try:
             while not self.is_over:
@@ -175,7 +179,8 @@ class Parser:
     def on_headers_complete(self) -> None:
         """Check the headers, and pass the request on. Its body follows."""
         self._silent_bytes = 0
-        self._check_size()
+        if self._fed_bytes > self._header_bytes_max or len(self._fields) > self._fields_max:
+            self._check_size()
         self._fields = []
         request, llhttp = self.request, self._llhttp
         headers, version = request.headers, llhttp.get_http_version()

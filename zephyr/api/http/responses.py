@@ -189,7 +189,7 @@ _MISS: Final = _problem_body(errors.NOT_FOUND, _NO_VALUE)
 def _described(record: bytes, now_unix_ms: int) -> tuple[bytes, bytes, bytes, bytes]:
     """Return (content type, `Cache-Control`, header line with the remaining time to live, value) of a record."""
     expires_unix_ms, content_type, value = unpack_record(record)
-    left_s = max(0, (expires_unix_ms - now_unix_ms) // 1000)
+    left_s = (expires_unix_ms - now_unix_ms) // 1000 if expires_unix_ms > now_unix_ms else 0
     freshness = MUST_ASK
     if _CR in content_type:
         content_type, freshness = cache_control.split(content_type, left_s if expires_unix_ms else None)
