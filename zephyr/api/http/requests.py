@@ -11,7 +11,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from zephyr.api.limits import check_value_length
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError, shown
 from zephyr.api.http.parameters import (
@@ -30,9 +29,8 @@ from zephyr.api.http.parameters import (
     wrong,
 )
 from zephyr.api.http.targets import Target, parse_key
-from zephyr.api.limits import FLUSH_TIMEOUT_S, SCAN_LIMIT_MAX
+from zephyr.api.limits import FLUSH_TIMEOUT_S, SCAN_LIMIT_MAX, check_value_length
 from zephyr.config import Settings
-from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import (
     Condition,
     ReadRequest,
@@ -149,4 +147,3 @@ class Requests:
         if b"" in query.split(b"&"):  # If it belongs to the prefix, ignoring it would remove too many keys.
             raise RefusedError(errors.BAD_PARAMETER, "the query has a stray &: remove it, or write %26 in a prefix")
         return options.prefix, options.timeout or FLUSH_TIMEOUT_S
-

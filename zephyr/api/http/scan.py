@@ -14,16 +14,15 @@ from __future__ import annotations
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 
-from zephyr.api.scan import BEGINNING, Scan
-from zephyr.api.http.parameters import Options
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.api.http.requests import Requests
+from zephyr.api.http.parameters import Options
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import Responses
-from zephyr.api.http.targets import Target, key_text
+from zephyr.api.http.targets import key_text
+from zephyr.api.scan import BEGINNING, Scan
 from zephyr.config import KEY_BYTES_MAX, SLOTS
-from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
+from zephyr.protocol.model import ScanCursor, ScanRequest
 from zephyr.ring.slots import key_slot
 
 CURSOR_VERSION = 1
