@@ -62,7 +62,7 @@ class Neighbours(Cluster):
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
 @pytest.mark.parametrize("etcd", ["up", "down", "none"])
-def test_a_node_at_the_former_address_of_another_clusters_node_joins_its_own_cluster(etcd, order):
+def test_a_node_at_a_foreign_address_joins_its_own_cluster(etcd, order):
     both = Neighbours(order, **({"etcd": ()} if etcd == "none" else {}))
     if etcd == "down":
         both.simulation.cut_from_etcd["a3"] = True
@@ -77,7 +77,7 @@ def test_a_node_at_the_former_address_of_another_clusters_node_joins_its_own_clu
 
 
 @pytest.mark.parametrize("order", ["ab", "ba"])
-def test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd_and_merges_nothing(order):
+def test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd(order):
     both = Neighbours(order)
     both.simulation.cut_from_etcd["a3"] = True
     both.reuse_address(has_seed=False)

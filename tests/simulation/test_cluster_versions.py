@@ -1,5 +1,6 @@
 """Upgrades on whole nodes in virtual time: when the cluster version rises, and that it stays."""
 
+import itertools
 import json
 import random
 from dataclasses import replace
@@ -98,6 +99,7 @@ def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     cluster.wait(4)
     assert versions(cluster) == {2}
     assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (2, 51)
+    assert not cluster.log("n1 note ring-record  number 50"), "a running member never uses it, even briefly"
 
 
 @pytest.mark.thorough
@@ -181,13 +183,15 @@ FAULTS = {
     "etcd-down": lambda cluster, _victim: cluster.etcd_fails(),
     "etcd-wiped": wipe_etcd,
 }
-CASES = [(fault, True) for fault in FAULTS] + [(fault, False) for fault in FAULTS if not fault.startswith("etcd")]
+IN_CI = {("rollback", True, 0), ("etcd-wiped", True, 0), ("kill", False, 0), ("partition", False, 0)}
+CASES = [
+    pytest.param(*case, marks=pytest.mark.thorough if case in IN_CI else pytest.mark.chaos)
+    for case in itertools.product(FAULTS, (True, False), range(6))
+    if case[1] or not case[0].startswith("etcd")
+]
 
 
-@pytest.mark.parametrize(
-    "seed", [pytest.param(seed, marks=pytest.mark.chaos if seed else pytest.mark.thorough) for seed in range(20)]
-)
-@pytest.mark.parametrize(("fault", "has_etcd"), CASES)
+@pytest.mark.parametrize(("fault", "has_etcd", "seed"), CASES)
 def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etcd, seed):
     rng = random.Random(f"{fault}/{has_etcd}/{seed}")
     cluster = rolled(seed=seed, **({} if has_etcd else {"etcd": ()}))

@@ -369,7 +369,8 @@ def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
         cluster.simulation.start(node_id)
     cluster.wait(4)
     cluster.split("n4", "n5")
-    cluster.wait(MACHINE_SILENT_S + 2 * SETTINGS.evict_after)
+    # Two members cannot give a suspicion all its confirmations, so it lasts 11 s instead of 4 s.
+    cluster.wait(MACHINE_SILENT_S + 7 + 2 * SETTINGS.evict_after)
     assert cluster.rings() == {**dict.fromkeys(IDS[:3], IDS[:3]), **dict.fromkeys(IDS[3:], IDS[3:])}
     assert cluster.ask("n1", WriteRequest(b"one", b"value")).failure is None
     assert cluster.ask("n4", WriteRequest(b"other", b"value")).failure is None

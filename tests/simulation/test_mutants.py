@@ -5,6 +5,8 @@ from dataclasses import dataclass
 from math import inf
 
 import pytest
+import test_cluster_identity
+import test_cluster_versions
 import test_flushes
 import test_joins_and_removals
 import test_outages
@@ -19,7 +21,9 @@ from zephyr.membership.cluster import Cluster as Witnesses
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.policy import Facts, Rule, rule_for
 from zephyr.membership.proposals import Proposer
+from zephyr.membership.trust import Trust
 from zephyr.node import Node
+from zephyr.protocol.identity import Identity
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.placement import Placements
 from zephyr.replication.repair.catch_up import CatchUp
@@ -64,6 +68,10 @@ RECONCILE = Witnesses.reconcile
 
 def younger_cluster_wins(record):
     return record.created_unix_ms.to_bytes(6, "big") + VERSION(record)[6:]
+
+
+def higher_number_wins(record):
+    return VERSION(record)[:6] + record.number.to_bytes(4, "big") + VERSION(record)[-6:]
 
 
 def takes_any_record(witnesses, record, _now):
@@ -178,6 +186,18 @@ MUTANTS = {
     "the younger cluster wins": Mutant(
         RingRecord, "version", property(younger_cluster_wins),
         started(test_outages.test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd),
+    ),
+    "the cluster version does not order records": Mutant(
+        RingRecord, "version", property(higher_number_wins),
+        test_cluster_versions.test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade,
+    ),
+    "any cluster id is admitted": Mutant(
+        Identity, "admits", lambda *_, **__: True,
+        lambda: test_cluster_identity.test_a_node_at_a_foreign_address_joins_its_own_cluster("up", "ab"),
+    ),
+    "etcd does not overrule a stranger": Mutant(
+        Trust, "contradiction", lambda *_: None,
+        lambda: test_cluster_identity.test_a_node_that_believed_a_stranger_exits_when_it_reads_etcd("ab"),
     ),
     "an older record is taken": Mutant(
         Witnesses, "learn", takes_any_record,
