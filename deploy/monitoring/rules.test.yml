@@ -231,3 +231,14 @@ tests:
       - expr: *alerts
         eval_time: 70m
         exp_samples: [{labels: '{alertname="ZephyrCertificateExpires",instance="bad"}', value: 1}]
+
+  - name: ZephyrSecretFileUnusable
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_client_secret_files_unusable{instance="bad"}', values: 1x20}
+      - {series: 'zephyr_client_secret_files_unusable{instance="good"}', values: 0x20}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="ZephyrSecretFileUnusable",instance="bad"}', value: 1}]

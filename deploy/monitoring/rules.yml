@@ -244,8 +244,17 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: A certificate for etcd expires soon
+          summary: A certificate expires soon
           description: >-
             The file of --{{ $labels.setting }} of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}.
-            After that, the node loses etcd at its next connection. Renew the file; the node reloads it by itself.
+            After that, new connections of clients, or to etcd, fail. Renew the file; the node reloads it by itself.
           runbook_url: docs/runbook.md#zephyrcertificateexpires
+      - alert: ZephyrSecretFileUnusable
+        expr: zephyr_client_secret_files_unusable > 0 or zephyr_keyring_unusable > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A file of tokens, keys or certificates is invalid
+          description: >-
+            {{ $labels.instance }} still uses its earlier content, and would not start again.
+          runbook_url: docs/runbook.md#zephyrsecretfileunusable

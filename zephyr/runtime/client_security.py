@@ -78,8 +78,8 @@ class ClientSecurity:
         return {
             "zephyr_access_denied": self._api.commands.access.denied,
             "zephyr_client_secret_files_unusable": sum(bool(file.problem) for file in self._files),
-            "zephyr_tls_certificate_expiry_timestamp_seconds": (
-                self._certificate.value.expires_unix_s if self._certificate else 0
+            "zephyr_certificate_expires_timestamp_seconds": (
+                {"tls-cert": self._certificate.value.expires_unix_s} if self._certificate else {}
             ),
             "zephyr_plaintext_connections": len(self._api.listener.open if tls is None else tls.plaintext),
         }

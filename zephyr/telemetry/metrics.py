@@ -95,7 +95,6 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_plaintext_connections": _gauge("Open client connections without TLS."),
         "zephyr_access_denied": _counter("Requests refused for their token, role or host.", "cause", series_max=5),
         "zephyr_client_secret_files_unusable": _gauge("Token or TLS files that are invalid, and so not in use."),
-        "zephyr_tls_certificate_expiry_timestamp_seconds": _gauge("When `--tls-cert` expires; 0 without it."),
         "zephyr_connections_closed": _counter(
             "Client connections closed by this node, by cause.", "cause", series_max=16
         ),
@@ -187,8 +186,8 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Latency of completed etcd calls, by call and result.", "call", "result", series_max=32
         ),
         "zephyr_certificate_expires_timestamp_seconds": _gauge(
-            "Expiry of the etcd certificates last loaded, by the setting that names the file.", "setting",
-            series_max=2,
+            "Expiry of the certificates last loaded, by the setting that names the file.", "setting",
+            series_max=3,
         ),
     },
     "Replication": {
@@ -346,8 +345,7 @@ class Metrics(Collector):
         lag_s = self.event_loop_lag_s
         if lag_s is not None:
             yield "zephyr_event_loop_lag_seconds", lag_s
-        for source in self.sources:
-            yield from source().items()
+        yield from _merged(source() for source in self.sources).items()
         saturation = {resource: share() for resource, share in self.saturation.items()}
         if self.node is not None and self.now is not None:
             node = self.node.status(self.now())
@@ -360,6 +358,15 @@ class Metrics(Collector):
             yield from _replication(node)
             yield from _gossip(node.gossip)
         yield "zephyr_saturation_ratio", saturation
+
+
+def _merged(sources: Iterator[Mapping[str, Value]]) -> dict[str, Any]:
+    """Join the values of all sources. Several may give series of one metric."""
+    values: dict[str, Any] = {}
+    for source in sources:
+        for name, value in source.items():
+            values[name] = values[name] | value if name in values else value
+    return values
 
 
 def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
