@@ -5,8 +5,10 @@ from __future__ import annotations
 import json
 import re
 import socket
+from datetime import UTC, datetime
 
 import pytest
+from client_secrets import ClientSecrets
 
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
@@ -106,3 +108,16 @@ async def test_the_advice_mentions_tls_when_it_meets_a_plain_etcd():
     finally:
         await etcd.close()
     assert "TLS" in item.advice
+
+
+async def test_tokens_and_certificates_are_read_and_an_open_node_is_named(tmp_path):
+    files = ClientSecrets(tmp_path)
+
+    async def results(**values):
+        findings = await examine(settings(http=f"0.0.0.0:{free_port()}", advertise="127.0.0.1", **values), bool)
+        return {item.check: item.result for item in findings if item.check in ("tokens", "tls", "security")}
+
+    assert await results() == {"security": "warning"}
+    assert await results(tokens=str(files.tokens), **files.tls_settings) == {"tokens": "ok", "tls": "ok"}
+    files.renew(not_after=datetime(2001, 1, 1, tzinfo=UTC))
+    assert await results(tokens=str(files.key), **files.tls_settings) == {"tokens": "failed", "tls": "failed"}

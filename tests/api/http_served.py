@@ -15,12 +15,12 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
-from zephyr.protocol.model import AnyRequest, ExplainRequest
 from zephyr.api.admission import Admission
 from zephyr.api.connection import Step
 from zephyr.api.http.conditions import is_met
@@ -29,6 +29,8 @@ from zephyr.config import Settings, parse_address
 from zephyr.node import Node
 from zephyr.protocol.events import EvictionRequested, Started, TimerFired
 from zephyr.protocol.model import (
+    AnyRequest,
+    ExplainRequest,
     Explanation,
     Failure,
     FlushRequest,
@@ -45,6 +47,7 @@ from zephyr.protocol.model import (
     WriteRequest,
 )
 from zephyr.ring.slots import key_slot
+from zephyr.runtime.client_security import ClientSecurity
 from zephyr.store.record import (
     HybridLogicalClock,
     pack_record,
@@ -53,6 +56,7 @@ from zephyr.store.record import (
     record_value,
     record_version,
 )
+from zephyr.system import watched_files
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
 
@@ -241,8 +245,8 @@ class Client:
             headers: dict[str, str] = {}
             for item in lines:
                 name, _, value = item.partition(": ")
-                assert name.lower() not in headers, f"{name} twice"
-                headers[name.lower()] = value
+                assert name.lower() not in headers or name == "WWW-Authenticate", f"{name} twice"
+                headers.setdefault(name.lower(), value)
             status = int(line.split()[1])
             bodiless = method == "HEAD" or status in {100, 204, 304}
             body = b"" if bodiless else await self.reader.readexactly(int(headers["content-length"]))
@@ -336,6 +340,20 @@ async def serving(
         for client in served.clients:
             client.close()
         await api.close()
+
+
+@contextlib.asynccontextmanager
+async def reloading(served: Served) -> AsyncIterator[None]:
+    """Load the tokens and the certificate of the settings, and follow their files. It sets `served.security`."""
+    served.security = ClientSecurity(served.api.commands.settings, served.api)
+    served.api.pages.security_status = lambda: {"security": served.security.status("")}
+    with patch.multiple(watched_files, POLL_INTERVAL_S=0.05, SETTLE_S=0.01):
+        watching = asyncio.create_task(served.security.watch())
+        try:
+            yield
+        finally:
+            watching.cancel()
+            await asyncio.wait([watching])
 
 
 def a_member() -> Member:

@@ -14,6 +14,7 @@ import random
 import zlib
 from collections.abc import Callable
 from contextlib import suppress
+from types import SimpleNamespace
 from typing import NamedTuple
 
 from api.http_served import FakeNode
@@ -22,8 +23,10 @@ from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
 from msgspec import ValidationError
 
 from zephyr import config
+from zephyr.api.access import Access
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
+from zephyr.api.http.guard import Guard
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
@@ -41,6 +44,7 @@ from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES, Member
 from zephyr.protocol.operations import OPERATIONS
+from zephyr.protocol.tokens import parse_tokens
 from zephyr.ring.record import decode_record
 from zephyr.text import readers
 from zephyr.text.redact import redact
@@ -124,6 +128,34 @@ def key_file(data: bytes) -> bool:
     except (readers.UnclearError, ConfigError):
         return False
     assert Keyring.parse(b"\n".join(map(base64.b64encode, keyring.keys)).decode()).keys == keyring.keys
+    return True
+
+
+def token_file(data: bytes) -> bool:
+    try:
+        lines = parse_tokens(data)
+    except ConfigError:
+        return False
+    assert all(line.role and line.name.isprintable() and line.secret.isascii() for line in lines)
+    return True
+
+
+TOKEN_SEEDS = [b"\xef\xbb\xbf# tokens\r\napp write 0123456789abcdef # new\n\n'ann';Admin;fedcba9876543210;"]
+ACCESS = Access(is_locked=True)
+ACCESS.load(parse_tokens(TOKEN_SEEDS[0]))
+GUARD = Guard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
+CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + base64.b64encode(b"u:0123456789abcdef")]
+
+
+def credentials(data: bytes) -> bool:
+    """The first line is the `Host` header, and the rest is `Authorization`."""
+    host, _, authorization = data.decode("latin-1").partition("\n")
+    caller = SimpleNamespace(token=ACCESS.anonymous, authorization="", address="")
+    try:
+        GUARD.admit({"Host": host, "Authorization": authorization}, b"/info", caller)
+    except RefusedError:
+        assert not caller.token.role
+        return False
     return True
 
 
@@ -294,6 +326,8 @@ TARGETS = {
     "readers": FuzzTarget(typed_value, TYPED_SEEDS, readers.LIST_CHARACTERS_MAX),
     "settings": FuzzTarget(settings, SETTINGS_SEEDS, readers.LIST_CHARACTERS_MAX),
     "key-file": FuzzTarget(key_file, KEY_SEEDS, 128 << 10),
+    "token-file": FuzzTarget(token_file, TOKEN_SEEDS, 128 << 10),
+    "credentials": FuzzTarget(credentials, CREDENTIAL_SEEDS, 32_000),
     "gossip": FuzzTarget(gossip, gossip_seeds(), STREAM_BYTES_MAX - 64),
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
     "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
