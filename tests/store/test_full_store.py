@@ -9,7 +9,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store import slru
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.store.store import Store
-from zephyr.store.uses import PERIOD_MAX_MS
+from zephyr.store.uses import PERIOD_MAX_MS, Uses
 
 POLICIES = ["slru", "sieve", "lru"]
 MEMORY = 400_000
@@ -196,8 +196,28 @@ def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
     cache = Cache(policy)
     records = {b"%d" % number: cache.put(b"%d" % number, 50, expires_unix_ms=1 << 42) for number in range(100)}
     cache.fill(400, 50)
-    for _ in cache.store.compact(MEMORY):
+    for _ in cache.store.compact(4 * MEMORY):
         assert {key: cache.get(key) for key in records} == records
         cache.put(cache.fill(10, 50)[0], 0, tombstone=True)
     assert cache.store.evictions
     cache.store.check_invariants()
+
+
+def test_the_table_of_uses_agrees_with_a_dict_while_it_grows_and_shrinks():
+    uses, model, rng = Uses(600_000), {}, random.Random(1)
+    keys = [b"%d" % number for number in range(500)]
+    for now_ms in range(1, 12_000):
+        key = rng.choice(keys)
+        if rng.random() < (0.98 if now_ms // 2000 % 2 else 0.2):
+            uses.forget(key)
+            model.pop(key, None)
+        elif now_ms % 2:
+            assert uses.touch(key, now_ms) == (key not in model)
+            model[key] = now_ms
+        else:
+            uses.set_clock(now_ms)
+            uses.merge(key, now_ms // 2)
+            model[key] = max(model.get(key, 0), now_ms // 2)
+        if now_ms % 200 == 0:
+            assert {key: used_ms for key in keys if (used_ms := uses.last_ms(key))} == model
+            assert len(uses) == len(model)

@@ -39,8 +39,11 @@ CALM_PERIOD_S = 0.1
 PRESSED_PERIOD_S = 0.02
 """Time between two measurements, below and above the soft limit."""
 TRIM_TIME_SHARE = 1 / 20
-"""Limit of the time that trimming takes."""
+TRIM_GROWTH_BYTES = 4 << 20
+"""Trimming takes at most this share of the time, unless the process has grown by this much since."""
 SLICE_PAUSE_S = 0.003
+BURST_MAX_S = 0.02
+"""After each pause, compaction runs for half of the pause's real length up to this limit, so a busy node finishes."""
 REST_MIN_S = 2.0
 REST_MAX_S = 300.0
 """Time between two compactions. It doubles while they leave the process above its soft limit."""
@@ -77,7 +80,7 @@ class MemoryGuard:
         self._store = store
         self._limits = resident_limits(settings, process_limit_bytes())
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
-        self._resident_bytes = 0
+        self._resident_bytes = self._trimmed_bytes = 0
         self._trim_at_s = 0.0
 
     async def run(self) -> None:
@@ -95,18 +98,21 @@ class MemoryGuard:
     def _adjust(self) -> bool:
         """Measure the process, and set the store's limit. Return whether the process is above its soft limit."""
         resident_bytes = heap.resident_bytes() or self._resident_bytes
-        if resident_bytes > self._limits.soft_bytes and (began_s := monotonic_s()) >= self._trim_at_s:
+        began_s, has_grown = monotonic_s(), resident_bytes > self._trimmed_bytes + TRIM_GROWTH_BYTES
+        if resident_bytes > self._limits.soft_bytes and (has_grown or began_s >= self._trim_at_s):
             heap.trim()
             self._trim_at_s = began_s + (monotonic_s() - began_s) / TRIM_TIME_SHARE
-            resident_bytes = heap.resident_bytes() or resident_bytes
+            resident_bytes = self._trimmed_bytes = heap.resident_bytes() or resident_bytes
         self._resident_bytes = resident_bytes
         self._store.memory.limit_bytes = int(self._store.bytes_max * self._limits.store_share(resident_bytes))
         return resident_bytes > self._limits.soft_bytes
 
     async def _compact(self, gaps_bytes: int) -> None:
-        before_bytes = self._resident_bytes
+        before_bytes, pause_at_s = self._resident_bytes, 0.0
         for _ in self._store.compact(gaps_bytes // 2):
-            await asyncio.sleep(SLICE_PAUSE_S)
-            self._adjust()
+            if (paused_s := monotonic_s()) >= pause_at_s:
+                await asyncio.sleep(SLICE_PAUSE_S)
+                self._adjust()
+                pause_at_s = monotonic_s() + min((monotonic_s() - paused_s) / 2, BURST_MAX_S)
         gc.collect()  # This empties the interpreter's lists of reusable objects, each of which may pin an arena.
         log.info("compacted", resident_bytes_before=before_bytes, resident_bytes=heap.resident_bytes())

@@ -34,13 +34,14 @@ class _Mover:
     def __init__(self) -> None:
         self.count = 0
         self.ballast: list[object] = []
-        self.ballast_left_bytes = 0
+        self.moved_bytes = self.ballast_left_bytes = 0
 
     def move(self, original: Any) -> Any:
         self.count += 1
         size_bytes = getsizeof(original)
         if isinstance(original, bytes) and size_bytes > SMALL_BYTES_MAX:
             return original
+        self.moved_bytes += size_bytes
         if self.ballast_left_bytes > 0:
             self.ballast_left_bytes -= size_bytes
             self.ballast.append(original)
@@ -57,6 +58,8 @@ def compact(parts: Sequence[Callable[[Move], Iterator[None]]], ballast_bytes_max
     """Compact the objects of `parts`, and yield after each slice. The store may change between two slices."""
     mover = _Mover()
     for more_ballast_bytes in (0, ballast_bytes_max, 0):
+        if more_ballast_bytes and 2 * mover.moved_bytes > more_ballast_bytes:
+            return  # The arenas are too full: the copies would need new ones.
         mover.ballast_left_bytes += more_ballast_bytes
         for relocate in parts:
             for _ in relocate(mover.move):

@@ -43,7 +43,10 @@ class Ghosts:
     def version(self, slot: int, key: Key) -> Version | None:
         """Return the version of a key's ghost, if it has one."""
         ghosts = self.slots[slot]
-        return _find_ghost(ghosts, hash_key(key))[1] if ghosts else None
+        if not ghosts:
+            return None
+        key_hash = hash_key(key)
+        return _find_ghost(ghosts, key_hash)[1] if ghosts.find(key_hash.to_bytes(8)) >= 0 else None
 
     def of_slot(self, slot: int) -> dict[int, Version]:
         """Return the ghosts of a slot: hash of the key -> version."""
@@ -67,7 +70,7 @@ class Ghosts:
             return
         self._queue += slot.to_bytes(2, "big")
         if len(self._queue) > 2 * self._count_max:
-            oldest = int.from_bytes(self._queue[:2], "big")
+            oldest = self._queue[0] << 8 | self._queue[1]
             del self._queue[:2]
             self._forget_oldest(oldest)
 

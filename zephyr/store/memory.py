@@ -74,12 +74,12 @@ class Memory:
         used_bytes = self.bytes_used()
         if used_bytes > self.limit_bytes:
             repaid_bytes = used_bytes - REPAID_PER_BYTE * growth_bytes
-            self._evict(max(self.limit_bytes, min(repaid_bytes, self.bytes_max)), growth_bytes, spared)
+            target_bytes = self.limit_bytes if repaid_bytes <= self.limit_bytes else min(repaid_bytes, self.bytes_max)
+            self._evict(target_bytes, growth_bytes, spared)
 
     def evict_slice(self) -> bool:
         """Evict some of the entries that writes have left above the limit. Return whether there were any."""
-        used_bytes = self.bytes_used()
-        if used_bytes <= self.limit_bytes:
+        if self.bytes_used() <= self.limit_bytes:
             return False
         work = 0
         while work < EVICTED_MAX and self.bytes_used() > self.limit_bytes:
@@ -97,7 +97,8 @@ class Memory:
         policy, now_ms = self._values.policy, self._values.uses.now_ms
         named_spared = False
         work = slices = 0
-        while (used_bytes := self.bytes_used()) > target_bytes:
+        values, other_bytes = self._values, self._tombstones.bytes_used + self.hint_bytes
+        while (used_bytes := values.bytes_used + other_bytes) > target_bytes:
             work += 1
             is_prepared = policy.prepare(now_ms)
             if not is_prepared or work > EVICTED_MAX:

@@ -1,7 +1,8 @@
 """When each value was last used, and which uses the key's other owners should hear of.
 
-A *use* is a read that finds the value, or an overwrite. The times are kept in packed buckets, as a fingerprint of the
-key and unix ms. That takes `USE_BYTES` for a used key and nothing for the others; a dict would take 40 for each.
+A *use* is a read that finds the value, or an overwrite. The times are kept in small hash tables with linear
+probing. A cell is two numbers of an array: the key's hash, and unix ms or 0 for a free cell. A dict would take four
+times the memory. Python's own hash differs between runs, but it only decides the cell, and no result.
 
 Only one owner serves a read, so it reports the use to the others (`zephyr.replication.repair.use_reports`). It reports
 the first read of a key in each *period*. A period ends when a share of the memory has been written, so reports keep
@@ -10,21 +11,19 @@ pace with eviction, and a hot key costs no more than a lukewarm one.
 
 from __future__ import annotations
 
-from binascii import crc32
+from array import array
 from collections.abc import Iterator
 from typing import Final
-
-from mmh3 import mmh3_32_digest
 
 from zephyr.protocol.keys import Key
 from zephyr.store.compaction import Move
 
-_FINGERPRINT_BYTES: Final = 4
-_TIME_BYTES: Final = 6
-USE_BYTES: Final = _FINGERPRINT_BYTES + _TIME_BYTES
-MEMORY_PER_BUCKET_BYTES = 32 << 10
-"""With the smallest entries, a bucket has about 150 keys."""
-BUCKETS_MAX = 1 << 20
+USE_BYTES: Final = 16
+"""Memory counted for each entry. A used one takes about twice as much, and an unused one nothing."""
+MEMORY_PER_TABLE_BYTES = 256 << 10
+"""With the smallest entries, a table has about 1,200 keys, and is resized in 1 ms."""
+TABLES_MAX = 1 << 20
+_FREE_CELL: Final = array("q", [0, 0])
 PERIOD_SHARE = 1 / 16
 """A period ends when new entries have taken this share of the memory, or after `PERIOD_MAX_MS`."""
 PERIOD_MAX_MS = 60_000
@@ -40,57 +39,69 @@ class Uses:
         """(slot, key) of the reads to report."""
         self.now_ms = 0
         """The store's latest reading of the clock."""
-        self._now = bytes(_TIME_BYTES)
-        self._count = min(memory_bytes // MEMORY_PER_BUCKET_BYTES, BUCKETS_MAX) | 1
-        self._buckets: list[bytearray | None] = [None] * self._count
+        self._table_count = min(memory_bytes // MEMORY_PER_TABLE_BYTES, TABLES_MAX) | 1
+        """Odd, so that the choice of a table is independent of the lowest bits, which choose the cell."""
+        self._tables = [_FREE_CELL] * self._table_count
+        self._counts = array("I", [0]) * self._table_count
         self._period_bytes = self._period_left_bytes = int(memory_bytes * PERIOD_SHARE)
         self._period_start_ms = 0
-        self._period_start = self._now
 
     def touch(self, key: Key, now_unix_ms: int) -> bool:
         """Record a use. Return whether it is the key's first one in this period."""
         if now_unix_ms != self.now_ms:
             self.set_clock(now_unix_ms)
-        if not isinstance(key, bytes):
-            key = bytes(key)
-        bucket = self._buckets[crc32(key) % self._count]
-        at = bucket.find(mmh3_32_digest(key)) if bucket else -1
-        if bucket is None or at % USE_BYTES:  # Not found, or found across two fields.
-            self._set(key, self._now)
-            return True
-        time = slice(at + _FINGERPRINT_BYTES, at + USE_BYTES)
-        is_first = not self._period_start <= bucket[time] <= self._now
-        bucket[time] = self._now
-        return is_first
+        code = hash(key)
+        table = self._tables[code % self._table_count]
+        at = code & len(table) - 2
+        while used_ms := table[at + 1]:  # This is `_find`, without the cost of a call.
+            if table[at] == code:
+                table[at + 1] = now_unix_ms or 1
+                return not self._period_start_ms <= used_ms <= now_unix_ms
+            at = at + 2 & len(table) - 2
+        self._add(code, now_unix_ms or 1)
+        return True
 
     def merge(self, key: Key, used_ms: int) -> bool:
         """Record a use that another owner has seen. Return whether it is later than the known one."""
-        used_ms = min(used_ms, self.now_ms)
-        is_later = used_ms > self.last_ms(key)
-        if is_later:
-            self._set(bytes(key), used_ms.to_bytes(_TIME_BYTES, "big"))
-        return is_later
+        code, used_ms = hash(key), min(used_ms, self.now_ms)
+        table = self._tables[code % self._table_count]
+        at = _find(table, code)
+        if used_ms <= table[at + 1]:
+            return False
+        if table[at + 1]:
+            table[at + 1] = used_ms
+        else:
+            self._add(code, used_ms)
+        return True
 
     def last_ms(self, key: Key) -> int:
         """Return unix ms of a key's last use; 0 if it has none."""
-        if not isinstance(key, bytes):
-            key = bytes(key)
-        bucket = self._buckets[crc32(key) % self._count]
-        if not bucket or (at := _find(bucket, key)) < 0:
-            return 0
-        return int.from_bytes(bucket[at + _FINGERPRINT_BYTES : at + USE_BYTES], "big")
+        code = hash(key)
+        table = self._tables[code % self._table_count]
+        return table[_find(table, code) + 1]
 
     def forget(self, key: Key) -> None:
         """Forget the use of a value that is gone."""
-        if not isinstance(key, bytes):
-            key = bytes(key)
-        bucket = self._buckets[crc32(key) % self._count]
-        if bucket and (at := _find(bucket, key)) >= 0:
-            del bucket[at : at + USE_BYTES]
+        code = hash(key)
+        number = code % self._table_count
+        table = self._tables[number]
+        free = at = _find(table, code)
+        if not table[at + 1]:
+            return
+        # Close the gap with each following cell whose search would end there (Knuth, vol. 3, algorithm 6.4 R).
+        mask = len(table) - 2
+        while table[(at := at + 2 & mask) + 1]:
+            if at - (table[at] & mask) & mask >= at - free & mask:
+                table[free], table[free + 1] = table[at], table[at + 1]
+                free = at
+        table[free + 1] = 0
+        self._counts[number] -= 1
+        if 16 * (self._counts[number] + 1) < len(table):  # Less than an eighth of the cells is taken.
+            self._resize(number, len(table) // 4)
 
     def set_clock(self, now_unix_ms: int) -> None:
         """Take note of the time."""
-        self.now_ms, self._now = now_unix_ms, now_unix_ms.to_bytes(_TIME_BYTES, "big")
+        self.now_ms = now_unix_ms
         if not 0 <= now_unix_ms - self._period_start_ms < PERIOD_MAX_MS:
             self._begin_period()
 
@@ -101,34 +112,40 @@ class Uses:
             self._begin_period()
 
     def _begin_period(self) -> None:
-        self._period_start_ms, self._period_start = self.now_ms, self._now
-        self._period_left_bytes = self._period_bytes
+        self._period_start_ms, self._period_left_bytes = self.now_ms, self._period_bytes
 
-    def _set(self, key: bytes, time: bytes) -> None:
-        number = crc32(key) % self._count
-        bucket = self._buckets[number]
-        if bucket is None:
-            bucket = self._buckets[number] = bytearray()
-        at = _find(bucket, key)
-        if at < 0:
-            bucket += mmh3_32_digest(key) + time
-        else:
-            bucket[at + _FINGERPRINT_BYTES : at + USE_BYTES] = time
+    def _add(self, code: int, used_ms: int) -> None:
+        number = code % self._table_count
+        self._counts[number] += 1
+        if 3 * self._counts[number] > len(self._tables[number]):  # More than two thirds of the cells would be taken.
+            self._resize(number, max(len(self._tables[number]), 8))
+        table = self._tables[number]
+        at = _find(table, code)
+        table[at], table[at + 1] = code, used_ms
+
+    def _resize(self, number: int, cells: int) -> None:
+        old, table = self._tables[number], _FREE_CELL * cells
+        for code, used_ms in zip(old[::2], old[1::2], strict=True):
+            if used_ms:
+                at = _find(table, code)
+                table[at], table[at + 1] = code, used_ms
+        self._tables[number] = table
 
     def relocate(self, move: Move) -> Iterator[None]:
-        """Move the buckets for compaction."""
-        for number, bucket in enumerate(self._buckets):
-            self._buckets[number] = move(bucket) if bucket else None
+        """Move the tables for compaction."""
+        for number in range(self._table_count):
+            self._tables[number] = move(self._tables[number]) if self._counts[number] else _FREE_CELL
             yield
 
     def __len__(self) -> int:
         """Count the used keys. For tests."""
-        return sum(len(bucket) for bucket in self._buckets if bucket) // USE_BYTES
+        return sum(self._counts)
 
 
-def _find(bucket: bytearray, key: bytes) -> int:
-    fingerprint = mmh3_32_digest(key)
-    at = bucket.find(fingerprint)
-    while at > 0 and at % USE_BYTES:
-        at = bucket.find(fingerprint, at + 1)
+def _find(table: array[int], code: int) -> int:
+    """Return the position of the cell with this hash, or of the free cell that it would take."""
+    mask = len(table) - 2
+    at = code & mask
+    while table[at + 1] and table[at] != code:
+        at = at + 2 & mask
     return at

@@ -83,10 +83,10 @@ class Values:
             entries = self.slots[slot] = {key: record}
             self.bytes_used += SLOT_OVERHEAD_BYTES + getsizeof(entries)
             return
-        table_bytes = getsizeof(entries)
+        table_bytes = entries.__sizeof__()  # `getsizeof` only adds a constant, and takes five times as long.
         entries[key] = record
-        if getsizeof(entries) != table_bytes:
-            self.bytes_used += getsizeof(entries) - table_bytes
+        if entries.__sizeof__() != table_bytes:
+            self.bytes_used += entries.__sizeof__() - table_bytes
             self._fit(slot, entries)
 
     def _delete(self, slot: int, key: Key) -> bytes:
@@ -102,10 +102,10 @@ class Values:
 
     def _fit(self, slot: int, entries: dict[Key, bytes]) -> None:
         """Copy a slot's dict that is far too large for its keys, because a copy has only the necessary size."""
-        table_bytes = getsizeof(entries)
+        table_bytes = entries.__sizeof__()
         if table_bytes > TABLE_BYTES_MIN + TABLE_BYTES_PER_KEY_MAX * len(entries) and len(entries) <= TABLE_KEYS_MAX:
             entries = self.slots[slot] = dict(entries)
-            self.bytes_used += getsizeof(entries) - table_bytes
+            self.bytes_used += entries.__sizeof__() - table_bytes
 
     def put(self, slot: int, key: Key, record: bytes, current: bytes | None, growth: int) -> None:
         """Store a record in place of `current`: the earlier value, an empty entry, or None for a new key.
@@ -124,6 +124,21 @@ class Values:
         self.uses.count_written(growth)
         if record[FLAGS_AT] & FLAG_DEADLINE:
             self.deadlines.add(slot, record[HEADER_BYTES:DEADLINE_END])
+
+    def replace(self, slot: int, key: Key, current: bytes, record: bytes, now_unix_ms: int) -> int | None:
+        """Overwrite a live value by a record with the same flags, as most writes do, and return the growth in bytes.
+
+        In any other case, change nothing and return None.
+        """
+        flags = current[FLAGS_AT]
+        if flags != record[FLAGS_AT]:
+            return None
+        if flags & FLAG_DEADLINE and not self.deadlines.replace(slot, current, record, now_unix_ms):
+            return None
+        self.slots[slot][key] = record
+        growth = (len(record) & -16) - (len(current) & -16)
+        self.bytes_used += growth
+        return growth
 
     def remove(self, slot: int, key: Key, record: bytes) -> None:
         """Remove a value. An empty entry stays if the policy still lists the key."""
