@@ -77,6 +77,18 @@ def test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back(seed):
 
 
 @pytest.mark.thorough
+def test_a_flush_waits_for_a_member_that_is_called_dead_but_still_serves(cluster):
+    cluster.write_all(b"old")
+    stamp = cluster.ask("n1", WriteRequest(b"key-\0", None))
+    cluster.split("n4")
+    while cluster.row("n1", "n4").gossip != "dead":
+        cluster.wait(0.01)
+    cluster.cut_from_etcd("n4")
+    assert ended(cluster, cluster.simulation.submit("n1", FlushRequest(b"key-", stamp.version, 20.0))).failure is None
+    assert cluster.stale_reads("n4", 0.1) == 0
+
+
+@pytest.mark.thorough
 def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster):
     cluster.split("n5")
     cluster.cut_from_etcd("n5")
