@@ -10,6 +10,8 @@ clients read everything through every node, and a survey records what each node 
 Half of the runs take place in a full cache (`full_cache`). The clients' keys are in use, so eviction is no excuse for
 losing one of them.
 
+Another client sends bursts of updates (`update_client`), also while owners are starved or lose large packets.
+
 With even seeds, one more client scans and flushes (`bulk_client`). Each flush is a new ring record, so the odd seeds
 cover long times without one.
 
@@ -37,6 +39,7 @@ from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
+from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.config import Settings
 from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
@@ -86,6 +89,7 @@ KILL_SHARE = 0.2
 KILL_EVERY_S = 0.5
 KINDS = (
     "pause", "split", "isolation", "pair", "one-way", "loss", "clock step", "clock ahead", "etcd", "watch", "leave",
+    "starvation", "large packets",
 )  # fmt: skip
 FLEETING_MS = (1000, 2000, 4000)
 """Times to live."""
@@ -180,6 +184,8 @@ class ClaimsRun(FaultyCluster):
             simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
         for number in range(PROCESSES):
             simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
+        updates = UpdateClient(simulation)
+        updates.start(WARM_S, FAULTS_END_S + CALM_S)
         if simulation.seed % 2 == 0:
             self._bulk.start(WARM_S, FAULTS_END_S + CALM_S)
         if self._full:
@@ -199,21 +205,25 @@ class ClaimsRun(FaultyCluster):
         simulation.take_stock(self.keys)
         simulation.history.sort()
         report = check(simulation.history)
-        report.verdicts += self._bulk_verdicts()
+        report.verdicts += self._client_verdicts(updates)
         if self._full:
             self._full.check(keeps_data=not Facts(simulation.history).eras_s)
         return report
 
-    def _bulk_verdicts(self) -> list[Verdict]:
+    def _client_verdicts(self, updates: UpdateClient) -> list[Verdict]:
         facts = Facts(self.simulation.history)
 
         def keeps_data(from_s: float, until_s: float) -> bool:
-            return not (facts.run.evicts or self._full) and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
+            return not facts.run.evicts and not any(from_s <= at_s <= until_s for at_s in facts.eras_s)
 
         def has_one_ring(from_s: float, until_s: float) -> bool:
             return not any(began_s <= until_s and from_s <= ended_s for began_s, ended_s in facts.divided)
 
-        return self._bulk.verdicts(keeps_data=keeps_data, has_one_ring=has_one_ring)
+        def keeps_unused_data(from_s: float, until_s: float) -> bool:
+            return not self._full and keeps_data(from_s, until_s)
+
+        verdicts = self._bulk.verdicts(keeps_data=keeps_unused_data, has_one_ring=has_one_ring)
+        return verdicts + updates.verdicts(lambda *period: keeps_data(*period) and has_one_ring(*period))
 
     def _wait_until_in_sync(self) -> None:
         simulation = self.simulation
@@ -284,6 +294,8 @@ class ClaimsRun(FaultyCluster):
             "etcd": self._stop_etcd,
             "watch": lambda _lasts_s: self._delay_watch(),
             "leave": self._leave_for,
+            "starvation": lambda lasts_s: self._starve(rng.choice(self.ids), lasts_s),
+            "large packets": self._lose_large_packets,
         }
         lasts_s = min(rng.choice(LASTS_S), FAULTS_END_S - simulation.now_s)
         begin[rng.choice(self.kinds)](lasts_s)
@@ -407,6 +419,11 @@ class ClaimsRun(FaultyCluster):
             self.simulation.loss = max(self._losses, default=0.0)
 
         self._after(lasts_s, end)
+
+    def _lose_large_packets(self, lasts_s: float) -> None:
+        node_id = self.simulation.rng.choice(self.ids)
+        self._note("isolation", self.ids, lasts_s, f"{node_id}, except for gossip and etcd")
+        self._stall_tcp(node_id, lasts_s)
 
     def _skew_ms(self) -> int:
         return self.simulation.rng.randint(-SKEW_MAX_MS, SKEW_MAX_MS)

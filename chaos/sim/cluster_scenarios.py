@@ -10,6 +10,7 @@ again. These conditions must hold:
 - `HEAL_MAX_S` after the last fault, all nodes are registered, and their rings are equal and contain all nodes;
 - after that, each node can read a value that was written through any node;
 - in half of the runs memory is full, and a working set that outlived the crashes has all its copies (`full_cache`);
+- no update is ever applied twice, and after the faults all updates are atomic (`update_client`);
 - scans and flushes run all the time, and after the faults they omit and leave no key (`bulk_client`).
 """
 
@@ -23,6 +24,7 @@ from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS, FaultyCluster
 from zephyr.chaos.sim.full_cache import FullCache, full_settings
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.protocol.model import NO_RING, NodeId, Outcome, ReadRequest, RingVersion, WriteRequest
 from zephyr.store.record import record_value
 
@@ -31,7 +33,7 @@ FAULTS_S = 60.0
 SETTLE_S = 30.0
 """Time after that for rounds of probes to find that UDP works again. Nodes with a bad local health probe slowly."""
 BULK_AFTER_S = 3.0
-"""Time for which scans and flushes are judged, once the rings are equal."""
+"""Time for which scans, flushes and updates are judged, once the rings are equal."""
 SAMPLE_S = 0.5
 """Time between two comparisons of the nodes' rings."""
 
@@ -65,6 +67,8 @@ class RandomRun(FaultyCluster):
             simulation.at(2 + step / 4, self._client)
         simulation.at(SAMPLE_S, self._sample)
         BulkClient(simulation).start(5, FAULTS_S)
+        updates = UpdateClient(simulation)
+        updates.start(5, FAULTS_S)
         if self._full:
             self._full.start(FAULTS_S)
         simulation.run_until(FAULTS_S + 1)
@@ -76,6 +80,7 @@ class RandomRun(FaultyCluster):
         self._check_service()
         self._check_reads()
         self._check_scans_and_flushes()
+        self._check_updates(updates)
         if self._full:
             self._full.check(keeps_data=False)
 
@@ -85,7 +90,7 @@ class RandomRun(FaultyCluster):
             self._cut_one_way, self._block_udp, self._toggle_loss, self._toggle_etcd,
             self._cut_from_etcd, self._cut_all_from_etcd, self._wipe_etcd, self._wipe_silently,
             self._stick_watch, self._delay_watch, self._compact, self._elect, self._revoke_all,
-            self._delete_registration, self._restart_in_order, self._toggle_writes,
+            self._delete_registration, self._restart_in_order, self._toggle_writes, self._make_unfit, self._make_unfit,
         ]  # fmt: skip
         self.simulation.rng.choice(faults)()
 
@@ -142,6 +147,15 @@ class RandomRun(FaultyCluster):
         verdicts = bulk.verdicts(keeps_data=lambda *_: True, has_one_ring=lambda *_: True)
         assert any(verdict.judged for verdict in verdicts), "no scan was completed"
         for verdict in verdicts:
+            assert not verdict.violations, verdict.violations[0].text
+
+    def _check_updates(self, during_faults: UpdateClient) -> None:
+        simulation, afterwards = self.simulation, UpdateClient(self.simulation)
+        afterwards.start(simulation.now_s, simulation.now_s + BULK_AFTER_S)
+        simulation.run_until(simulation.now_s + BULK_AFTER_S)
+        verdicts = afterwards.verdicts(lambda *_: True)
+        assert all(verdict.judged for verdict in verdicts), "no updates succeeded"
+        for verdict in verdicts + during_faults.verdicts(lambda *_: False):
             assert not verdict.violations, verdict.violations[0].text
 
     def _check_reads(self) -> None:

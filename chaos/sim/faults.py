@@ -19,6 +19,10 @@ HEAL_MAX_S = SETTINGS.evict_after + 5.0
 PAUSES_S = (0.5, 3.0, 8.0, 15.0)
 """Durations of pauses, from less than half a lease to more than a whole one."""
 WATCH_DELAY_S = 3.0
+STARVED_PAUSE_S = 1.4
+STARVED_PERIOD_S = 1.5
+"""A starved node runs just often enough to stay a member."""
+WRONG_CLOCKS_MS = (-2000, 2000)
 
 
 class FaultyCluster:
@@ -168,6 +172,36 @@ class FaultyCluster:
         if node_id := self._pick():
             left_s = self.faults_end_s - self.simulation.now_s
             self.simulation.pause(node_id, min(left_s, self.simulation.rng.choice(PAUSES_S)))
+
+    def _make_unfit(self) -> None:
+        """Keep a node alive, but unable to run updates for a while."""
+        rng, left_s = self.simulation.rng, self.faults_end_s - self.simulation.now_s
+        fault = rng.choice([self._starve, self._stall_tcp, self._set_clock_wrong])
+        fault(rng.choice(self.ids), min(left_s, rng.choice(PAUSES_S)))
+
+    def _starve(self, node_id: NodeId, lasts_s: float) -> None:
+        simulation = self.simulation
+        if lasts_s > 0 and simulation.is_running(node_id):
+            simulation.pause(node_id, min(lasts_s, STARVED_PAUSE_S))
+            simulation.at(
+                simulation.now_s + STARVED_PERIOD_S, lambda: self._starve(node_id, lasts_s - STARVED_PERIOD_S)
+            )
+
+    def _stall_tcp(self, node_id: NodeId, lasts_s: float) -> None:
+        simulation = self.simulation
+        simulation.record(node_id, "loses large packets")
+        simulation.tcp_stalled[node_id] = True
+
+        def end() -> None:
+            simulation.tcp_stalled.pop(node_id, None)
+
+        simulation.at(simulation.now_s + lasts_s, end)
+
+    def _set_clock_wrong(self, node_id: NodeId, lasts_s: float) -> None:
+        simulation, offsets_ms = self.simulation, self.simulation.clock_offsets_ms
+        offsets_ms[node_id] = simulation.rng.choice(WRONG_CLOCKS_MS)
+        simulation.record(node_id, f"clock at {offsets_ms[node_id]} ms")
+        simulation.at(simulation.now_s + lasts_s, lambda: offsets_ms.update({node_id: 0}))
 
     def _delay_watch(self) -> None:
         if node_id := self._pick():
