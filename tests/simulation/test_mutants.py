@@ -300,7 +300,7 @@ MUTANTS = {
     ),
     "a flush does not wait for silent members": Mutant(
         orders, "confirmed_for_s", lambda _: -inf,
-        seeded(test_flushes.test_replicas_that_were_cut_off_during_a_flush_bring_nothing_back),
+        started(test_flushes.test_a_flush_waits_for_a_member_that_is_called_dead_but_still_serves),
     ),
     "a store accepts records that are older than a flush": Mutant(
         FlushMarks, "version", lambda *_: VERSION_ZERO,
