@@ -75,7 +75,9 @@ class _PrototypeRegistration(Struct, forbid_unknown_fields=True):
 _read = msgspec.json.Decoder(_Registration).decode
 
 
-def encode_registration(member: Member, shape: tuple[int, int], cluster_id: str = "", cluster_version: int = 1) -> bytes:
+def encode_registration(
+    member: Member, shape: tuple[int, int], cluster_id: str = "", cluster_version: int = 1
+) -> bytes:
     """Encode a member as the JSON value of its registration.
 
     `shape` contains its settings for replicas and virtual nodes. `cluster_id` is empty until it knows a ring.
