@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import functools
 import gc
 import os
 import ssl
@@ -13,11 +14,23 @@ import pytest
 import trustme
 from client_secrets import ClientSecrets
 from http_served import PATIENT, reloading, serving, stored, until
+from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
 from zephyr.errors import ConfigError
 
 PROBE = b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n"
+
+
+def on_uvloop(test):
+    """Run a test on the loop of real nodes, which treats protocols differently from asyncio's."""
+
+    @functools.wraps(test)
+    def run(**arguments):
+        with asyncio.Runner(loop_factory=SteadyUvloop) as runner:
+            runner.run(test(**arguments))
+
+    return run
 
 
 @pytest.fixture
@@ -65,6 +78,7 @@ class ByHand:
 
 
 @pytest.mark.parametrize("version", [ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3])
+@on_uvloop
 async def test_values_of_any_size_and_pipelines_pass(files, version):
     files.context.maximum_version = version
     async with secured(files) as served:
@@ -78,6 +92,7 @@ async def test_values_of_any_size_and_pipelines_pass(files, version):
 
 @pytest.mark.parametrize("piece_bytes", [3, 1 << 16])
 @pytest.mark.parametrize("has_close_notify", [True, False])
+@on_uvloop
 async def test_a_client_that_ends_its_direction_still_gets_its_response(files, piece_bytes, has_close_notify):
     async with secured(files) as served:
         served.node.gate = asyncio.Event()
@@ -95,6 +110,7 @@ async def test_a_client_that_ends_its_direction_still_gets_its_response(files, p
         assert (await session.rest()).startswith(b"HTTP/1.1 201 ")
 
 
+@on_uvloop
 async def test_a_client_that_does_not_read_holds_one_response_and_is_closed(files):
     async with secured(files, replace(PATIENT, stall_s=0.2)) as served:
         stored(served, b"k", 1 << 20)
@@ -107,6 +123,7 @@ async def test_a_client_that_does_not_read_holds_one_response_and_is_closed(file
 
 
 @pytest.mark.parametrize(("mode", "status"), [("required", 400), ("optional", 201)])
+@on_uvloop
 async def test_plaintext_is_served_only_while_tls_is_optional(files, mode, status):
     async with secured(files, tls_mode=mode) as served:
         assert (await (await served.connect()).ask("PUT", "/kv/k", bytes(100_000))).status == status
@@ -115,6 +132,7 @@ async def test_plaintext_is_served_only_while_tls_is_optional(files, mode, statu
         assert len(served.node.records) == plain == (mode == "optional")
 
 
+@on_uvloop
 async def test_a_damaged_handshake_or_record_ends_only_its_connection(files):
     async with secured(files) as served:
         (await served.connect()).send(b"\x16\x03\x01\x00\x05hello")
@@ -125,6 +143,7 @@ async def test_a_damaged_handshake_or_record_ends_only_its_connection(files):
         assert await (await connect(served, files)).is_usable()
 
 
+@on_uvloop
 async def test_stalled_handshakes_are_bounded_in_number_and_keep_nobody_out(files, monkeypatch):
     monkeypatch.setattr(tls, "HANDSHAKES_MAX", 4)
     async with secured(files) as served:
@@ -138,6 +157,7 @@ async def test_stalled_handshakes_are_bounded_in_number_and_keep_nobody_out(file
 
 
 @pytest.mark.parametrize("sent", [b"", b"\x16\x03\x01\x02"])
+@on_uvloop
 async def test_a_stalled_handshake_is_bounded_in_time(files, sent):
     async with secured(files, replace(PATIENT, header_s=0.2)) as served:
         client = await served.connect()
@@ -147,6 +167,7 @@ async def test_a_stalled_handshake_is_bounded_in_time(files, sent):
         await until(lambda: not served.api.listener.tls.handshakes, "it is forgotten")
 
 
+@on_uvloop
 async def test_a_closed_session_is_freed_without_the_collector(files):
     async with secured(files) as served:
         client = await connect(served, files)
@@ -160,6 +181,7 @@ async def test_a_closed_session_is_freed_without_the_collector(files):
             gc.enable()
 
 
+@on_uvloop
 async def test_a_renewed_certificate_serves_new_connections_and_a_broken_one_does_not(files):
     async with secured(files) as served:
 

@@ -27,6 +27,10 @@ from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
 """Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
+_SOCKET_METHODS: Final = frozenset((
+    "abort", "get_extra_info", "get_write_buffer_size", "is_reading", "pause_reading", "resume_reading",
+    "set_write_buffer_limits",
+))  # fmt: skip
 
 
 class Certificate(NamedTuple):
@@ -245,5 +249,7 @@ class TlsLayer(asyncio.BufferedProtocol):
         return self._socket.is_closing()
 
     def __getattr__(self, name: str) -> Any:
-        """Leave flow control, `abort` and `get_extra_info` to the socket."""
+        """Leave to the socket what involves no data."""
+        if name not in _SOCKET_METHODS:
+            raise AttributeError(name)
         return getattr(self._socket, name)
