@@ -27,8 +27,9 @@ from urllib.parse import quote
 
 from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
-from zephyr.local.etcd import EmbeddedEtcd, find_etcd
+from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
 from zephyr.local.process import NodeProcess
+from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_PORT
 
 PEER_PORT_OFFSET = -234
 """Added to a node's HTTP port: 8080 gives 7846."""
@@ -115,6 +116,17 @@ def addresses(plan: Plan, number: int) -> tuple[str, str, str]:
     return (f"127.0.0.1:{port}", f"127.0.0.1:{port + PEER_PORT_OFFSET}", f"127.0.0.1:{port + GOSSIP_PORT_OFFSET}")
 
 
+def redis_address(plan: Plan, number: int) -> str:
+    """Return a node's Redis address: beside the default HTTP ports the usual one, if it is free, or else any."""
+    if plan.base_port == DEFAULT_PORTS["http"]:
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", REDIS_PORT + number - 1)):
+            return f"127.0.0.1:{REDIS_PORT + number - 1}"
+    planned = {address for other in range(1, plan.nodes + 1) for address in addresses(plan, other)}
+    while (address := f"127.0.0.1:{free_port()}") in planned:
+        pass
+    return address
+
+
 def check_ports(plan: Plan) -> None:
     """Raise ZephyrError when ports are taken, with one line that names them all."""
     taken = []
@@ -199,7 +211,12 @@ class Demo:
         began_s = time.monotonic()
         plan = self.plan
         self.nodes = [
-            NodeProcess(f"n{number}", *addresses(plan, number), log=self.directory / f"n{number}.log")
+            NodeProcess(
+                f"n{number}",
+                *addresses(plan, number),
+                log=self.directory / f"n{number}.log",
+                redis=redis_address(plan, number),
+            )
             for number in range(1, plan.nodes + 1)
         ]
         if plan.with_etcd:
@@ -227,14 +244,20 @@ class Demo:
             self.clients[node.id] = await stack.enter_async_context(client)
         await self._wait(self._all_serve(self.nodes, self.nodes), START_MAX_S, "not all nodes were ready")
         self.report.nodes = [
-            {"id": node.id, "url": f"http://{node.http}", "pid": node.process and node.process.pid}
+            {
+                "id": node.id,
+                "url": f"http://{node.http}",
+                "pid": node.process and node.process.pid,
+                "redis": f"redis://{node.redis}",
+            }
             for node in self.nodes
         ]
         self.report.measures.update(
             nodes=plan.nodes, etcd="embedded" if plan.with_etcd else "none", seed=self.seed,
             ready_s=round(time.monotonic() - began_s, 2),
         )  # fmt: skip
-        self.show(("id", "url", "pid"), [tuple(node.values()) for node in self.report.nodes])
+        self.show(("id", "url", "pid"), [(node["id"], node["url"], node["pid"]) for node in self.report.nodes])
+        self.say(f"Redis clients can use {', '.join(node['redis'] for node in self.report.nodes)}")
         self.say(f"Watch the cluster at http://{self.nodes[0].http}/debug")
 
     async def _stop(self) -> None:

@@ -39,6 +39,8 @@ class NodeProcess:
     log: Path
     process: subprocess.Popen[bytes] | None = None
     program: tuple[str, ...] = (sys.executable, "-m", "zephyr")
+    redis: str = ""
+    """The address for Redis clients, if any."""
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
 
@@ -46,7 +48,8 @@ class NodeProcess:
         """Start the process. A second start uses the same addresses."""
         command = [*self.program, "node", "--id", self.id, "--http", self.http, "--peer", self.peer]
         # No load balancer uses this node, so its shutdown needs no delay.
-        command += ["--gossip", self.gossip, "--shutdown-delay", "0s", *arguments]
+        command += ["--gossip", self.gossip, "--shutdown-delay", "0s"]
+        command += ["--redis", self.redis, *arguments] if self.redis else arguments
         # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
         self.process = self.launch(command, environment, self.log)
