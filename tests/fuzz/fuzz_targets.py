@@ -20,6 +20,7 @@ from typing import NamedTuple
 from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
 from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
+from fuzz_resp import RESP_SEEDS, resp
 from msgspec import ValidationError
 
 from zephyr import config
@@ -332,6 +333,7 @@ TARGETS = {
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
     "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
     "redis-commands": FuzzTarget(redis_commands, COMMAND_SEEDS, 64 << 10),
+    "resp": FuzzTarget(resp, RESP_SEEDS, 60_000),
     "ring-record": FuzzTarget(ring_record, ring_seeds(), RING_RECORD_BYTES_MAX),
     "registration": FuzzTarget(registration, [encode_registration(MEMBER, (3, 8))], VALUE_BYTES_MAX),
 }

@@ -14,6 +14,8 @@ from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
 
+EXACT_KEYS_MAX = 1000
+"""DBSIZE lists up to this many keys, because a count can miss a write that has not reached all replicas."""
 _WILDCARD = re.compile(rb"[*?[\\]")
 _CURSOR = re.compile(rb"[-+]?[0-9]{1,20}")
 _TYPES = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
@@ -65,7 +67,9 @@ async def keys(session: Session, pattern: bytes) -> object:
 
 async def dbsize(session: Session) -> object:
     """DBSIZE."""
-    return await count_keys(session.commands, session.caller, await _selection(session))
+    selection = await _selection(session)
+    count = await count_keys(session.commands, session.caller, selection)
+    return count if count > EXACT_KEYS_MAX else len(await all_keys(session.commands, session.caller, selection))
 
 
 async def flushdb(session: Session, *options: bytes) -> object:

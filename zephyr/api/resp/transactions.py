@@ -7,6 +7,7 @@ the blocks before it. WATCH is a condition on the version of one key, so it can 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from zephyr.api import errors
@@ -125,30 +126,38 @@ async def exec_(session: Session) -> object:
     session.transaction = session.watch = None
     if transaction.error:
         raise CommandError(transaction.error)
-    execution = _Execution(session)
+    execution = _Execution(session, transaction)
     if watched is None:
-        await execution.add_all(transaction)
+        await execution.add_all()
         await execution.run_blocks()
-    elif not await execution.run_watched(transaction, watched):
+    elif not await execution.run_watched(watched):
         return NULL_ARRAY
     return await execution.replies()
+
+
+def _shapes_blocks(spec: Spec) -> bool:
+    return spec.kind is not Kind.LOCAL or spec.name in ("select", "script|load")
 
 
 class _Execution:
     """One EXEC."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, transaction: Transaction) -> None:
         self._session = session
+        self._commands = transaction.commands
         self._blocks = Blocks(session)
-        self._replies: list[object] = []
+        self._replies: list[object] = [None] * len(self._commands)
         self._steps = 0
         """The number of atomic steps so far."""
         self._has_scripts = False
         self._status = 200
         self._turned_s = monotonic_s()
 
-    async def add_all(self, transaction: Transaction) -> None:
-        for spec, words in transaction.commands:
+    async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
+        """Add the commands on keys to their blocks, and run the others."""
+        for place, (spec, words) in enumerate(self._commands):
+            if not is_due(spec):
+                continue
             self._session.api.calls[spec.name] += 1
             try:
                 reply = await self._add(spec, words)
@@ -157,7 +166,7 @@ class _Execution:
             if type(reply) is not Pending:
                 data = encode(reply, self._session.protocol)
                 reply = Encoded(data, data) if self._blocks.keeps(len(data)) else self._blocks.too_large()
-            self._replies.append(reply)
+            self._replies[place] = reply
             await self._share_the_loop()
 
     async def _add(self, spec: Spec, words: list[bytes]) -> object:
@@ -180,15 +189,15 @@ class _Execution:
         self._steps += len(self._blocks.shares)
         await self._blocks.run(has_scripts=self._has_scripts)
 
-    async def run_watched(self, transaction: Transaction, watched: Watch) -> bool:
+    async def run_watched(self, watched: Watch) -> bool:
         """Run a transaction on the watched key. Return False if that has changed."""
         if watched.condition is None:
             return False
-        if watched.has_other_keys or any(spec.kind is Kind.TASK for spec, _ in transaction.commands):
+        if watched.has_other_keys or any(spec.kind is Kind.TASK for spec, _ in self._commands):
             raise CommandError(_NOT_WATCHABLE)
         share = Share(watched.key, [[b"exists", key_name(watched.key)]], watched.condition)  # No block is empty.
         self._blocks.shares[share.key], database = share, self._session.database
-        await self.add_all(transaction)
+        await self.add_all(_shapes_blocks)
         selected, self._session.database = self._session.database, database  # A SELECT counts only if the block runs.
         if len(self._blocks.shares) > 1:
             raise CommandError(_NOT_WATCHABLE)
@@ -198,6 +207,7 @@ class _Execution:
         if isinstance(share.result, Exception) and len(share.block) == 1:  # No command's reply would show it.
             raise CommandError(_aborted(error_reply(share.result).text))
         self._session.database = selected
+        await self.add_all(lambda spec: not _shapes_blocks(spec))
         return True
 
     async def replies(self) -> Partial:
