@@ -520,7 +520,7 @@ def _check_redis(settings: Settings) -> None:
     if not settings.redis:
         if settings.redis_cluster == "on":
             raise ConfigError("--redis-cluster: it needs a port in --redis")
-    elif not is_loopback(parse_address(settings.redis)[0]) and settings.redis_open == "off":
+    elif not is_loopback(parse_address(settings.redis)[0]) and not settings.tokens and settings.redis_open == "off":
         raise ConfigError(
             f"--redis: other machines can reach {settings.redis}; set --tokens, or --redis-open on a trusted network"
         )

@@ -69,6 +69,7 @@ VERSION_2 = {
     "fetch with uses": (op.Fetch((b"k",)), op.FetchPage(((b"k", RECORD),), 1, (0,))),
     "used": (op.ReportUses((b"j", b"k")), op.MissingKeys((b"k",))),
     "restore": (op.RestoreCopies(((b"k", RECORD),)), op.Done()),
+    "script": (op.ShareScript(b"return 1"), op.Done()),
     "page": (op.ReadPage("/info"), op.PageText(b"{}")),
     "updates": (op.ForwardUpdates(VERSION_1["update"][:1] * 2), op.UpdateOutcomes(VERSION_1["update"][1:] * 2)),
     "hash in a database": (

@@ -173,6 +173,16 @@ async def test_database_0_holds_the_keys_of_http(nodes):
     assert lone_process.get(nodes[max(nodes)].http, "/kv/shared") == (200, "zero")
 
 
+async def test_a_script_that_one_node_has_loaded_is_known_at_the_others(nodes):
+    async with connected(min(nodes)) as first, connected(max(nodes)) as second:
+        sha = await first("SCRIPT LOAD return(42)")
+
+        async def is_known():
+            return await second(["EVALSHA", sha, 1, "a"]) == 42
+
+        await until(is_known)
+
+
 async def test_each_node_lists_the_keys_that_the_slot_map_gives_it_also_after_a_kill(tmp_path):
     names = sorted(b"key %d" % number for number in range(300))
 

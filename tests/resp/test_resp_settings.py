@@ -26,6 +26,7 @@ def test_a_port_beyond_loopback_must_be_locked_or_declared_open(texts):
     with pytest.raises(ConfigError, match="set --tokens, or --redis-open"):
         settings(**texts)
     assert settings(**texts, redis_open="true").redis
+    assert settings(**texts, tokens="tokens", gossip_keyring="keys").redis
 
 
 def test_settings_that_cannot_work_are_refused():

@@ -398,6 +398,12 @@ class Relay(Message):
 # --- the table --------------------------------------------------------------------------------------
 
 
+class ShareScript(Message):
+    """Pass on a client's SCRIPT LOAD, or with None its SCRIPT FLUSH (`zephyr.api.resp.scripts`)."""
+
+    text: bytes | None
+
+
 class OperationSpec(NamedTuple):
     """One row of the table of operations."""
 
@@ -430,6 +436,7 @@ OPERATIONS: dict[int, OperationSpec] = {
     Operation.RESTORE: OperationSpec(RestoreCopies, Done, cluster_version=2),
     Operation.CLOCK: OperationSpec(ReadClock, ClockReading, cluster_version=2),
     Operation.PAGE: OperationSpec(ReadPage, PageText, cluster_version=2),
+    Operation.SCRIPT: OperationSpec(ShareScript, Done, cluster_version=2),
     Operation.UPDATES: OperationSpec(ForwardUpdates, UpdateOutcomes, cluster_version=2),
 }
 OPERATION_OF = {spec.request: int(operation) for operation, spec in OPERATIONS.items()}

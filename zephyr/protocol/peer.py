@@ -88,6 +88,7 @@ class Operation(enum.IntEnum):
     USED = 19
     RESTORE = 20
     PAGE = 21
+    SCRIPT = 22
 
 
 class Status(enum.IntEnum):

@@ -178,6 +178,8 @@ class Runtime:
             stack.push_async_callback(self.etcd.close)
         self.node.services.add(Broadcasts, self._receive_broadcasts)
         self.node.services.add(Relay, lambda request, version, _now: self.peers.serve_relay(request, version))
+        if settings.runs_scripts:
+            self.redis.scripts.connect(self.node, self.peers.tell)
         self.driver.attach(self.node, self._adapters(), flush_peers=self.peers.flush, drain_gossip=self.gossip.drain)
         await self.peers.start()
         self.gossip.start()

@@ -106,6 +106,7 @@ def shards(session: Session) -> object:
                 {
                     b"id": shard.id.encode(),
                     b"port": shard.port,
+                    **({b"tls-port": shard.port} if session.commands.settings.tls_cert else {}),
                     b"ip": shard.host.encode(),
                     b"endpoint": shard.host.encode(),
                     b"role": b"master",

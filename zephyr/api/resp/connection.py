@@ -22,7 +22,6 @@ from zephyr.api.resp.encoding import encode
 from zephyr.api.resp.failures import NOT_AUTHENTICATED, error_reply
 from zephyr.api.resp.parser import Parser
 from zephyr.api.resp.pipeline import Pipeline
-from zephyr.config import format_address
 from zephyr.protocol.model import Instant
 from zephyr.redis.replies import Error
 
@@ -66,9 +65,6 @@ class RedisConnection(Connection):
         """Register the client. Its connection has no idle timeout, so TCP has to notice if its machine is gone."""
         session = self._session
         session.api.sessions[session.id] = session
-        for label, name in (("addr", "peername"), ("laddr", "sockname")):
-            if address := transport.get_extra_info(name):
-                session.labels[label] = format_address(address[0].removeprefix("::ffff:"), address[1])
         if (own := transport.get_extra_info("socket")) is not None:
             with contextlib.suppress(OSError):
                 own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
@@ -78,7 +74,7 @@ class RedisConnection(Connection):
         """Queue data, and run the commands in it."""
         self._ahead.append((data, self.backlog.reading_s))
         self._ahead_bytes += len(data) + CHUNK_OVERHEAD_BYTES
-        if self.step in {"body", "answer"}:
+        if self.step in {"body", "rest", "answer"}:
             self.moved()
         self.proceed()
 
@@ -91,7 +87,7 @@ class RedisConnection(Connection):
         """Drop the commands that have not begun."""
         super().connection_lost(error)
         self._session.api.sessions.pop(self._session.id, None)
-        self._session.reset()
+        self._session.transaction = None
         self._pipeline.close()
         self._ahead.clear()
 
@@ -249,7 +245,7 @@ class RedisConnection(Connection):
         self.proceed()
 
     def _give_up_command(self, error: Error) -> None:
-        if self._parser.size_bytes:
-            self._parser.skip(error)
         if self._session.transaction is not None:
             self._session.transaction.abort(error.text)
+        if self._parser.size_bytes > SMALL_BYTES:  # A small one may be the EXEC.
+            self._parser.skip(error)

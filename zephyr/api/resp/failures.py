@@ -42,9 +42,9 @@ def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
         log.error("request-failed", protocol="redis", exc_info=error)
         return Error("ERR outcome unknown: the node failed, and its log says more")
     problem, detail = error.problem, one_line((error.detail or error.problem.title).encode(errors="replace"))
-    if problem.status == 401:
+    if problem is errors.UNAUTHORIZED:
         return Error(NOT_AUTHENTICATED)
-    if problem.status == 403:
+    if problem is errors.FORBIDDEN:
         return Error(f"NOPERM {detail}")
     if problem.status == UNKNOWN_STATUS:
         return Error(f"ERR outcome unknown: {detail}")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
+from zephyr.api.errors import RefusedError
 from zephyr.api.resp.encoding import verbatim
 from zephyr.api.resp.info import REDIS_VERSION
 from zephyr.api.resp.session import Session
@@ -17,10 +18,14 @@ LABEL_BYTES_MAX: Final = 256
 _LABEL = re.compile(rb"[!-~]*")
 
 
-def auth(_session: Session, *credentials: bytes) -> object:
-    """AUTH [username] password."""
+def auth(session: Session, *credentials: bytes) -> object:
+    """AUTH [username] password. The password is a token's secret, which identifies it without a name."""
     if len(credentials) > 2:
         raise CommandError(SYNTAX_ERROR)
+    try:
+        session.caller.token = session.commands.access.find(credentials[-1], session.caller.address)
+    except RefusedError:
+        raise CommandError("WRONGPASS invalid username-password pair or user is disabled.") from None
     return OK
 
 
@@ -126,9 +131,10 @@ def client_list(session: Session, *options: bytes) -> object:
 
 
 def _described(session: Session) -> str:
-    transaction = session.transaction
+    transaction, token = session.transaction, session.caller.token
     fields = {
         "id": session.id,
+        "addr": session.caller.address,
         **session.labels,
         "age": int(monotonic_s() - session.opened_s),
         "flags": "N" if transaction is None else "x",
@@ -136,6 +142,7 @@ def _described(session: Session) -> str:
         "sub": 0,
         "psub": 0,
         "multi": -1 if transaction is None else len(transaction.commands),
+        "user": "default" if token is session.commands.access.anonymous else token.name,
         "resp": session.protocol,
     }
     return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"

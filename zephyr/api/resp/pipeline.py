@@ -19,11 +19,12 @@ from typing import Any, Final
 
 from msgspec import Struct
 
+from zephyr.api.access import Role
 from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp import many_keys, scripts, transactions
 from zephyr.api.resp.encoding import encode
-from zephyr.api.resp.failures import NOT_AUTHENTICATED, error_reply, status_of, succeeded
+from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.table import TABLE, find
@@ -40,7 +41,7 @@ RUN_BYTES_USUAL: Final = 256 << 10
 """A run takes no more commands once its replies have this size, or are expected to."""
 RUN_BYTES_MAX: Final = 32 << 20
 """Limit of the replies of a run if all values turn out to have the largest size."""
-_UNKNOWN: Final = Spec("unknown", 0, Kind.LOCAL, None)
+_UNKNOWN: Final = Spec("unknown", 0, Kind.LOCAL, None, Role.ADMIN)
 
 
 class _Call(Struct, gc=False):
@@ -191,8 +192,7 @@ class Pipeline:
         if isinstance(words, Error):
             raise CommandError(words.text)
         spec = find(words)
-        if "no_auth" not in spec.flags and not self._session.is_authenticated:
-            raise CommandError(NOT_AUTHENTICATED)
+        self._commands.access.require(self._session.caller, spec.role)
         return spec, words
 
     def _start(self, place: int, spec: Spec, words: list[bytes]) -> None:

@@ -1,12 +1,20 @@
-"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text."""
+"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text.
+
+After NOSCRIPT, clients send SCRIPT LOAD and try once more, perhaps on a pooled connection to another node. So a node
+passes SCRIPT LOAD on to its peers, without waiting for them.
+"""
 
 from __future__ import annotations
 
 from collections import OrderedDict
+from collections.abc import Callable
 from functools import cached_property
 from typing import Final
 
 from zephyr.api.resp.session import Session
+from zephyr.node import Node
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis.blocks import SCRIPTS_OFF
 from zephyr.redis.replies import OK, CommandError
 from zephyr.redis.requests import run_without_key
@@ -22,6 +30,24 @@ class ScriptCache:
     def __init__(self) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
         self._size_bytes = 0
+        self.share: Callable[[bytes | None], None] = lambda _text: None
+
+    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
+        """Exchange scripts with peers. `tell` sends them a request that gets no answer."""
+
+        def share(text: bytes | None) -> None:
+            if node.calls.supports(ShareScript):
+                tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
+
+        self.share = share
+        node.services.add(ShareScript, self._receive)
+
+    def _receive(self, message: ShareScript, _version: RingVersion, _now: Instant) -> Done:
+        if message.text is None:
+            self.clear()
+        elif (sha := script_sha(message.text)) not in self.texts:
+            self._keep(sha, message.text)
+        return Done()
 
     @cached_property
     def interpreter(self) -> Scripts:
@@ -33,11 +59,14 @@ class ScriptCache:
         sha = script_sha(text)
         if self.get(sha) is None:
             self.interpreter.compile(text)
-            self.texts[sha] = text
-            self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
-            while self._size_bytes > CACHE_BYTES_MAX:
-                self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
+            self._keep(sha, text)
         return sha
+
+    def _keep(self, sha: bytes, text: bytes) -> None:
+        self.texts[sha] = text
+        self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
+        while self._size_bytes > CACHE_BYTES_MAX:
+            self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
 
     def get(self, sha: bytes) -> bytes | None:
         """Return the text of a script."""
@@ -87,7 +116,9 @@ def run_here(session: Session, words: list[bytes]) -> object:
 
 def load(session: Session, text: bytes) -> object:
     """SCRIPT LOAD script."""
-    return _cache(session).add(text)
+    sha = _cache(session).add(text)
+    session.api.scripts.share(text)
+    return sha
 
 
 def exists(session: Session, *shas: bytes) -> object:
@@ -101,4 +132,5 @@ def flush(session: Session, *options: bytes) -> object:
     if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
         raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
     _cache(session).clear()
+    session.api.scripts.share(None)
     return OK

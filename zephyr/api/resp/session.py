@@ -30,7 +30,7 @@ class Session:
         self.caller = caller
         self.id = client_id
         self.opened_s = monotonic_s()
-        self.labels = dict.fromkeys(("addr", "laddr", "name", "lib-name", "lib-ver"), "")
+        self.labels = dict.fromkeys(("name", "lib-name", "lib-ver"), "")
         """Fields of CLIENT INFO."""
         self.has_quit = False
         self.reset()
@@ -42,11 +42,12 @@ class Session:
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
         self.labels["name"] = ""
+        self.caller.token = self.commands.access.anonymous
 
     @property
     def is_authenticated(self) -> bool:
         """Whether the client has shown a token that is still valid, or needs none."""
-        return True
+        return bool(self.caller.token.role)
 
     def key(self, name: bytes) -> Key:
         """Return the key with this name in the selected database."""

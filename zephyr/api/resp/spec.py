@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from zephyr.api.access import Role
 from zephyr.telemetry.request_counts import OTHER
 
 
@@ -34,6 +35,7 @@ class Spec:
     kind: Kind
     handler: Callable[..., Any] | None
     """Takes the `Session` and the arguments, and returns the reply. Raises `CommandError` or `RefusedError`."""
+    role: Role
     flags: tuple[str, ...] = ()
     keys: tuple[int, int, int] = (0, 0, 0)
     """The positions of the first key and the last, and the step between keys."""

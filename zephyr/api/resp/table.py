@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from inspect import iscoroutinefunction
 from typing import Any, Final
 
+from zephyr.api.access import Role
 from zephyr.api.resp import cluster, databases, handshake, info, many_keys, scripts, transactions
 from zephyr.api.resp.parser import WORDS_MAX
 from zephyr.api.resp.session import Session
@@ -94,17 +95,32 @@ def _command_getkeys(_session: Session, *words: bytes) -> object:
 # --- the table ----------------------------------------------------------------------------------------
 
 
+def _role(flags: Sequence[str]) -> Role:
+    roles = {"write": Role.WRITE, "readonly": Role.READ, "no_auth": Role.NONE}
+    return next((role for flag, role in roles.items() if flag in flags), Role.MONITOR)
+
+
 def _on_keys(command: Command) -> Spec:
     fewest = abs(command.arity)
     most = WORDS_MAX if command.arity < 0 < command.last_key else fewest
     operation = GET if "readonly" in command.flags else _OPERATIONS.get(command.name, PUT)
     keys = command.first_key, command.last_key, command.key_step
-    return Spec(command.name, command.arity, Kind.KEYS, None, command.flags, keys, operation, range(fewest, most + 1))
+    return Spec(
+        command.name,
+        command.arity,
+        Kind.KEYS,
+        None,
+        _role(command.flags),
+        command.flags,
+        keys,
+        operation,
+        range(fewest, most + 1),
+    )
 
 
 def _row(name: str, arity: int, handler: Callable[..., Any] | None, flags: str = "", **fields: Any) -> Spec:
     kind = Kind.TASK if iscoroutinefunction(handler) else Kind.LOCAL
-    return Spec(name, arity, kind, handler, tuple(flags.split()), **fields)
+    return Spec(name, arity, kind, handler, fields.pop("role", _role(flags.split())), tuple(flags.split()), **fields)
 
 
 def _group(name: str, *rows: Spec, handler: Callable[..., Any] | None = None) -> Spec:
@@ -123,15 +139,15 @@ _ROWS = (
     _row("multi", 1, transactions.multi, "fast", is_queued=False),
     _row("exec", 1, transactions.exec_, is_queued=False, operation=BATCH),
     _row("discard", 1, transactions.discard, "fast", is_queued=False),
-    _row("watch", -2, transactions.watch, "fast", keys=(1, -1, 1), is_queued=False, operation=GET),
+    _row("watch", -2, transactions.watch, "fast", keys=(1, -1, 1), is_queued=False, operation=GET, role=Role.READ),
     _row("unwatch", 1, transactions.unwatch, "fast"),
-    Spec("eval", -3, Kind.SCRIPT, scripts.eval_, ("movablekeys",), operation=PUT),
-    Spec("evalsha", -3, Kind.SCRIPT, scripts.evalsha, ("movablekeys",), operation=PUT),
+    Spec("eval", -3, Kind.SCRIPT, scripts.eval_, Role.WRITE, ("movablekeys",), operation=PUT),
+    Spec("evalsha", -3, Kind.SCRIPT, scripts.evalsha, Role.WRITE, ("movablekeys",), operation=PUT),
     _group(
         "script",
-        _row("script|load", 3, scripts.load),
-        _row("script|exists", -3, scripts.exists),
-        _row("script|flush", -2, scripts.flush),
+        _row("script|load", 3, scripts.load, role=Role.WRITE),
+        _row("script|exists", -3, scripts.exists, role=Role.WRITE),
+        _row("script|flush", -2, scripts.flush, role=Role.WRITE),
     ),
     # Databases
     _row("select", 2, databases.select, "fast"),

@@ -1,0 +1,72 @@
+"""Tokens and TLS at the Redis port."""
+
+import pytest
+from api.http_served import QUICK
+from resp_wire import packed, serving
+
+from zephyr.api.resp.table import TABLE
+from zephyr.protocol.tokens import Role, TokenLine
+
+ROLES = (Role.MONITOR, Role.READ, Role.WRITE)
+LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in ROLES]
+ALLOWED = {
+    Role.NONE: "auth hello quit reset",
+    Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
+    "multi exec discard unwatch",
+    Role.READ: "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
+    "hlen hgetall hkeys hvals hscan scan keys dbsize watch",
+}
+"""Everything else needs `write`."""
+
+
+@pytest.fixture
+async def locked():
+    async with serving(tokens="file") as served:
+        served.api.commands.access.load(LINES)
+        yield served
+
+
+@pytest.mark.parametrize("role", [Role.NONE, *ROLES], ids=str)
+@pytest.mark.parametrize("before", ["PING", "MULTI"])
+async def test_every_command_needs_its_role(locked, role, before):
+    allowed = {name for lowest, names in ALLOWED.items() if role >= lowest for name in names.split()}
+    redis = await locked.connect()
+    for top in (spec for name, spec in TABLE.items() if name != b"quit"):
+        for spec in top.subcommands.values() or [top]:
+            words = [*spec.name.split("|"), *["0"] * 4][: abs(spec.arity)]
+            *_, reply = await redis("RESET", f"AUTH the-secret-of-{role}", before, words)
+            is_denied = isinstance(reply, str) and ("NOPERM" if role else "NOAUTH Authentication required") in reply
+            assert is_denied == (role < Role.WRITE and allowed.isdisjoint((top.name, spec.name))), (words, reply)
+    assert role >= Role.READ or not locked.asked
+
+
+async def test_a_login_ends_with_reset_or_with_its_token(locked):
+    redis, secret = await locked.connect(), LINES[-1].secret
+    replies = await redis("HELLO 3", "HELLO 3 AUTH default wrong", ["HELLO", 3, secret])
+    assert [reply.split()[0] for reply in replies] == ["-NOAUTH", "-WRONGPASS", "-ERR"]
+    assert secret not in str(replies)
+    hello, *replies = await redis(["HELLO", 3, "AUTH", "any", secret], ["SET", "a", bytes(1 << 20)], "RESET", "GET a")
+    assert (hello[b"proto"], replies) == (3, ["+OK", "+RESET", "-NOAUTH Authentication required."])
+    await redis(["AUTH", secret], "MULTI", "DEL a")
+    locked.api.commands.access.load(LINES[:-1])
+    assert all("NOAUTH" in reply for reply in await redis("EXEC", "GET a", "INFO"))
+    assert await redis(["AUTH", LINES[1].secret], "EXISTS a") == ["+OK", 1]
+
+
+async def test_a_stranger_gets_no_memory(locked):
+    redis, data = await locked.connect(), packed(["SET", "a", bytes(1 << 20)])
+    redis.writer.write(data[:50_000])
+    await (await locked.connect())("PING")
+    assert locked.admission.bodies.used_bytes == 0
+    redis.writer.write(data[50_000:])
+    assert (await redis.read()).startswith("-NOAUTH")
+
+
+async def test_a_silent_stranger_is_disconnected():
+    async with serving(QUICK, tokens="file") as served:
+        assert await (await served.connect()).ended() == b""
+
+
+async def test_an_open_node_accepts_any_password_so_that_clients_can_get_theirs_first():
+    async with serving() as served:
+        assert await (await served.connect())("AUTH any", "SET a 1") == ["+OK", "+OK"]
