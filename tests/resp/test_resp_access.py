@@ -1,4 +1,4 @@
-"""Tokens and TLS at the Redis port."""
+"""Tokens at the Redis port."""
 
 import pytest
 from api.http_served import QUICK

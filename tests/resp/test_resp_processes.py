@@ -10,6 +10,7 @@ from hashlib import sha1
 
 import lone_process
 import pytest
+from client_secrets import SECRETS, ClientSecrets
 from resp_wire import connected
 from waiting import block_until, until
 
@@ -216,6 +217,21 @@ async def test_each_node_lists_the_keys_that_the_slot_map_gives_it_also_after_a_
         await check(nodes)
         nodes[min(nodes)].kill()
         await check(sorted(nodes)[1:])
+
+
+async def test_the_port_uses_the_certificate_and_the_tokens_of_the_node(tmp_path):
+    files, port, value = ClientSecrets(tmp_path), free_port(), random.Random(1).randbytes(1 << 20)
+    with lone_process.node("--redis", str(port), *files.token_flags, *files.tls_flags) as node:
+        await until(lambda: "in-sync" in node.log.text())
+        async with connected(port, ssl=files.context, server_hostname="127.0.0.1") as redis:
+            denied, *replies = await redis("GET a", ["AUTH", SECRETS["write"]], *[["SET", "a", value], "GET a"] * 8)
+            assert (denied.split()[0], replies) == ("-NOAUTH", ["+OK", *["+OK", value] * 8])
+            assert await redis("FLUSHDB") == "+OK"
+        async with connected(port) as plain:
+            plain.send(["AUTH", SECRETS["write"]])
+            assert b"+OK" not in await plain.ended()
+        await until(lambda: "token=write-app" in node.log.text(), "the flush is logged")
+        assert SECRETS["write"] not in node.log.text()
 
 
 async def test_processes_share_the_port_and_each_has_its_own():

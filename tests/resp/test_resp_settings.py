@@ -1,7 +1,11 @@
-"""The settings of the Redis port."""
+"""The settings and the manual of the Redis port."""
+
+import re
+from pathlib import Path
 
 import pytest
 
+from zephyr.api.resp.table import TABLE
 from zephyr.config import Settings, parse_setting, validated
 from zephyr.errors import ConfigError
 from zephyr.runtime.supervisor import members_of
@@ -27,6 +31,11 @@ def test_a_port_beyond_loopback_must_be_locked_or_declared_open(texts):
         settings(**texts)
     assert settings(**texts, redis_open="true").redis
     assert settings(**texts, tokens="tokens", gossip_keyring="keys").redis
+
+
+def test_the_manual_names_every_command():
+    named = re.findall(rb"[A-Z]+", (Path(__file__).parents[2] / "docs/redis.md").read_bytes())
+    assert {word.upper() for name, spec in TABLE.items() for word in (name, *spec.subcommands)} - {*named} == {b"HELP"}
 
 
 def test_settings_that_cannot_work_are_refused():
