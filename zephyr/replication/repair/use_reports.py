@@ -26,10 +26,10 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid
 from zephyr.store.uses import UNREPORTED_MAX
 
-PAUSE_PER_MEMBER_S = 0.02
+PAUSE_PER_MEMBER_S = 0.05
 """Time between two batches, for each member of the ring. A larger cluster thus makes no more calls per node."""
 SORTED_MAX = 2000
-"""Limit of reads that one slice assigns to their owners, in about 1 ms."""
+"""Limit of reads that one slice assigns to their owners, in about 1 ms. A full slice does not wait."""
 
 
 class _Outbox:
@@ -55,7 +55,10 @@ class UseReports:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return self._due_s if self._store.uses.unreported or self._outboxes else inf
+        reads = self._store.uses.unreported
+        if len(reads) >= SORTED_MAX:
+            return -inf
+        return self._due_s if reads or self._outboxes else inf
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Assign the latest reads to the other owners, and send to those that have no call in flight."""
@@ -70,7 +73,7 @@ class UseReports:
                     self._outboxes[node_id] = _Outbox(UNREPORTED_MAX * self._catch_up.ring.replicas // members)
                 self._outboxes[node_id].used.append(key)
         del reads[:SORTED_MAX]
-        self._due_s = now.monotonic_s + (0 if reads else PAUSE_PER_MEMBER_S * max(members, 2))
+        self._due_s = now.monotonic_s + PAUSE_PER_MEMBER_S * max(members, 3)
         effects: list[Effect] = []
         for node_id, outbox in list(self._outboxes.items()):
             if node_id not in living:
