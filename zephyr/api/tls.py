@@ -27,6 +27,8 @@ from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
 """Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
+PIECE_BYTES: Final = 4 << 10
+"""Bytes that pass a memory buffer at a time. It never shrinks, and each of thousands of connections has two."""
 _SOCKET_METHODS: Final = frozenset((
     "abort", "get_extra_info", "get_write_buffer_size", "is_reading", "pause_reading", "resume_reading",
     "set_write_buffer_limits",
@@ -156,8 +158,8 @@ class TlsLayer(asyncio.BufferedProtocol):
     def _decrypt(self, data: memoryview, pieces: list[bytes]) -> Literal["handshake", "record", "fragment", "close"]:
         """Append the plaintext of all complete records to `pieces`, and return what the data ended with."""
         ends_at: Literal["handshake", "record", "fragment"] = "handshake"
-        for start in range(0, len(data), RECORD_BYTES_MAX):  # A memory buffer never shrinks, so it gets small pieces.
-            self._incoming.write(data[start : start + RECORD_BYTES_MAX])
+        for start in range(0, len(data), PIECE_BYTES):
+            self._incoming.write(data[start : start + PIECE_BYTES])
             try:
                 if self._state == "handshake":
                     self._tls.do_handshake()
@@ -218,8 +220,8 @@ class TlsLayer(asyncio.BufferedProtocol):
         elif self._state == "open":
             records = []
             for view in map(memoryview, pieces):
-                for start in range(0, len(view), RECORD_BYTES_MAX):
-                    self._tls.write(view[start : start + RECORD_BYTES_MAX])
+                for start in range(0, len(view), PIECE_BYTES):
+                    self._tls.write(view[start : start + PIECE_BYTES])
                     records.append(self._outgoing.read())
             self._socket.write(b"".join(records))
 
