@@ -33,7 +33,23 @@ export function banner(said, known) {
       )}
     </ul>
     ${said.more ? html`<p class="quiet">and ${said.more} more</p>` : nothing} ${facts(known)}
+    ${security(known.link.gathered?.nodes ?? [])}
   </section>`;
+}
+
+/** Open ports and unusable secret files, with the nodes that report each. They do not change the verdict. */
+function security(nodes) {
+  const reporters = new Map();
+  for (const { id, info } of nodes) {
+    const { exposures = [], notices = [] } = info?.security ?? {};
+    for (const text of [...exposures, ...notices, info?.keyring?.problem].filter(Boolean)) {
+      reporters.set(text, [...(reporters.get(text) ?? []), id]);
+    }
+  }
+  if (!reporters.size) return nothing;
+  return html`<ul class="security" aria-label="Security warnings">
+    ${[...reporters].map(([text, ids]) => html`<li><b>Security</b> ${text} ${quiet(`(${listed(ids)})`)}</li>`)}
+  </ul>`;
 }
 
 function facts({ link }) {

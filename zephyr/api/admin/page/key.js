@@ -57,7 +57,8 @@ export class KeyOwners {
       this.#trouble = "";
       if (this.#owners.explain) this.#explanation = await this.#link.get(this.#owners.explain);
     } catch (error) {
-      this.#trouble = error.message;
+      if (error.status === 403) this.#explanation = { refusal: error.message };
+      else this.#trouble = error.message;
     }
     this.#changed();
   }
@@ -69,6 +70,7 @@ export class KeyOwners {
     const replicas = new Map((this.#explanation?.replicas ?? []).map((replica) => [replica.node, replica]));
     const others = [...replicas.keys()].filter((id) => !owners.includes(id));
     const newest = [...replicas.values()].reduce((found, { version }) => (version > found ? version : found), "");
+    const refusal = this.#explanation?.refusal;
     const holder = (id) => html`<li>${named(id, known)}${held(replicas.get(id), newest)}</li>`;
     const besides = html`<p class="quiet">and besides</p>
       <ul class="owners">
@@ -81,7 +83,8 @@ export class KeyOwners {
       <ol class="owners">
         ${owners.map(holder)}
       </ol>
-      ${others.length ? besides : nothing}`;
+      ${others.length ? besides : nothing}
+      ${refusal ? html`<p class="quiet">The replicas are not shown: ${refusal}.</p>` : nothing}`;
   }
 }
 

@@ -35,6 +35,8 @@ export class Link {
   isFollowing = false;
   /** What was wrong with the last attempt; empty when it succeeded. */
   trouble = "";
+  /** Whether the node has refused the token. Asking on would open a login dialog each second. */
+  isLockedOut = false;
 
   #changed;
   #viewsAtMs = 0;
@@ -63,7 +65,7 @@ export class Link {
   }
 
   start() {
-    if (this.#stop !== null) return;
+    if (this.#stop !== null || this.isLockedOut) return;
     this.#stop = new AbortController();
     const { signal } = this.#stop;
     void this.#repeat(() => this.#look(), this.#soon[0], signal);
@@ -79,7 +81,7 @@ export class Link {
 
   /** Ask the node for one page. Throws where there is no answer, or one without success: then with its `status`. */
   async get(path) {
-    const response = await fetch(path, { signal: AbortSignal.timeout(ANSWER_MS_MAX), cache: "no-store" });
+    const response = await fetch(ownUrl(path), { signal: AbortSignal.timeout(ANSWER_MS_MAX), cache: "no-store" });
     const document = await response.json();
     if (!response.ok)
       throw Object.assign(new Error(document.detail ?? `status ${response.status}`), { status: response.status });
@@ -96,6 +98,8 @@ export class Link {
     } catch (error) {
       this.#lostSinceMs ??= performance.now();
       this.trouble = error.message;
+      this.isLockedOut = error.status === 401;
+      if (this.isLockedOut) this.stop();
     }
   }
 
@@ -174,7 +178,7 @@ export class Link {
     const giveUp = new AbortController();
     let watchdog = setTimeout(() => giveUp.abort(), ANSWER_MS_MAX);
     try {
-      const response = await fetch("/debug/events", {
+      const response = await fetch(ownUrl("/debug/events"), {
         headers: { "Last-Event-ID": String(last) },
         cache: "no-store",
         signal: AbortSignal.any([signal, giveUp.signal]),
@@ -212,6 +216,11 @@ export class Link {
     if (fields.get("event") === "view") this.#hurry();
     this.#changed();
   }
+}
+
+/** `fetch` refuses a relative path if the page was opened as `https://name:secret@host/`. */
+function ownUrl(path) {
+  return location.origin + path;
 }
 
 /** The pieces of a stream. (Not every browser lets one iterate over it.) */

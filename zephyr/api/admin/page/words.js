@@ -203,7 +203,9 @@ export function verdict(views, gathered, link) {
 
 function lostLines(views, link) {
   if (link.lostSinceS === null) return [];
-  const text = ` has not answered for ${duration(link.lostSinceS)}. This page shows its last answer.`;
+  const text = link.isLockedOut
+    ? " does not accept this browser's token. Reload the page to sign in."
+    : ` has not answered for ${duration(link.lostSinceS)}. This page shows its last answer.`;
   return [{ level: "lost", subject: views.node, text }];
 }
 
