@@ -35,3 +35,8 @@ class ClientSecrets:
         issued = self.ca.create_child_ca().issue_cert(*self.names, **options)
         self.cert.write_bytes(b"".join(pem.bytes() for pem in issued.cert_chain_pems))
         self.key.write_bytes(issued.private_key_pem.bytes())
+
+    def equip(self, cluster, secret):
+        """Make the further requests of a `Cluster` use TLS and this secret."""
+        cluster.tls = self.context
+        cluster.session.headers["Authorization"] = f"Bearer {secret}"

@@ -10,10 +10,12 @@ import asyncio
 import os
 import shutil
 import signal
+import ssl
 import sys
 import tempfile
 import time
 from collections.abc import Awaitable, Callable, Collection
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -76,20 +78,28 @@ class Cluster:
     etcd: EmbeddedEtcd | None
     arguments: list[str] = field(default_factory=list)
     """Arguments of each node's command line, after its id and its addresses."""
+    tls: ssl.SSLContext | None = None
+    """With it, requests use https."""
 
     def start(self, node: NodeProcess) -> None:
         """Start one of the nodes."""
         node.start(*self.arguments)
 
+    def send(
+        self, node: NodeProcess, method: str, path: str, **options: Any
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        """Begin a request with aiohttp's options. The path is sent as it is."""
+        url = URL(f"{'https' if self.tls else 'http'}://{node.http}{path}", encoded=True)
+        return self.session.request(method, url, ssl=self.tls or True, **options)
+
     async def request(self, node: NodeProcess, method: str, path: str, data: bytes | None = None) -> tuple[int, bytes]:
         """Return (status, body). Raises aiohttp.ClientError when there is no answer."""
-        url = URL(f"http://{node.http}{path}", encoded=True)
-        async with self.session.request(method, url, data=data) as response:
+        async with self.send(node, method, path, data=data) as response:
             return response.status, await response.read()
 
     async def json(self, node: NodeProcess, path: str) -> Any:
         """Return a JSON page. Raises aiohttp.ClientError when there is none, as while a node is starting."""
-        async with self.session.get(f"http://{node.http}{path}", raise_for_status=True) as response:
+        async with self.send(node, "GET", path, raise_for_status=True) as response:
             return await response.json()
 
     async def is_ready(self, node: NodeProcess) -> bool:

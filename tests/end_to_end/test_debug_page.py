@@ -13,6 +13,7 @@ import time
 from typing import Any
 
 import pytest
+from client_secrets import SECRETS, ClientSecrets
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 
@@ -266,3 +267,36 @@ async def test_a_node_that_does_not_answer_is_named_and_does_not_delay_the_page(
     await expect(verdict(page)).to_contain_text("3 members")
     assert is_of(cluster.nodes[0], seen)
     assert seen.complaints == []
+
+
+async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cluster, new_page, tmp_path):
+    files = ClientSecrets(tmp_path)
+    cluster = await start_cluster(2, *files.token_flags, *files.tls_flags, "--tls-mode", "optional", wait=False)
+    files.equip(cluster, SECRETS["admin"])
+    await cluster.wait_rings(["n1", "n2"], DEADLINE_S)
+    await cluster.wait_ready()
+    node = cluster.nodes[0]
+    await cluster.request(
+        node, "POST", "/batch", b"[%b]" % b",".join([b'{"op":"put","key":"private","text":""}'] * 900)
+    )
+
+    login = {"username": "ann", "password": SECRETS["read"]}
+    reader, seen = await new_page(ignore_https_errors=True, http_credentials=login)
+    await reader.goto(f"https://{node.http}/")
+    monitor, seen_monitor = await new_page(ignore_https_errors=True)
+    await monitor.goto(f"https://ann:{SECRETS['monitor']}@{node.http}/debug")
+    await expect(reader.locator(".hot-keys")).to_contain_text("private")
+    for page, words in ((reader, "has nothing"), (monitor, "needs the role read")):
+        await expect(page.locator("header")).to_contain_text("live")
+        await expect(page.locator(".facts")).to_contain_text("2 of 2")
+        await expect(page.locator(".security")).to_contain_text("plaintext is still accepted from clients")
+        await page.locator("#key").fill("other")
+        await page.locator("#key").press("Enter")
+        await expect(page.locator(".key .answer")).to_contain_text(words)
+        await expect(page.locator(".key .owners li")).to_have_count(2)
+    assert "private" not in await monitor.content()
+    assert seen.complaints + seen_monitor.complaints_but("403") == []
+
+    files.write_tokens(("monitor", SECRETS["monitor"]))
+    await expect(verdict(reader)).to_contain_text("Reload the page to sign in")
+    await expect(monitor.locator(".banner.calm")).to_be_visible()

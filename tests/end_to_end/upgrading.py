@@ -85,7 +85,7 @@ class DataSet:
     async def check_ttls(self, node):
         for key in self.expiring:
             asked_s = time.time()
-            async with self.cluster.session.head(f"http://{node.http}/kv/{key}?{PATIENT}") as response:
+            async with self.cluster.send(node, "HEAD", f"/kv/{key}?{PATIENT}") as response:
                 age_s = TTL_S - int(response.headers["X-Zephyr-Ttl"])
             assert asked_s - self.written_s[1] - 1 <= age_s <= time.time() - self.written_s[0] + 2, key
 
