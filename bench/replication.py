@@ -37,6 +37,13 @@ for method in METHODS:
     locked = Side(f"{method}, three nodes with peer TLS", Nodes(3, has_keyring=True), Http(method))
     headline(f"peer-tls-{method.lower()}", locked, replace(QUORUM[method], label="no TLS"), by_cpu=True, goal=1.2)
 
+# One node is the hardest case for tokens: their cost is fixed, and its requests are the cheapest.
+for suffix, label, count in (("", "three nodes", 3), ("-alone", "one node", 1)):
+    for method in METHODS:
+        locked = Side(f"{method}, {label} with tokens", Nodes(count, has_tokens=True), Http(method))
+        unlocked = Side("no tokens", Nodes(count), Http(method))
+        row(f"tokens-{method.lower()}{suffix}", locked, unlocked, by_cpu=True, goal=1.05, is_headline=method == "GET")
+
 READ_ONE = Side("GET ?r=1, three nodes", THREE, Http("GET", query="?r=1"))
 for suffix, label, nodes in (("", "one replica on three nodes", Nodes(3, replicas=1)), ("-alone", "one node", Nodes())):
     for name, side, goal in (("put", QUORUM["PUT"], 0.35), ("get", QUORUM["GET"], 0.5), ("get-one", READ_ONE, 0.9)):

@@ -28,6 +28,7 @@ from zephyr.local.process import launch
 START_MAX_S = 90.0
 POLL_S = 0.2
 RESPONSE_MAX_S = 60.0
+_SECRET = base64.b64encode(os.urandom(32)).decode()
 
 
 def cores() -> tuple[int, int]:
@@ -128,6 +129,7 @@ class Nodes:
     etcd: str = "none"
     memory: str = "256MiB"
     has_keyring: bool = False
+    has_tokens: bool = False
     arguments: tuple[str, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
 
@@ -138,15 +140,17 @@ class Nodes:
         except releases.ReleaseError as error:
             raise NotMeasurableError(str(error)) from None
         seeds = [f"127.0.0.1:{free_port()}" for _ in range(self.count + self.departed)]
-        keyring = ["--gossip-keyring", _keyring().name] if self.has_keyring else []
+        locks = ["--gossip-keyring", _file_with(_SECRET).name] if self.has_keyring else []
+        locks += ["--tokens", _file_with(f"bench write {_SECRET}").name] if self.has_tokens else []
+        token = [("Authorization", f"Bearer {_SECRET}")] if self.has_tokens else []
         for number, gossip in enumerate(seeds, 1):
             command = [
                 *program, "node", "--id", f"n{number}", "--cluster", f"bench-{seeds[0].rpartition(':')[2]}",
                 "--http", "127.0.0.1:{http}", "--peer", f"127.0.0.1:{free_port()}", "--gossip", gossip,
                 "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
-                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *keyring, *self.arguments,
+                "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *locks, *self.arguments,
             ]  # fmt: skip
-            servers.append(Server(command, self.headers))
+            servers.append(Server(command, [*self.headers, *token]))
         _wait_healthy(servers)
         for _ in range(self.departed):
             servers[-1].process.terminate()
@@ -156,9 +160,9 @@ class Nodes:
 
 
 @functools.cache
-def _keyring() -> IO[bytes]:
+def _file_with(text: str) -> IO[bytes]:
     file = tempfile.NamedTemporaryFile(buffering=0)  # noqa: SIM115  # the nodes watch it until the run ends
-    file.write(base64.b64encode(os.urandom(32)))
+    file.write(text.encode())
     return file
 
 
