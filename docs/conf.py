@@ -14,7 +14,7 @@ project = "ZephyrCache"
 copyright = "the authors of ZephyrCache"  # noqa: A001  # Sphinx wants this name
 extensions = ["myst_parser", "sphinxcontrib.mermaid"]
 root_doc = "README"
-include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "docs/**"]
+include_patterns = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "docs/**"]
 exclude_patterns = [".venv", "build"]
 
 html_theme = "furo"
