@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.local.etcd import free_port
 from zephyr.runtime.supervisor import members_of
+from zephyr.system.cgroup import process_limit_bytes
 
 SETTINGS = Settings(
     id="m", http="0.0.0.0:8080", peer="0.0.0.0:7846", gossip="0.0.0.0:7946", processes=3, memory=300 << 20
@@ -73,6 +75,8 @@ def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp
         assert {answered(f"http://{http}/kv/a")[1] for _ in range(20)} == {b"1"}
         served = {json.loads(answered(f"http://{http}/info")[1])["id"] for _ in range(60)}
         assert served == {"m-1", "m-2", "m-3"}, "each has its part of the connections"
+        limit = re.search(rb"\nzephyr_memory_limit_bytes (.*)", answered(f"{own[0]}/metrics")[1])[1]
+        assert float(limit) == process_limit_bytes() // 3
         first, *_ = Path(f"/proc/{machine.pid}/task/{machine.pid}/children").read_text().split()
         os.kill(int(first), signal.SIGKILL)
         block_until(lambda: answered(f"{own[0]}/readyz")[0] != 200)

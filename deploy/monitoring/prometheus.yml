@@ -16,6 +16,7 @@ scrape_configs:
         port: 8080
         refresh_interval: 5s
     # Nodes elsewhere: `- targets: [10.0.0.1:8080, 10.0.0.2:8080]` with `labels: {cluster: NAME}`.
+    # With --processes, list each member's own port (8081, 8082, ...), because 8080 leads to any of them.
     file_sd_configs:
       - files: [nodes/*.yml]
     relabel_configs:

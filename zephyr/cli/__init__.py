@@ -125,7 +125,8 @@ def node(context: click.Context, /, **_texts: str) -> int:
     if settings.processes > 1:
         from zephyr.runtime.supervisor import Machine  # noqa: PLC0415  # rarely needed
 
-        return Machine(settings, partial(_run, shared_http=settings.http, shared_redis=settings.redis)).run()
+        member = partial(_run, shared_http=settings.http, shared_redis=settings.redis, processes=settings.processes)
+        return Machine(settings, member).run()
     return _run(settings)
 
 
@@ -139,11 +140,11 @@ def _log_warnings(settings: Settings, warnings: Sequence[str]) -> None:
         click.echo(json.dumps(line | {"detail": warning}), err=True)
 
 
-def _run(settings: Settings, shared_http: str = "", shared_redis: str = "") -> int:
+def _run(settings: Settings, shared_http: str = "", shared_redis: str = "", processes: int = 1) -> int:
     gc.disable()  # Nearly all objects of an import stay. `zephyr.runtime.runtime.run` enables the collector again.
     from zephyr.runtime.runtime import run  # noqa: PLC0415  # slow: it imports the whole program
 
-    return run(settings, shared_http, shared_redis)
+    return run(settings, shared_http, shared_redis, processes)
 
 
 @zephyr.group(no_args_is_help=False)

@@ -98,10 +98,13 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 class Runtime:
     """One running node."""
 
-    def __init__(self, settings: Settings, shared_http: Address = "", shared_redis: Address = "") -> None:
+    def __init__(
+        self, settings: Settings, shared_http: Address = "", shared_redis: Address = "", processes: int = 1
+    ) -> None:
         """Create the runtime. The shared addresses are explained at `run`."""
         self.settings = settings
         self._shared_http = shared_http
+        self.metrics = Metrics(processes)
         self._shared_redis = shared_redis
         self.started = now()
         self._rng = random.Random()  # noqa: S311  # for jitter and back-off, not for secrets
@@ -147,7 +150,6 @@ class Runtime:
         self.gossip = GossipTransport(settings, envelope, gossip_host)
         await self.gossip.bind()
         stack.push_async_callback(self.gossip.close)
-        self.metrics = Metrics()
         self.api = HttpApi(
             settings,
             backend=self.driver,
@@ -334,10 +336,10 @@ class Runtime:
                 self.driver.dispatch(LoopLagged(lag_s))
 
 
-def run(settings: Settings, shared_http: Address = "", shared_redis: Address = "") -> int:
+def run(settings: Settings, shared_http: Address = "", shared_redis: Address = "", processes: int = 1) -> int:
     """Run a node to its end. Return the exit code: 0 if it left, 1 if it could not continue, or `EXIT_CONFIG`.
 
-    `shared_http` and `shared_redis` are addresses for clients that several processes of this machine share. An
+    `shared_http` and `shared_redis` are addresses for clients that the `processes` of this machine share. An
     unexpected exception ends the process at once, with `EXIT_FAULT`.
     """
     configure_logging(settings, settings.id if shared_http else "")
@@ -345,7 +347,7 @@ def run(settings: Settings, shared_http: Address = "", shared_redis: Address = "
     tune_collector()
     try:
         with output_queued(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
-            return runner.run(Runtime(settings, shared_http, shared_redis).run())
+            return runner.run(Runtime(settings, shared_http, shared_redis, processes).run())
     except ConfigError as error:
         log_file.write(f"zephyr: {error}\n")
         return EXIT_CONFIG

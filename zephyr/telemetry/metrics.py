@@ -45,7 +45,6 @@ LAG_SAMPLES_MAX = 100
 """Limit of stored samples of the event loop's lag. They cover ten seconds, and a scrape shows the highest one."""
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
 """Prometheus' own format, which all scrapers can read."""
-MEMORY_LIMIT_BYTES = process_limit_bytes()
 VERDICT_AGREED = "agree"
 """The verdict on a member without a disagreement between the witnesses."""
 
@@ -136,7 +135,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_store_withheld_bytes": _gauge("Amount by which that limit is lowered to keep the process in bounds."),
         "zephyr_memory_bytes": _gauge("Memory by component; `ghosts` is an estimate.", "part", series_max=4),
         "zephyr_memory_limit_bytes": _gauge(
-            "Memory available to this process: the container's limit, or the machine's memory."
+            "Memory available to this process: the container's limit, or the machine's memory, divided by --processes."
         ),
         "zephyr_store_tombstones": _gauge("Tombstones of deleted keys."),
         "zephyr_store_ghosts": _gauge("Ghosts: versions retained for expired and evicted entries."),
@@ -287,7 +286,8 @@ class Metrics(Collector):
     `node`, `now` and the functions are set when their sources exist. Until then, their metrics are left out.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, processes: int = 1) -> None:
+        self._memory_limit_bytes = process_limit_bytes() // processes
         self.node: Node | None = None
         self.now: Callable[[], Instant] | None = None
         self.sources: list[Callable[[], Mapping[str, Value]]] = []
@@ -337,7 +337,7 @@ class Metrics(Collector):
     def _read(self) -> Iterator[tuple[str, Value]]:
         """Yield the name and the value of each known metric."""
         yield "zephyr_build_info", {__version__: 1}
-        yield "zephyr_memory_limit_bytes", MEMORY_LIMIT_BYTES
+        yield "zephyr_memory_limit_bytes", self._memory_limit_bytes
         yield from _requests(self.requests)
         yield "zephyr_connections_closed", self.connections_closed
         if self.connections is not None:
