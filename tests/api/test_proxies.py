@@ -109,6 +109,36 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
 
 
 @pytest.mark.parametrize("program", ["nginx", "haproxy"])
+@pytest.mark.parametrize("size", [5, 100_000])
+async def test_a_body_that_follows_its_headers_is_repeated_too(program, size, tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as paused:
+        async with (
+            serving(real_node=a_lonely_node()) as served,
+            behind(program, served, tmp_path, paused.getsockname()[1]) as port,
+        ):
+            for key in (b"a", b"b"):
+                async with connected(port) as client:
+                    head = b"PUT /kv/%s HTTP/1.1\r\nHost: h\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
+                    client.send(head % (key, size))
+                    await asyncio.sleep(0.05)  # The body travels in a later packet.
+                    client.send(bytes(size))
+                    assert (await client.ended()).startswith(b"HTTP/1.1 201")
+
+
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
+async def test_a_silent_machine_fails_no_request(program, tmp_path):
+    # Linux drops connection attempts while the backlog is full.
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as silent, socket.create_connection(silent.getsockname()):
+        async with (
+            serving(real_node=a_lonely_node()) as served,
+            behind(program, served, tmp_path, silent.getsockname()[1]) as port,
+        ):
+            for _ in range(2):
+                async with connected(port) as client:
+                    assert (await client.ask("GET", "/kv/a")).status == 404
+
+
+@pytest.mark.parametrize("program", ["nginx", "haproxy"])
 async def test_a_dead_node_fails_no_request(program, tmp_path):
     async with (
         serving(real_node=a_lonely_node()) as served,
