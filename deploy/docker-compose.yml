@@ -73,8 +73,8 @@ services:
     tmpfs: [/tmp]
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
-    # Docker restarts a node that fails, with the same id. It does not restart one that was killed or stopped by hand.
-    restart: on-failure
+    # Docker restarts a node with the same id, also after a reboot, unless it was killed or stopped by hand.
+    restart: unless-stopped
     # This must exceed ZEPHYR_DRAIN_TIMEOUT, or Docker kills a node whose data the others still copy.
     stop_grace_period: 60s
 

@@ -1,4 +1,5 @@
-# A ZephyrCache cluster of three nodes, and one etcd. docs/containers.md explains it.
+# A ZephyrCache cluster of three nodes, and one etcd, for evaluation: clients need no token. The chart in deploy/helm is
+# locked. docs/kubernetes.md explains both, and how to upgrade from the manifest of 0.1.0.
 #
 #     kubectl apply -f deploy/kubernetes.yml
 #
@@ -38,9 +39,10 @@ metadata:
   labels: {app: zephyr}
 spec:
   serviceName: zephyr-nodes
+  # Scale here: `kubectl apply` undoes a `kubectl scale`.
   replicas: 3
-  # All nodes of a new cluster start together. An update still replaces one node after the other.
-  podManagementPolicy: Parallel
+  # With Parallel, an update would replace a ready pod while others are unready.
+  podManagementPolicy: OrderedReady
   selector:
     matchLabels: {app: zephyr}
   template:
@@ -51,6 +53,7 @@ spec:
       terminationGracePeriodSeconds: 60
       # Else Kubernetes sets variables such as ZEPHYR_PORT for each service, and they look like settings of the node.
       enableServiceLinks: false
+      automountServiceAccountToken: false
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -64,7 +67,8 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: node
-          image: zephyrcache:latest
+          # Give each build its own tag, because machines keep the image that they have.
+          image: zephyrcache:0.2.0
           imagePullPolicy: IfNotPresent
           ports:
             - {name: http, containerPort: 8080}
@@ -110,6 +114,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: zephyr-etcd
+  labels: {app: zephyr-etcd}
 spec:
   selector: {app: zephyr-etcd}
   ports:
@@ -119,6 +124,7 @@ apiVersion: apps/v1
 kind: Deployment
 metadata:
   name: zephyr-etcd
+  labels: {app: zephyr-etcd}
 spec:
   replicas: 1
   strategy: {type: Recreate}
@@ -128,6 +134,13 @@ spec:
     metadata:
       labels: {app: zephyr-etcd}
     spec:
+      enableServiceLinks: false
+      automountServiceAccountToken: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        seccompProfile: {type: RuntimeDefault}
       containers:
         - name: etcd
           image: gcr.io/etcd-development/etcd:v3.6.16
@@ -142,6 +155,10 @@ spec:
           readinessProbe:
             tcpSocket: {port: client}
             periodSeconds: 2
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
       volumes:

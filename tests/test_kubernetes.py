@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from zephyr import __version__
 from zephyr.config import DEFAULTS, SPECS, environment_variable, parse_duration_s, parse_setting
 
 KUBERNETES = "1.37"
@@ -34,6 +35,11 @@ def test_each_variable_is_a_setting_with_a_valid_value():
     names = {environment_variable(name): name for name in SPECS}
     for variable, value in SETTINGS.items():
         parse_setting(names[variable], value)
+
+
+def test_the_manifest_and_the_chart_name_the_image_of_this_release():
+    chart = yaml.safe_load((Path(__file__).parents[1] / "deploy/helm/Chart.yaml").read_text())
+    assert NODE["image"].partition(":")[2] == chart["appVersion"] == __version__
 
 
 def test_a_pod_is_killed_only_after_the_drain_time_out():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import shlex
+import ssl
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Callable
@@ -16,13 +17,19 @@ from typing import Any
 import aiohttp
 import pytest
 
-from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, run
+from zephyr.chaos.drivers.namespaces import Network, run
 from zephyr.chaos.drivers.processes import START_MAX_S, until
+from zephyr.local.etcd import EmbeddedEtcd
 from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.networks, pytest.mark.thorough]
 
 README = Path(__file__).parents[2] / "README.md"
+
+
+def moved(host: str) -> str:
+    """Return the address to which a test moves a machine."""
+    return f"{host.rpartition('.')[0]}.254"
 
 
 @dataclass
@@ -45,7 +52,7 @@ class Machines:
         inside = ["ip", "netns", "exec", self.network.namespaces[number], sys.executable, "-m", "zephyr"]
         with (self.logs / f"n{number + 1}.log").open("ab") as log:
             return subprocess.Popen(
-                [*inside, *shlex.split(text)], stdout=log, stderr=log,
+                [*inside, *shlex.split(text)], stdout=log, stderr=log, cwd=self.logs / "secrets/node",
                 preexec_fn=die_with_parent,  # noqa: PLW1509  # one call of prctl
             )  # fmt: skip
 
@@ -61,10 +68,10 @@ class Machines:
     async def view(self, host: str) -> dict[str, Any] | None:
         """Return the address of each member in the ring, as a node has them; None while it is not ready."""
         try:
-            async with self.session.get(f"http://{host}:8080/readyz") as answer:
+            async with self.session.get(f"https://{host}:8080/readyz") as answer:
                 if answer.status != 200:
                     return None
-            async with self.session.get(f"http://{host}:8080/debug/views") as answer:
+            async with self.session.get(f"https://{host}:8080/debug/views") as answer:
                 return {row["id"]: row["http"] for row in (await answer.json())["members"] if row["in_ring"]}
         except (aiohttp.ClientError, TimeoutError):
             return None
@@ -82,11 +89,21 @@ async def machines(make_network: Callable[[int], Network], tmp_path: Path) -> As
     """Start the three nodes and their etcd."""
     async with AsyncExitStack() as stack:
         network = make_network(3)
-        etcd = ReachableEtcd(network)
+        hosts, secrets = [network.host(number) for number in range(3)], tmp_path / "secrets"
+        run(str(README.parent / "deploy/create-secrets.sh"), str(secrets), network.here, *hosts, moved(hosts[0]))
+        files = {"trusted-ca": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
+        flags = [f"--{flag}-file={secrets}/etcd/{name}" for flag, name in files.items()]
+        etcd = EmbeddedEtcd(arguments=("--client-cert-auth", *flags), scheme="https")
+        etcd.host = network.here
         await etcd.start()
         stack.push_async_callback(etcd.close)
-        session = await stack.enter_async_context(aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=2)))
-        machines = Machines(network, etcd.network_endpoint, session, tmp_path, [network.host(n) for n in range(3)])
+        session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=secrets / "ca.crt")),
+            headers={"Authorization": f"Bearer {(secrets / 'app.token').read_text().strip()}"},
+            timeout=aiohttp.ClientTimeout(total=2),
+        )
+        await stack.enter_async_context(session)
+        machines = Machines(network, etcd.endpoint, session, tmp_path, hosts)
         stack.callback(machines.close)
         machines.nodes += [machines.start(number) for number in range(3)]
         yield machines
@@ -99,7 +116,7 @@ async def test_the_command_of_the_readme_makes_one_cluster_of_three_machines(mac
 async def test_a_node_whose_machine_gets_another_address_announces_it_when_it_is_restarted(machines):
     await machines.wait_for_ring()
     network, old = machines.network, machines.hosts[0]
-    gateway, new = f"{old.rpartition('.')[0]}.5", f"{old.rpartition('.')[0]}.254"
+    gateway, new = f"{old.rpartition('.')[0]}.5", moved(old)
     inside = ["ip", "-n", network.namespaces[0]]
     network.inside("ip", "route", "add", f"{new}/32", "dev", "v0")
     run(*inside, "address", "add", f"{new}/32", "dev", "eth0")
@@ -123,7 +140,7 @@ async def test_two_machines_without_a_way_to_each_other_serve_after_a_restart_of
         machines.nodes[number] = machines.start(number)
     await machines.wait_for_ring()
     for number in range(30):
-        url = f"http://{machines.hosts[number % 3]}:8080/kv/{number}"
+        url = f"https://{machines.hosts[number % 3]}:8080/kv/{number}"
         async with machines.session.put(url, data=b"v") as answer:
             assert answer.status == 201
 
@@ -131,7 +148,7 @@ async def test_two_machines_without_a_way_to_each_other_serve_after_a_restart_of
         """Read each key at another node, at which n2 and n3 only count when they have each other's data."""
         found = []
         for number in range(30):
-            async with machines.session.get(f"http://{machines.hosts[(number + 1) % 3]}:8080/kv/{number}") as answer:
+            async with machines.session.get(f"https://{machines.hosts[(number + 1) % 3]}:8080/kv/{number}") as answer:
                 found.append(answer.status)
         return found == [200] * 30
 

@@ -1,0 +1,54 @@
+{{/* The settings that follow from the chart's values: each is a text or a valueFrom. */}}
+{{- define "zephyr.settings" -}}
+{{- $name := include "zephyr.name" . -}}
+{{- $etcd := .Values.etcd -}}
+cluster: {{ include "zephyr.cluster" . | quote }}
+join: dns:{{ $name }}-nodes:7946
+drain-timeout: {{ .Values.drainTimeoutSeconds }}s
+gossip-keyring: /etc/zephyr/keyring
+tokens: /etc/zephyr/tokens
+{{- if .Values.tls.enabled }}
+tls-cert: /etc/zephyr/tls.crt
+tls-key: /etc/zephyr/tls.key
+{{- end }}
+{{- if .Values.redis.enabled }}
+redis: "6379"
+{{- end }}
+{{- if eq .Values.failureDomain "zone" }}
+zone: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+{{- else if eq .Values.failureDomain "machine" }}
+zone: {fieldRef: {fieldPath: spec.nodeName}}
+{{- end }}
+etcd: {{ $etcd.endpoints | default (printf "%s-etcd:2379" $name) | toJson }}
+{{- if or $etcd.caSecret (not $etcd.endpoints) }}
+etcd-ca: /etc/zephyr/ca.crt
+{{- end }}
+{{- if or $etcd.certSecret (not $etcd.endpoints) }}
+etcd-cert: /etc/zephyr/etcd.crt
+etcd-key: /etc/zephyr/etcd.key
+{{- end }}
+{{- with $etcd.userSecret }}
+etcd-user: {secretKeyRef: {name: {{ quote . }}, key: username}}
+etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
+{{- end }}
+{{- end -}}
+
+{{- define "zephyr.environment" -}}
+{{- $settings := include "zephyr.settings" . | fromYaml -}}
+{{- range $key, $value := .Values.settings -}}
+  {{- $setting := kebabcase $key -}}
+  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "processes")) -}}
+    {{- fail (printf "settings.%s: the chart decides this setting; see its values.yaml" $key) -}}
+  {{- else if not (kindIs "invalid" $value) -}}
+    {{- $_ := set $settings $setting $value -}}
+  {{- end -}}
+{{- end -}}
+{{- range $setting, $value := merge $settings (dict "log-format" "json") }}
+- name: ZEPHYR_{{ $setting | replace "-" "_" | upper }}
+  {{- if kindIs "map" $value }}
+  valueFrom: {{ toJson $value }}
+  {{- else }}
+  value: {{ include "zephyr.text" $value | quote }}
+  {{- end }}
+{{- end }}
+{{- end -}}

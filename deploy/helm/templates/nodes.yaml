@@ -1,0 +1,105 @@
+{{- $name := include "zephyr.name" . }}
+{{- $labels := include "zephyr.labels" (list . "node") }}
+{{- $scheme := .Values.tls.enabled | ternary "HTTPS" "HTTP" }}
+{{- $ownEtcd := empty .Values.etcd.endpoints | ternary (printf "%s-etcd" $name) "" }}
+{{- $cluster := include "zephyr.cluster" . }}
+{{- $installed := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "metadata" "annotations" "zephyrcache/cluster" $cluster }}
+{{- if ne $installed $cluster }}
+{{- fail (printf "clusterName: this cluster is called %s; another name would split it and lose its keys" $installed) }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
+  annotations:
+    zephyrcache/cluster: {{ quote $cluster }}
+spec:
+  serviceName: {{ $name }}-nodes
+  replicas: {{ .Values.replicaCount }}
+  # With Parallel, an update would replace a ready pod while others are unready.
+  podManagementPolicy: OrderedReady
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{- $labels | nindent 8 }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{- toYaml . | nindent 8 }}
+      {{- end }}
+    spec:
+      {{- include "zephyr.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: {{ add .Values.drainTimeoutSeconds 5 }}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- $labels | nindent 20 }}
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector:
+            matchLabels: {{- $labels | nindent 14 }}
+      containers:
+        - name: node
+          image: "{{ .Values.image.repository }}:{{ include "zephyr.text" (.Values.image.tag | default .Chart.AppVersion) }}"
+          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          ports:
+            - {name: http, containerPort: 8080}
+            {{- if .Values.redis.enabled }}
+            - {name: redis, containerPort: 6379}
+            {{- end }}
+            - {name: peer, containerPort: 7846}
+            - {name: gossip-udp, containerPort: 7946, protocol: UDP}
+            - {name: gossip-tcp, containerPort: 7946, protocol: TCP}
+          env: {{- include "zephyr.environment" . | trim | nindent 12 }}
+          livenessProbe:
+            httpGet: {path: /healthz, port: http, scheme: {{ $scheme }}}
+            initialDelaySeconds: 30
+            periodSeconds: 10
+            timeoutSeconds: 3
+          readinessProbe:
+            httpGet: {path: /readyz, port: http, scheme: {{ $scheme }}}
+            periodSeconds: 2
+            timeoutSeconds: 2
+          resources: {{- toYaml .Values.resources | nindent 12 }}
+          securityContext: {{- include "zephyr.containerSecurity" . | nindent 12 }}
+          volumeMounts:
+            # Without subPath, so that changed secrets reach running nodes.
+            - {name: secrets, mountPath: /etc/zephyr, readOnly: true}
+      volumes:
+        - name: secrets
+          projected:
+            sources:
+              - secret:
+                  name: {{ include "zephyr.secret" (list . "keyring") | quote }}
+                  items: [{key: keyring, path: keyring}]
+              - secret:
+                  name: {{ include "zephyr.secret" (list . "tokens") | quote }}
+                  items: [{key: tokens, path: tokens}]
+              {{- if .Values.tls.enabled }}
+              - secret:
+                  name: {{ include "zephyr.secret" (list . "tls") | quote }}
+                  items: [{key: tls.crt, path: tls.crt}, {key: tls.key, path: tls.key}]
+              {{- end }}
+              {{- with $ownEtcd | default .Values.etcd.caSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: ca.crt, path: ca.crt}]
+              {{- end }}
+              {{- with $ownEtcd | default .Values.etcd.certSecret }}
+              - secret:
+                  name: {{ quote . }}
+                  items: [{key: tls.crt, path: etcd.crt}, {key: tls.key, path: etcd.key}]
+              {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{- include "zephyr.metadata" (list . "" "node") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- $labels | nindent 6 }}

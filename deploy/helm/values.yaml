@@ -1,0 +1,88 @@
+# docs/kubernetes.md explains the chart.
+
+# The number of nodes. The replication factor is settings.replicas.
+replicaCount: 3
+
+image:
+  repository: zephyrcache
+  tag: ""  # Default: the chart's appVersion.
+  pullPolicy: IfNotPresent
+imagePullSecrets: []
+
+# Default: NAMESPACE.NAME. It cannot change after the installation.
+clusterName: ""
+
+# Further settings of the nodes, from docs/settings.md: {value-max: 4MiB, redis-scripts: "off"}.
+settings: {}
+
+# The time that a stopping node has to hand off its data.
+drainTimeoutSeconds: 55
+
+# A node caches three quarters of the memory limit beyond 100 MiB.
+resources:
+  requests: {cpu: 250m, memory: 512Mi}
+  limits: {memory: 512Mi}
+
+# What a key's replicas are spread over: zone (Kubernetes 1.35 or later), machine or none.
+failureDomain: none
+
+redis:
+  enabled: true
+
+keyring:
+  existingSecret: ""  # With the key `keyring`.
+
+tokens:
+  # A secret is generated for each name. Set a name to null to revoke its token.
+  roles:
+    admin: admin
+    app: write
+    prometheus: monitor
+  existingSecret: ""  # With the key `tokens`, and `prometheus` for the ServiceMonitor.
+
+tls:
+  enabled: true  # Turn it off only if something else, such as a service mesh, encrypts the clients' traffic.
+  existingSecret: ""  # With the keys `tls.crt` and `tls.key`, and `ca.crt` for the ServiceMonitor.
+  clusterDomain: cluster.local
+
+etcd:
+  # An existing etcd. Without endpoints, the chart runs its own.
+  endpoints: []
+  caSecret: ""  # With the key `ca.crt`.
+  certSecret: ""  # With the keys `tls.crt` and `tls.key`.
+  userSecret: ""  # With the keys `username` and `password`.
+  # The chart's own etcd.
+  image: gcr.io/etcd-development/etcd:v3.6.16
+  resources:
+    requests: {cpu: 50m, memory: 128Mi}
+    limits: {memory: 512Mi}
+
+networkPolicy:
+  enabled: true
+  # Who may reach the HTTP and Redis ports. Default: the pods of this namespace.
+  clients:
+    - podSelector: {}
+  # Who else may reach the HTTP port when the ServiceMonitor is on.
+  scrapers:
+    - namespaceSelector:
+        matchLabels: {kubernetes.io/metadata.name: monitoring}
+
+monitoring:
+  enabled: false  # A ServiceMonitor for the Prometheus Operator.
+  # The rules and dashboards cover all clusters, so only one release per Prometheus needs them.
+  rules: true
+  dashboards: true
+  labels: {}  # Those by which your Prometheus selects monitors and rules.
+  interval: 15s
+  tlsConfig: {}  # Replaces the default, which expects the service's name in the certificate.
+
+podAnnotations: {}
+# These apply to the chart's etcd too.
+nodeSelector: {}
+tolerations: []
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  runAsGroup: 65532
+  fsGroup: 65532
+  seccompProfile: {type: RuntimeDefault}

@@ -1,0 +1,162 @@
+"""What the Helm chart renders, and real nodes with exactly those settings and secrets."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import ssl
+
+import pytest
+import yaml
+from deployed import DEPLOY, CommandFailedError, Processes, handshake, run
+
+from zephyr.config import parse_setting
+
+pytestmark = pytest.mark.kubernetes
+
+
+def render(values="", release="zephyr", namespace="shop"):
+    """Return the objects by `Kind/name`."""
+    text = run("helm", "template", release, DEPLOY / "helm", "--namespace", namespace, "--values", "-", stdin=values)
+    return {f"{item['kind']}/{item['metadata']['name']}": item for item in yaml.safe_load_all(text) if item}
+
+
+def pod_of(workload):
+    return workload["spec"]["template"]["spec"]
+
+
+def environment_of(workload):
+    return {item["name"]: item.get("value") or item["valueFrom"] for item in pod_of(workload)["containers"][0]["env"]}
+
+
+def secret(objects, name, key):
+    return base64.b64decode(objects[f"Secret/{name}"]["data"][key]).decode()
+
+
+def mount(objects, workload, root):
+    """Write the secrets of a pod below `root`, as a kubelet would."""
+    pod = pod_of(workload)
+    paths = {item["name"]: root / item["mountPath"][1:] for item in pod["containers"][0]["volumeMounts"]}
+    for volume in pod["volumes"]:
+        directory = paths[volume["name"]]
+        directory.mkdir(parents=True)
+        if name := volume.get("secret", {}).get("secretName"):
+            for key in objects[f"Secret/{name}"]["data"]:
+                (directory / key).write_text(secret(objects, name, key))
+        for source in volume.get("projected", {}).get("sources", ()):
+            for item in source["secret"]["items"]:
+                (directory / item["path"]).write_text(secret(objects, source["secret"]["name"], item["key"]))
+
+
+def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
+    objects = render("monitoring: {enabled: true}")
+    nodes, etcd = objects["StatefulSet/zephyr"], objects["Deployment/zephyr-etcd"]
+    [scrape] = objects["ServiceMonitor/zephyr"]["spec"]["endpoints"]
+    ca = tmp_path / "ca.crt"
+    ca.write_text(secret(objects, **scrape["tlsConfig"]["ca"]["secret"]))
+    with Processes(tmp_path) as processes:
+        ports = processes.ports
+        ports["7946"] = ports["zephyr-0", "gossip"]
+
+        def local(text):
+            text = re.sub(r"(?:dns:)?[\w.-]+:(\d+)$", lambda address: f"127.0.0.1:{ports[address[1]]}", text)
+            return re.sub(r"/(?=etc/|var/)", f"{tmp_path}/", text)
+
+        mount(objects, etcd, tmp_path)
+        mount(objects, nodes, tmp_path)
+        processes.start_etcd("etcd", map(local, pod_of(etcd)["containers"][0]["command"][1:]))
+        environment = environment_of(nodes)
+        assert environment["ZEPHYR_REDIS"] == "6379"
+        for name in ("zephyr-0", "zephyr-1", "zephyr-2"):
+            processes.start_node(name, ["node"], {key: local(value) for key, value in environment.items()})
+            processes.wait_ready(name, ca)
+        processes.assert_locked("zephyr-0", "zephyr-2", ca, secret(objects, "zephyr-tokens", "app"))
+        for host in ("zephyr", "zephyr.shop.svc.cluster.local", scrape["tlsConfig"]["serverName"]):
+            handshake(ports["zephyr-0", "http"], host, ca)
+        with processes.client("zephyr-0", ca, secret(objects, **scrape["authorization"]["credentials"])) as prometheus:
+            assert [prometheus.request("GET", path).status for path in ("/metrics", "/kv/greeting")] == [200, 403]
+        etcd_ca, *identity = (local(environment[f"ZEPHYR_ETCD_{part}"]) for part in ("CA", "CERT", "KEY"))
+        host, port = environment["ZEPHYR_ETCD"].split(":")
+        handshake(ports[port], host, etcd_ca, *identity)
+        with pytest.raises((ssl.SSLError, ConnectionResetError)):
+            handshake(ports[port], host, etcd_ca)
+
+
+def test_with_existing_secrets_and_etcd_nothing_is_generated():
+    objects = render("""
+        keyring: {existingSecret: k}
+        tokens: {existingSecret: t}
+        tls: {existingSecret: s}
+        etcd: {endpoints: ["e1:2379", "e2:2379"], caSecret: ca, certSecret: cert, userSecret: user}
+    """)
+    assert not [name for name in objects if re.search("Secret|etcd", name)]
+    sources = pod_of(objects["StatefulSet/zephyr"])["volumes"][0]["projected"]["sources"]
+    assert [source["secret"]["name"] for source in sources] == ["k", "t", "s", "ca", "cert"]
+    environment = environment_of(objects["StatefulSet/zephyr"])
+    assert environment["ZEPHYR_ETCD"] == "e1:2379,e2:2379"
+    assert environment["ZEPHYR_ETCD_PASSWORD"] == {"secretKeyRef": {"name": "user", "key": "password"}}
+
+
+def test_what_is_turned_off_leaves_no_trace():
+    objects = render("{tls: {enabled: false}, redis: {enabled: false}, etcd: {endpoints: 'e1:2379'}}")
+    text = json.dumps([item for item in objects.values() if item["kind"] != "Secret"])
+    assert not re.findall(r"(?i)tls|https|redis|6379|\.crt", text)
+
+
+def test_settings_reach_the_node_however_yaml_reads_them():
+    objects = render("settings: {connections-max: 1000000, redis_scripts: off, evictAfter: 0, allowed-hosts: [a, b]}")
+    environment = environment_of(objects["StatefulSet/zephyr"])
+    expected = {"connections_max": 1_000_000, "redis_scripts": "off", "evict_after": 0, "allowed_hosts": ("a", "b")}
+    assert {name: parse_setting(name, environment[f"ZEPHYR_{name.upper()}"]) for name in expected} == expected
+
+
+@pytest.mark.parametrize(
+    ("values", "complaint"),
+    [
+        ("replicas: 5", "replicas"),
+        ("tokens: {roles: {app: root}}", "monitor"),
+        ("tokens: {roles: {tokens: read}}", "reserved"),
+        ("tokens: {roles: null}", "at least one token"),
+        ("settings: {drain_timeout: 5m}", "the chart decides"),
+        ("etcd: {caSecret: ca}", "etcd.endpoints"),
+        ("{monitoring: {enabled: true}, tokens: {roles: {prometheus: null}}}", "needs the token"),
+    ],
+)
+def test_mistaken_values_are_refused(values, complaint):
+    with pytest.raises(CommandFailedError, match=complaint):
+        render(values)
+
+
+def test_each_release_has_a_valid_cluster_name_of_its_own():
+    names, long = set(), "x" * 52
+    places = [("a", "b-c"), ("c-a", "b"), ("a", "123"), (f"{long}1", long), (f"{long}2", long)]
+    for release, namespace in places:
+        [nodes] = [item for item in render("", release, namespace).values() if item["kind"] == "StatefulSet"]
+        assert len(nodes["metadata"]["name"]) <= 52
+        names.add(parse_setting("cluster", environment_of(nodes)["ZEPHYR_CLUSTER"]))
+    assert len(names) == len(places)
+
+
+@pytest.mark.parametrize(("values", "open_ports"), [("", [8080, 6379]), ("networkPolicy: {clients: []}", [])])
+def test_only_nodes_reach_the_cluster_ports_and_etcd(values, open_ports):
+    objects = render(values)
+    nodes = [{"podSelector": objects["StatefulSet/zephyr"]["spec"]["selector"]}]
+    for kind, name, expected in (("StatefulSet", "zephyr", open_ports), ("Deployment", "zephyr-etcd", [])):
+        policy = objects[f"NetworkPolicy/{name}"]["spec"]
+        assert policy["podSelector"] == objects[f"{kind}/{name}"]["spec"]["selector"]
+        own, *others = policy["ingress"]
+        assert own["from"] == nodes
+        assert [port["port"] for rule in others for port in rule["ports"]] == expected
+
+
+def test_monitoring_has_our_rules_and_dashboards_and_scrapes_each_node_once():
+    objects = render("monitoring: {enabled: true, labels: {release: prometheus}}")
+    monitor, rules = objects["ServiceMonitor/zephyr"], objects["PrometheusRule/zephyr"]
+    assert monitor["metadata"]["labels"]["release"] == rules["metadata"]["labels"]["release"] == "prometheus"
+    assert rules["spec"] == yaml.safe_load((DEPLOY / "monitoring/rules.yml").read_text())
+    boards = {f"zephyr-{path.name}": path.read_text() for path in DEPLOY.glob("monitoring/dashboards/*.json")}
+    assert objects["ConfigMap/zephyr-dashboards"]["data"] == boards
+    wanted = monitor["spec"]["selector"]["matchLabels"].items()
+    selected = [name for name, item in objects.items() if wanted <= item["metadata"]["labels"].items()]
+    assert selected == ["Service/zephyr-nodes"]

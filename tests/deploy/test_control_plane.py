@@ -1,0 +1,138 @@
+"""The chart and the manifest on a real control plane: admission, rolling updates, evictions and upgrades."""
+
+from __future__ import annotations
+
+import base64
+import re
+import shlex
+
+import pytest
+from control_plane import ControlPlane, Namespace
+from deployed import DEPLOY, CommandFailedError, run
+from waiting import block_until
+
+from tools import releases
+
+pytestmark = pytest.mark.kubernetes
+
+HELM = ("helm", "upgrade", "--install", "zephyr", DEPLOY / "helm")
+APPLY = ("kubectl", "apply", "--filename", DEPLOY / "kubernetes.yml")
+RESTART = ("kubectl", "rollout", "restart", "statefulset/zephyr")
+
+
+@pytest.fixture(scope="module")
+def plane(tmp_path_factory):
+    with ControlPlane(tmp_path_factory.mktemp("kubernetes")) as started:
+        started.boot()
+        yield started
+
+
+@pytest.fixture(params=[HELM, APPLY], ids=["chart", "manifest"])
+def installed(plane, request):
+    """Return a `restricted` namespace that has admitted all pods."""
+    namespace = Namespace(plane)
+    namespace.run(*request.param)
+    namespace.start_pods()
+    return namespace
+
+
+@pytest.fixture
+def previous(plane):
+    """Return a namespace with the manifest of the previous release."""
+    namespace = Namespace(plane, "baseline")
+    manifest = run("git", "-C", DEPLOY, "show", f"{releases.PREVIOUS}:deploy/kubernetes.yml")
+    namespace.run("kubectl", "apply", "--filename", "-", stdin=manifest)
+    namespace.start_pods()
+    return namespace
+
+
+def removed_by(namespace, command, unready):
+    """Return the ordinals of the pods that a command removes while some are unready."""
+    before = namespace.pods()
+    for ordinal in unready:
+        namespace.set_ready(ordinal, ready=False)
+    namespace.wait_for_controller(ready=3 - len(unready))
+    namespace.run(*command)
+    namespace.wait_for_controller()
+    return [ordinal for ordinal, _ in before.items() - namespace.pods().items()]
+
+
+def assert_replaced_one_by_one(namespace, old):
+    for ordinal, waiting in (("2", "01"), ("1", "0"), ("0", "")):
+        block_until(lambda at=ordinal: namespace.pods().get(at, old[at]) != old[at], f"pod {ordinal} is replaced")
+        namespace.wait_for_controller(ready=2)
+        assert all(namespace.pods().get(other) == old[other] for other in waiting)
+        namespace.set_ready(ordinal)
+    namespace.wait_for_controller(ready=3)
+
+
+@pytest.mark.parametrize("unready", ["0", "1", "01"])
+def test_an_update_removes_no_ready_pod_while_another_is_unready(installed, unready):
+    old = installed.pods()
+    assert removed_by(installed, RESTART, unready) == []
+    for ordinal in unready:
+        installed.set_ready(ordinal)
+    assert_replaced_one_by_one(installed, old)
+
+
+def test_the_previous_manifest_removed_the_last_ready_pod(previous):
+    assert removed_by(previous, RESTART, "01") == ["2"]
+
+
+def test_scaling_down_waits_for_the_pods_that_stay(installed):
+    assert removed_by(installed, ("kubectl", "scale", "statefulset/zephyr", "--replicas=2"), "1") == []
+    installed.set_ready("1")
+    block_until(lambda: "2" not in installed.pods(), "pod 2 is removed")
+
+
+def test_maintenance_evicts_one_pod_at_a_time(installed):
+    def evict(pod):
+        eviction = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod}}
+        return installed.request("POST", f"pods/{pod}/eviction", eviction).status_code
+
+    block_until(lambda: installed.get("poddisruptionbudgets/zephyr")["status"]["disruptionsAllowed"])
+    assert [evict("zephyr-0"), evict("zephyr-1")] == [201, 429]
+
+
+def test_the_documented_upgrade_of_the_manifest_keeps_the_pods(previous, monkeypatch):
+    old = previous.pods()
+    with pytest.raises(CommandFailedError, match="Forbidden"):
+        previous.run(*APPLY, "--dry-run=server")
+    monkeypatch.chdir(DEPLOY.parent)
+    section = (DEPLOY.parent / "docs/kubernetes.md").read_text().partition("### Upgrading the manifest")[2]
+    for command in re.findall(r"^kubectl (?:apply|delete) .*", section, re.MULTILINE):  # The others need a kubelet.
+        assert all(previous.pods().get(ordinal) == old[ordinal] for ordinal in "012")
+        previous.run(*shlex.split(command, comments=True))
+    assert previous.get("statefulsets/zephyr")["spec"]["podManagementPolicy"] == "OrderedReady"
+    assert_replaced_one_by_one(previous, old)
+
+
+def secrets_of(namespace):
+    return {kind: namespace.get(f"secrets/zephyr-{kind}")["data"] for kind in ("keyring", "tokens", "tls", "etcd")}
+
+
+def test_secrets_and_a_rotated_key_survive_an_upgrade_and_a_rollback(plane):
+    namespace = Namespace(plane)
+    namespace.run(*HELM)
+    namespace.request("PATCH", "secrets/zephyr-keyring", {"stringData": {"keyring": "rotated"}}).raise_for_status()
+    before = secrets_of(namespace)
+    namespace.run(*HELM, "--set", "image.tag=next,failureDomain=zone")
+    assert secrets_of(namespace) == before
+    namespace.run("helm", "rollback", "zephyr", "1")
+    assert secrets_of(namespace) == before
+    with pytest.raises(CommandFailedError, match="would split it"):
+        namespace.run(*HELM, "--set", "clusterName=other")
+
+
+def test_tokens_are_added_and_revoked_without_a_restart(plane):
+    namespace = Namespace(plane)
+    namespace.run(*HELM)
+    before = secrets_of(namespace)["tokens"]
+    namespace.run(*HELM, "--set", "tokens.roles.app=null,tokens.roles.reports=read")
+    after = secrets_of(namespace)["tokens"]
+    assert "app" not in after
+    assert after["admin"] == before["admin"]
+    text = {key: base64.b64decode(value).decode() for key, value in after.items()}
+    roles = {"admin": "admin", "prometheus": "monitor", "reports": "read"}
+    assert text["tokens"].splitlines() == [f"{name} {role} {text[name]}" for name, role in roles.items()]
+    assert namespace.get("statefulsets/zephyr")["metadata"]["generation"] == 1
