@@ -68,7 +68,7 @@ class Access:
         earlier, self._tokens = self._tokens, {}
         for line in lines:
             digest = self._digest(line.secret.encode())
-            token = self._tokens[digest] = earlier.pop(digest, None) or Token(line.name, line.role)
+            token = self._tokens[digest] = earlier.pop(digest, Token(line.name, line.role))
             token.name, token.role = line.name, line.role
         for token in earlier.values():
             token.role = Role.NONE

@@ -219,7 +219,8 @@ class TlsLayer(asyncio.BufferedProtocol):
             self._socket.writelines(pieces)
         elif self._state == "open":
             records = []
-            for view in map(memoryview, pieces):
+            for piece in pieces:
+                view = memoryview(piece)
                 for start in range(0, len(view), PIECE_BYTES):
                     self._tls.write(view[start : start + PIECE_BYTES])
                     records.append(self._outgoing.read())
