@@ -17,11 +17,12 @@ from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, Draft
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Error, Reply, packed_bytes
 from zephyr.redis.scripts import Scripts
 from zephyr.store.entry import unpack_entry
-from zephyr.store.record import record_version
+from zephyr.store.record import ValueType, record_is_tombstone, record_type, record_value, record_version
 
 PLAIN_TTL_MS_MAX = EXPIRES_MAX_UNIX_MS // 2
 """A SET with a longer TTL runs as an update, which clamps the expiry."""
 _READS = frozenset(name for name, command in COMMANDS.items() if "readonly" in command.flags)
+_STRING = ValueType.STRING
 _UNITS_MS = {b"ex": 1000, b"px": 1, b"setex": 1000, b"psetex": 1}
 
 
@@ -38,20 +39,34 @@ def request_for(key: Key, block: Block, value_max: int, watched: Condition | Non
     If the key has changed since it was `watched`, the request ends with `Failure.PRECONDITION`.
     """
     if watched is None:
+        if len(block) == 1:
+            return command_request(key, block[0], value_max)
         if _READS.issuperset([words[0].lower() for words in block]):
             return ReadRequest(key)
-        plain = _plain_write(block[0]) if len(block) == 1 else None
-        if plain is not None and len(plain[0]) <= value_max:
-            return WriteRequest(key, plain[0], ttl_ms=plain[1])
+    return _update(key, block, value_max, watched)
+
+
+def command_request(key: Key, words: Words, value_max: int) -> Request:
+    """Like `request_for`, for a single command."""
+    name = words[0].lower()
+    if name in _READS:
+        return ReadRequest(key)
+    plain = _plain_write(name, words)
+    if plain is not None and len(plain[0]) <= value_max:
+        return WriteRequest(key, plain[0], b"", plain[1])
+    return _update(key, [words], value_max, None)
+
+
+def _update(key: Key, block: Block, value_max: int, watched: Condition | None) -> UpdateRequest:
     bytes_max = block_bytes_max(value_max)
     if sum([sum(map(packed_bytes, words), ITEM_BYTES) for words in block]) > bytes_max:
         raise CommandError(f"ERR the commands for one key exceed {bytes_max} bytes (see --value-max)")
     return UpdateRequest(key, "commands", () if watched is None else (watched,), commands=block)
 
 
-def _plain_write(words: Words) -> tuple[bytes, int | None] | None:
+def _plain_write(name: bytes, words: Words) -> tuple[bytes, int | None] | None:
     """Return the value and the TTL in ms, if that is all there is to a command."""
-    name, count = words[0].lower(), len(words)
+    count = len(words)
     if count == 3 and name in (b"set", b"mset"):
         return words[2], None
     if count == 5 and name == b"set" and words[3].lower() in (b"ex", b"px"):
@@ -73,6 +88,12 @@ def replies_for(request: Request, block: Block, outcome: Outcome, now_unix_ms: i
         return [OK]
     replies = outcome.replies
     if type(request) is ReadRequest:
+        record = outcome.record
+        if len(block) == 1 and block[0][0].lower() == b"get":  # A `Draft` would cost more than the read.
+            if not record or record_is_tombstone(record):
+                return [None]
+            if record_type(record) is _STRING:
+                return [record_value(record)]
         _, replies = run_block(Draft(unpack_entry(outcome.record), now_unix_ms, value_max), block, None)
     return [replies] * len(block) if isinstance(replies, Error) else replies
 

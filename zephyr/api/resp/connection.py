@@ -11,11 +11,12 @@ import asyncio
 import contextlib
 import socket
 from collections import deque
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 from zephyr.api.admission import SMALL_BYTES
-from zephyr.api.connection import OUTPUT_BYTES_MAX, Connection, Step
+from zephyr.api.connection import OUTPUT_BYTES_MAX, WAITING, Connection, Step
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.api.resp.encoding import encode
@@ -51,12 +52,14 @@ class RedisConnection(Connection):
         self._bodies = api.commands.admission.bodies
         self._session = api.new_session(self.caller)
         self._parser = Parser(api.command_bytes_max)
-        self._pipeline = Pipeline(self._session, self._parser.commands, self._on_run_ended)
+        self._pipeline = Pipeline(
+            self._session, self._parser.commands, partial(self.all.defer, self, self._end_run, None)
+        )
         self._ahead: deque[tuple[bytes, float]] = deque()
         """Data that is not parsed yet, each with the reading of `Pauses` from before its arrival."""
         self._ahead_bytes = 0
         self._is_running = False
-        """Whether a run waits at its gate or for its outcomes."""
+        """Whether a run is on its way from `_parse` to `_end_run`."""
         self._awaits_memory = False
 
     # --- what the transport reports -----------------------------------------------------------------
@@ -72,11 +75,19 @@ class RedisConnection(Connection):
 
     def data_received(self, data: bytes) -> None:
         """Queue data, and run the commands in it."""
+        if self.step == "idle" and not self._commands.pauses.is_recent:
+            self.step, self._is_running = "node", True
+            self.all.defer(self, self._parse, (data, self.backlog.reading_s))
+            return
         self._ahead.append((data, self.backlog.reading_s))
         self._ahead_bytes += len(data) + CHUNK_OVERHEAD_BYTES
         if self.step in {"body", "rest", "answer"}:
             self.moved()
         self.proceed()
+
+    def eof_received(self) -> bool:
+        """Keep the connection for the commands that have arrived."""
+        return super().eof_received() or self._is_running
 
     def pause_writing(self) -> None:
         """Read on, because the client may still be sending."""
@@ -95,6 +106,11 @@ class RedisConnection(Connection):
         """Encode the error with which the connection ends."""
         return encode(error_reply(refused), self._session.protocol)
 
+    def fail(self, error: Exception) -> None:
+        """End the connection after a bug, because its replies may be out of step."""
+        self.write(encode(error_reply(error), self._session.protocol))
+        self.linger()
+
     def _due_s(self) -> float:
         """Keep idle clients, as Redis does. Many libraries report a closed connection as an error."""
         if self.step in {"opened", "idle"} and self._session.is_authenticated:
@@ -104,71 +120,78 @@ class RedisConnection(Connection):
     # --- from one run to the next -------------------------------------------------------------------
 
     def proceed(self) -> None:
-        """Run the commands that have arrived, until one has to wait or none is left."""
+        """Begin the next run, or wait for the client."""
         parser = self._parser
-        while not self._is_running:
-            if self.step == "end" or self.transport.is_closing():
-                return
-            if self.unread_bytes:
-                if self.step != "answer":
-                    self.enter("answer")
-                break
+        if self.step == "end":
+            return
+        if self._is_running:
+            pass
+        elif self.unread_bytes:
+            if self.step != "answer":
+                self.enter("answer")
+        else:
             if self.caller.response_bytes:
                 self.release_responses()
-            if parser.commands:
-                self._admit()
-            elif self._ahead:
-                self._parse()
+            if parser.commands or self._ahead:
+                self._begin_run()
             else:
                 self._await_command()
-                break
-        self._regulate()
+        is_behind = self.backlog.held_s is not None or self._commands.pauses.is_recent  # A paused socket is behind.
+        if self.step != "idle" or is_behind or self.caller in self._bodies.held:
+            self._regulate()
 
-    def _parse(self) -> None:
-        data, reading_s = self._ahead.popleft()
-        self._ahead_bytes -= len(data) + CHUNK_OVERHEAD_BYTES
-        self.caller.arrival_reading_s = reading_s
+    def _begin_run(self) -> None:
+        if self.transport.is_closing():
+            return
+        self._is_running = True
+        if self.step in WAITING:  # The time of an unfinished command runs on.
+            self.step = "node"
+        if self._parser.commands:
+            self.all.defer(self, self._admit, None)
+        else:
+            self._ahead_bytes -= len(self._ahead[0][0]) + CHUNK_OVERHEAD_BYTES
+            self.all.defer(self, self._parse, self._ahead.popleft())
+
+    def _parse(self, read: tuple[bytes, float]) -> None:
+        data, self.caller.arrival_reading_s = read
         if rest := self._parser.feed(data):
-            self._ahead.appendleft((rest, reading_s))
+            self._ahead.appendleft((rest, read[1]))
             self._ahead_bytes += len(rest) + CHUNK_OVERHEAD_BYTES
+        if self._parser.commands:
+            self.all.defer(self, self._admit, None)
+        else:
+            self._is_running = False
+            self.proceed()
 
-    def _admit(self) -> None:
+    def _admit(self, _nothing: None) -> None:
         commands, caller = self._commands, self.caller
-        self.step, self._is_running, now = "node", True, commands.now()
+        self.step, now = "node", commands.now()
         gate = caller.gate = commands.admission.heavy if caller in self._bodies.held else commands.admission.light
         if gate.is_open(_NEW, now.monotonic_s):
-            self._run(now, None)
+            self._run(None, now)
         else:
-            gate.wait(_NEW, caller.waiter(self._after_gate, self._after_gate, commands.patience_s(_NEW, None)))
+            gate.wait(_NEW, caller.waiter(self._run, self._run, commands.patience_s(_NEW, None)))
 
-    def _after_gate(self, refusal: RefusedError | None = None) -> None:
-        self._run(self._commands.now(), refusal)
-        self.proceed()
-
-    def _run(self, now: Instant, refusal: RefusedError | None) -> None:
+    def _run(self, refusal: RefusedError | None = None, now: Instant | None = None) -> None:
+        parser, now = self._parser, now or self._commands.now()
         try:
             self._commands.begin(self.caller, None, now)
         except RefusedError as refused:
             refusal = refused.with_traceback(None)
-        parser = self._parser
         is_alone = len(parser.commands) == 1 and not parser.size_bytes and not self._ahead
         if self._pipeline.run(now, refusal, is_alone=is_alone):
-            self._end_run()
+            self.all.defer(self, self._end_run, None)
 
-    def _on_run_ended(self) -> None:
-        self._end_run()
-        self.proceed()
-
-    def _end_run(self) -> None:
-        replies, self._is_running = self._pipeline.replies, False
+    def _end_run(self, _nothing: None) -> None:
+        replies, self._is_running = self._pipeline.take_replies(), False
         if self.caller.response_bytes <= OUTPUT_BYTES_MAX:
             self.write(b"".join(replies))
         else:
             for reply in replies:
                 self.write(reply)
-        replies.clear()
         if self._session.has_quit:
             self.linger()
+        self.proceed()
 
     def _await_command(self) -> None:
         parser, session = self._parser, self._session
@@ -179,7 +202,9 @@ class RedisConnection(Connection):
         elif self.is_half_closed or (self.all.is_draining and not parser.size_bytes and session.transaction is None):
             self.linger()
         elif not self._awaits_memory:
-            step: Step = "body" if self._needed_bytes() > SMALL_BYTES else "rest" if parser.size_bytes else "idle"
+            step: Step = "rest" if parser.size_bytes else "idle"
+            if (parser.size_bytes or session.transaction) and self._needed_bytes() > SMALL_BYTES:
+                step = "body"
             if step != self.step:
                 self.enter(step)
 

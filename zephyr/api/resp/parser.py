@@ -29,6 +29,10 @@ _LENGTH = re.compile(rb".(0|-?[1-9][0-9]{0,18})\r")
 _COUNTS: Final = {b"*%d\r" % count: count for count in range(64)}
 _SIZES: Final = {b"$%d\r" % size: size for size in range(4097)}
 """The usual headers, without their line feed. A lookup is several times faster than `_LENGTH`."""
+_name_and_key = re.compile(rb"\*([2-9])\r\n\$(\d\d?)\r\n([^\r]{0,99}+)\r\n\$(\d{1,3})\r\n([^\r]{0,999}+)").match
+_next_word = re.compile(rb"\r\n\$(0|[1-9]\d{0,4})\r\n").match
+_DECIMALS: Final = [b"%d" % size for size in range(1000)]
+_TWO: Final = ord("2")
 _HTTP = re.compile(rb"(?:post|host:)\s|[a-z]+ (?:[/*]|https?:)\S* HTTP/\d", re.IGNORECASE)
 _TLS_HANDSHAKE: Final = 0x16
 _INLINE_WORD = re.compile(rb"""([^\s"']*+)(?:"((?:\\.|[^"])*+)"|'((?:\\'|[^'])*+)')?(?:\s+|\Z)""", re.DOTALL)
@@ -78,7 +82,12 @@ class Parser:
             while at < end:
                 if len(commands) >= COMMANDS_MAX:
                     return data[at:]
-                at = self._array(data, at) if data[at] == _ARRAY or self._words_left else self._inline(data, at)
+                if self._words_left:
+                    at = self._array(data, at)
+                elif data[at] == _ARRAY:
+                    at = self._whole_array(data, at) or self._array(data, at)
+                else:
+                    at = self._inline(data, at)
         except ProtocolError as error:
             self.failure = Error(f"ERR Protocol error: {error}")
         return b""
@@ -90,6 +99,27 @@ class Parser:
         self._refusal = refusal
         self._words, self._pieces = [], self._pieces[-1:]
         self.size_bytes = WORD_OVERHEAD_BYTES + len(self._line)
+
+    def _whole_array(self, data: bytes, at: int) -> int:
+        """Take a complete command of a few short words, which needs no state. Return the position after it, or 0."""
+        found = _name_and_key(data, at)
+        if found is None:
+            return 0
+        count, name_size, name, key_size, key = found.groups()
+        if _DECIMALS[len(name)] != name_size or _DECIMALS[len(key)] != key_size:
+            return 0
+        words, start, at, left = [name, key], at, found.end(), count[0] - _TWO
+        while left:
+            found = _next_word(data, at)
+            if found is None:
+                return 0
+            begin = found.end()
+            at, left = begin + int(found[1]), left - 1
+            words.append(data[begin:at])
+        if data[at : at + 2] != b"\r\n" or at - start > self._bytes_max // 2:
+            return 0
+        self.commands.append(words)
+        return at + 2
 
     def _array(self, data: bytes, at: int) -> int:
         """Begin or continue an array. Return the position after it, or the end of the data."""

@@ -27,7 +27,7 @@ class RedisApi:
         self.commands = listener.commands
         settings = self.commands.settings
         self.bound_address: Address = settings.redis
-        self.is_cluster = settings.redis_cluster == "on"
+        self.is_cluster: bool = settings.redis_cluster == "on"
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
         """Limit of the memory of one command, and of one transaction."""
         self.started = self.commands.now()
