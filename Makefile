@@ -17,7 +17,7 @@ COMPILED_DIR := build/compiled
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help etcd demo test thorough fuzz browser monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: help etcd demo test thorough fuzz browser redis-clients redis-suites monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -26,6 +26,8 @@ help:
 	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
+	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
+	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
 	@echo "make names        add new public names to tests/compat/public_names.txt"
@@ -62,11 +64,15 @@ $(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz $(INSTALLED)-pictures: 
 	$(call install,$*)
 	@touch $@
 
+$(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
+	$(UV) --requirement $< || $(PIP) --requirement $<
+	@touch $@
+
 # It has no stamp file, so a download that failed is tried again.
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough browser chaos etcd-faults convergence bench soak: etcd
+test thorough browser redis-clients redis-suites chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -82,6 +88,13 @@ thorough: $(INSTALLED)
 
 browser: $(INSTALLED)-browser
 	$(BIN)/python -m pytest -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
+
+redis-clients: $(INSTALLED)-redis
+	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
+	$(BIN)/python -m pytest -m clients $(ARGS) tests/redis_clients
+
+redis-suites: $(INSTALLED)-redis
+	$(BIN)/python -m tools.redis_suites
 
 fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python tests/fuzz/run.py --seconds $(or $(SECONDS_EACH),60) $(ONLY)
@@ -135,7 +148,7 @@ containers: $(INSTALLED) images
 images:
 	deploy/images.sh
 
-bench: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
+bench: $(INSTALLED)-redis $(if $(COMPILED),$(COMPILED_DIR)/.made)
 	$(if $(COMPILED),cp -R bench tools $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
 		$(if $(COMPILED),--no-document) $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
@@ -144,4 +157,5 @@ soak: $(INSTALLED)-pictures images
 
 clean:
 	rm -rf $(VENV) .venv-bench build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*
+	rm -rf tests/redis_clients/node/node_modules
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

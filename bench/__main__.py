@@ -20,7 +20,7 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from bench import detection, eviction, http, idle, memory, others, overload, replication, resp, ring, store
+from bench import detection, eviction, failover, http, idle, memory, others, overload, replication, resp, ring, store
 from bench.compare import Comparison
 from bench.report import Finding, print_table, update_document, write_json
 from bench.rows import OPTIONS, RELEASE, NotMeasurableError, Row, selected
@@ -29,7 +29,7 @@ from bench.servers import stop_servers
 DOCUMENT = Path("docs/performance.md")
 GROUPS = [
     module.__name__.rpartition(".")[2]
-    for module in (http, replication, resp, others, overload, ring, store, memory, eviction, detection, idle)
+    for module in (http, replication, resp, failover, others, overload, ring, store, memory, eviction, detection, idle)
 ]
 """Groups in the order of the table. The import of their modules registers the rows."""
 QUICK_ROUNDS = 3

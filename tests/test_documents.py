@@ -91,7 +91,7 @@ def references():
     folders = (".ci", "bench", "chaos", "deploy", "docs", "examples", "tests", "tools", "zephyr")
     files = [*ROOT.glob("*.md"), *ROOT.glob("setup.*"), ROOT / "Makefile"]
     for file in [*files, *(file for folder in folders for file in (ROOT / folder).rglob("*"))]:
-        if file.is_file() and file.suffix not in {".pyc", ".png", ".so"}:
+        if file.is_file() and file.suffix not in {".pyc", ".png", ".so"} and "node_modules" not in file.parts:
             text = file.read_text(errors="replace")
             yield from ((file, ROOT, target) for target in re.findall(r"\bdocs/[\w/-]+\.md(?:#[\w-]+)?", text))
             if file.suffix == ".md":

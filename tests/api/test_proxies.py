@@ -52,7 +52,7 @@ async def behind(program: str, served: Served, folder: Path, other_port: int | N
         "nginx": ("nginx.conf", ["-p", str(folder), "-e", "stderr", "-g", f"daemon off; pid {folder}/pid;", "-c"]),
         "haproxy": ("haproxy.cfg", ["-f"]),
     }[program]
-    text = (EXAMPLES / name).read_text()
+    text = (EXAMPLES / name).read_text().partition("listen redis")[0]  # tests/redis_clients covers that part
     text = re.sub(r".*127\.0\.0\.1:8081.*\n", "", text) if other_port is None else text.replace("8081", str(other_port))
     text = text.replace("8000", str(port)).replace("8080", str(node_port)).replace(" 5s", " 300ms")
     compressing = "http { access_log off; gzip on; gzip_proxied any; gzip_types *; gzip_min_length 1;"

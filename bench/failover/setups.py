@@ -1,0 +1,92 @@
+"""Deployments that lose a server. Each yields its session store, and a function that kills a server in use."""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import redis
+from django.test import override_settings
+
+from bench.failover.sessions import ClusterStore, DjangoStore, Store, configure_django
+from bench.servers import POLL_S, START_MAX_S, require
+from tools.redis_nodes import redis_nodes
+from tools.releases import ROOT
+from zephyr.local.etcd import free_port
+from zephyr.local.process import launch
+
+Setup = Iterator[tuple[Store, Callable[[], None]]]
+
+
+@contextlib.contextmanager
+def _running(folder: Path, program: str, *arguments: str) -> Iterator[subprocess.Popen[bytes]]:
+    with launch([require(program, program), *arguments], {}, folder / f"{program}.log") as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+def _wait(port: int, condition: Callable[[Any], Any]) -> Any:
+    deadline_s = time.monotonic() + START_MAX_S
+    while time.monotonic() < deadline_s:
+        with contextlib.suppress(redis.RedisError), redis.Redis.from_url(f"redis://127.0.0.1:{port}") as client:
+            if result := condition(client):
+                return result
+        time.sleep(POLL_S)
+    raise TimeoutError(f"the server at port {port} did not get ready")
+
+
+@contextlib.contextmanager
+def django_behind_haproxy(folder: Path) -> Setup:
+    """Run Django's own cache backend behind the HAProxy example, of which only the ports are changed."""
+    configure_django()
+    with redis_nodes(folder) as nodes:
+        ports = {8000: free_port(), 6300: free_port()}
+        for number, (port, node) in enumerate(nodes.items()):
+            ports |= {6379 + number: port, 8080 + number: int(node.http.rpartition(":")[2])}
+        example, config = (ROOT / "deploy/proxies/haproxy.cfg").read_text(), folder / "haproxy.cfg"
+        config.write_text(re.sub(r"(?:(?<=\.1:)|(?<=port ))\d+", lambda port: str(ports[int(port[0])]), example))
+        url = f"redis://127.0.0.1:{ports[6300]}"
+        cache = {"BACKEND": "django.core.cache.backends.redis.RedisCache", "LOCATION": url}
+        with _running(folder, "haproxy", "-f", str(config)), override_settings(CACHES={"default": cache}):
+            in_use = _wait(ports[6300], lambda client: client.info()["tcp_port"])
+            yield DjangoStore(), nodes[in_use].kill
+
+
+@contextlib.contextmanager
+def cluster_client(folder: Path) -> Setup:
+    """Run a cluster client with its default settings. The one node that it was given is killed."""
+    with redis_nodes(folder, "--redis-cluster") as nodes:
+        port = next(iter(nodes))
+        with redis.RedisCluster("127.0.0.1", port, decode_responses=True) as client:
+            yield ClusterStore(client), nodes[port].kill
+
+
+@contextlib.contextmanager
+def redis_cluster(folder: Path) -> Setup:
+    """Run the same client against a Redis Cluster with default settings: three primaries, each with a replica."""
+    with contextlib.ExitStack() as stack:
+        servers = {}
+        for _ in range(6):
+            port = free_port()
+            (data := folder / str(port)).mkdir()
+            arguments = ["--bind", "127.0.0.1", "--port", str(port), "--dir", str(data)]
+            arguments += ["--cluster-enabled", "yes"]
+            servers[port] = stack.enter_context(_running(data, "redis-server", *arguments))
+            _wait(port, lambda client: client.ping())
+        create = [require("redis-cli", "redis-tools"), "--cluster", "create", *(f"127.0.0.1:{at}" for at in servers)]
+        create += ["--cluster-replicas", "1", "--cluster-yes"]
+        subprocess.run(create, check=True, capture_output=True, timeout=START_MAX_S)
+        for port in servers:
+            # A replica is not promoted before its first synchronization.
+            _wait(port, lambda client: client.info().get("master_link_status", "up") == "up")
+            _wait(port, lambda client: client.cluster("INFO")["cluster_state"] == "ok")
+        port = next(iter(servers))
+        with redis.RedisCluster("127.0.0.1", port, decode_responses=True) as client:
+            yield ClusterStore(client), servers[port].kill

@@ -1,0 +1,59 @@
+// Node.js clients against the nodes that test_redis_libraries.py names.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import test from "node:test";
+import { RedisStore } from "connect-redis";
+import express from "express";
+import session from "express-session";
+import Redis from "ioredis";
+import { createClient } from "redis";
+
+const { FIRST_URL, SECOND_URL, CLUSTER_URL } = process.env;
+assert(FIRST_URL && SECOND_URL && CLUSTER_URL, "run .ci/redis");
+const keys = Array.from({ length: 40 }, (_, number) => `key:${number}`).sort();
+
+test("ioredis", async (t) => {
+  const [first, second] = [new Redis(FIRST_URL), new Redis(SECOND_URL)];
+  t.after(() => [first, second].forEach((client) => client.disconnect()));
+  await first.pipeline(keys.map((key) => ["set", key, key, "EX", 600])).exec();
+  assert.deepEqual(await second.mget(keys), keys);
+  assert.deepEqual((await second.scanStream({ match: "key:*" }).toArray()).flat().sort(), keys);
+  assert.deepEqual(await first.multi().hset("h", { a: 1 }).hgetall("h").exec(), [[null, 1], [null, { a: "1" }]]);
+  first.defineCommand("count", { numberOfKeys: 1, lua: "return redis.call('incr', KEYS[1])" });
+  await Promise.all(keys.flatMap(() => [first.count("n"), second.incr("n")]));
+  assert.equal(await second.get("n"), "80");
+});
+
+test("ioredis as a cluster client", async (t) => {
+  const cluster = new Redis.Cluster([CLUSTER_URL]);
+  t.after(() => cluster.disconnect());
+  await Promise.all(keys.map((key) => cluster.set(key, key)));
+  assert.deepEqual(await Promise.all(keys.map((key) => cluster.get(key))), keys);
+  const shares = await Promise.all(cluster.nodes("master").map((node) => node.keys("*")));
+  assert.equal(shares.length, 3);
+  assert.deepEqual(shares.flat().sort(), keys);
+});
+
+test("connect-redis on node-redis", async (t) => {
+  async function application(url) {
+    const client = await createClient({ url }).connect();
+    const store = new RedisStore({ client });
+    const server = express()
+      .use(session({ store, secret: "test", resave: false, saveUninitialized: false }))
+      .post("/", (request, response) => response.json((request.session.user = "ada")))
+      .get("/", (request, response) => response.json(request.session.user ?? null))
+      .listen(0, "127.0.0.1");
+    t.after(() => (server.close(), client.destroy()));
+    await once(server, "listening");
+    return { store, url: `http://127.0.0.1:${server.address().port}` };
+  }
+  const [first, second] = await Promise.all([FIRST_URL, SECOND_URL].map(application));
+  const login = await fetch(first.url, { method: "POST" });
+  await login.json();
+  const headers = { cookie: login.headers.get("set-cookie").split(";")[0] };
+  const user = async () => (await fetch(second.url, { headers })).json();
+  assert.equal(await user(), "ada");
+  assert.equal(await first.store.length(), 1);
+  await first.store.clear();
+  assert.equal(await user(), null);
+});

@@ -1,0 +1,205 @@
+"""Unchanged Redis clients against three nodes. Most tests write through one node and read through another."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import django_redis.cache
+import flask
+import flask_caching
+import flask_session
+import limits
+import pytest
+import redis
+import redis.asyncio
+from django.core.cache.backends.redis import RedisCache
+from waiting import WAIT_MAX_S
+
+from bench.failover import sessions, setups
+
+pytestmark = [
+    pytest.mark.clients,
+    # The libraries use deprecated calls of redis-py, and leave their connections to the garbage collector.
+    pytest.mark.filterwarnings("ignore::DeprecationWarning", "ignore::ResourceWarning"),
+]
+HERE = Path(__file__).parent
+VALUES = {f"key:{number}": b"%d\r\n\xff" % number for number in range(40)}
+GO_TEST = ("go", "test", "-count=1", "-vet=off", "-gcflags=github.com/...=-N -l -dwarf=false")
+"""Without optimization, go-redis compiles much sooner."""
+
+
+def run(*command, **options):
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True, **options).stdout
+
+
+def race(clients, call, times=20):
+    """Call with all clients at once, and return all results."""
+    with ThreadPoolExecutor(len(clients)) as pool:
+        results = pool.map(lambda client: [call(client) for _ in range(times)], clients)
+        return sorted(result for some in results for result in some)
+
+
+def test_redis_cli(urls):
+    first, second, _ = (("redis-cli", "-u", url) for url in urls)
+    assert run(*first, "set", "greeting", "hello world", "ex", "600") == "OK\n"
+    assert run(*second, "-3", "get", "greeting") == "hello world\n"
+    assert run(*first, input="multi\nincr n\nincr n\nexec\n").split() == ["OK", "QUEUED", "QUEUED", "1", "2"]
+    assert "errors: 0, replies: 40" in run(*first, "--pipe", input="".join(f"SET {key} 1\r\n" for key in VALUES))
+    assert sorted(run(*second, "--scan", "--pattern", "key:*").split()) == sorted(VALUES)
+    assert "has 11 bytes" in run(*second, "--bigkeys")
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+def test_redis_py(urls, protocol):
+    first, second, third = clients = [redis.from_url(url, protocol=protocol) for url in urls]
+    assert first.mset(VALUES)
+    assert second.mget([*VALUES, "absent"]) == [*VALUES.values(), None]
+    assert sorted(third.scan_iter("key:*")) == sorted(map(str.encode, VALUES))
+    assert first.pipeline().hset("h", "a", 1).expire("h", 600).delete("key:0").execute() == [1, True, 1]
+    assert second.hgetall("h") == {b"a": b"1"}
+    assert race(clients, lambda client: client.incr("n")) == [*range(1, 61)]
+    with first.pipeline() as pipeline:
+        pipeline.watch("n")
+        second.incr("n")
+        pipeline.multi()
+        with pytest.raises(redis.WatchError):
+            pipeline.set("n", 0).execute()
+    assert third.get("n") == b"61"
+
+
+async def test_redis_py_asyncio(urls):
+    async with redis.asyncio.from_url(urls[0]) as first, redis.asyncio.from_url(urls[1]) as second:
+        counts = await asyncio.gather(*(client.incr("n") for client in (first, second) * 10))
+        assert sorted(counts) == [*range(1, 21)]
+        assert await first.pipeline().getdel("n").exists("n").execute() == [b"20", 0]
+        async with first.lock("lock", timeout=600):
+            assert not await second.lock("lock").acquire(blocking=False)
+        assert not await second.exists("lock")
+
+
+def test_a_redis_py_lock_admits_one_holder(urls):
+    def count(client):
+        with client.lock("lock", timeout=600, sleep=0.005, blocking_timeout=WAIT_MAX_S) as lock:
+            seen = int(client.get("n") or 0)
+            lock.extend(10)
+            client.set("n", seen + 1)
+            return seen
+
+    assert race([*map(redis.from_url, urls)], count) == [*range(60)]
+
+
+def test_redis_py_cluster(cluster_urls):
+    with redis.RedisCluster.from_url(cluster_urls[0]) as client:
+        assert sorted(f"redis://{node.name}" for node in client.get_primaries()) == sorted(cluster_urls)
+        client.mset_nonatomic(VALUES)
+        assert client.mget_nonatomic([*VALUES]) == [*VALUES.values()]
+        assert sorted(client.scan_iter()) == sorted(map(str.encode, VALUES))
+        assert client.dbsize(target_nodes=client.PRIMARIES) == len(VALUES)
+        assert client.pipeline().incr("a").incr("b").incr("a").execute() == [1, 1, 2]
+        with client.lock("lock", timeout=600):
+            assert not client.lock("lock").acquire(blocking=False)
+        client.flushall()
+        assert not client.exists(*VALUES)
+
+
+@pytest.mark.parametrize("backend", [RedisCache, django_redis.cache.RedisCache], ids=["django", "django-redis"])
+def test_django_cache(urls, backend):
+    sessions.configure_django()
+    first, second, _ = caches = [backend(f"{url}/1", {}) for url in urls]
+    other_database = backend(f"{urls[0]}/2", {})
+    other_database.set("n", "kept")
+    first.set_many(VALUES, 600)
+    assert second.get_many(VALUES) == VALUES
+    assert race(caches, lambda cache: bool(cache.add("n", 0)), times=1) == [False, False, True]
+    assert race(caches, lambda cache: cache.incr("n")) == [*range(1, 61)]
+    assert (first.touch("n", None), first.touch("absent")) == (True, False)
+    assert (first.delete("n"), second.delete("n")) == (True, False)
+    first.clear()
+    assert (second.get_many(VALUES), other_database.get("n")) == ({}, "kept")
+
+
+def test_django_redis_patterns_and_locks(urls):
+    sessions.configure_django()
+    first, second, _ = (django_redis.cache.RedisCache(f"{url}/1", {}) for url in urls)
+    first.set_many({**VALUES, "other": 1}, 600)
+    assert 0 < second.ttl("other") <= 600
+    assert first.delete_pattern("key:*") == len(VALUES)
+    with first.lock("lock"):
+        assert not second.lock("lock").acquire(blocking=False)
+    assert second.keys("*") == ["other"]
+
+
+def test_flask_caching(urls):
+    calls = []
+
+    def application(url):
+        app = flask.Flask(__name__)
+        cache = flask_caching.Cache(app, config={"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": url})
+
+        @app.get("/")
+        @cache.cached(600)
+        def page():
+            calls.append(url)
+            return str(len(calls))
+
+        return app.test_client(), cache
+
+    (first, cache), (second, _) = map(application, urls[:2])
+    assert [first.get("/").text, second.get("/").text] == ["1", "1"]
+    cache.set_many(VALUES)
+    assert cache.get_dict(*VALUES) == VALUES
+    assert cache.clear()
+    assert second.get("/").text == "2"
+
+
+def test_flask_session(urls):
+    def application(url):
+        app = flask.Flask(__name__)
+        app.config.update(SESSION_TYPE="redis", SESSION_REDIS=redis.from_url(url))
+        flask_session.Session(app)
+
+        @app.get("/")
+        def visit():
+            flask.session["visits"] = flask.session.get("visits", 0) + 1
+            return str(flask.session["visits"])
+
+        @app.delete("/")
+        def log_out():
+            flask.session.clear()
+            return ""
+
+        return app.test_client()
+
+    first, second = map(application, urls[:2])
+    assert first.get("/").text == "1"
+    second.set_cookie("session", first.get_cookie("session").value)
+    assert second.get("/").text == "2"
+    second.delete("/")
+    assert first.get("/").text == "1"
+
+
+def test_limits_admits_exactly_the_limit(urls):
+    limiters = [limits.strategies.FixedWindowRateLimiter(limits.storage.storage_from_string(url)) for url in urls]
+    limit = limits.parse("25/hour")
+    assert sum(race(limiters, lambda limiter: limiter.hit(limit, "user"))) == 25
+    limiters[0].clear(limit, "user")
+    assert limiters[1].get_window_stats(limit, "user").remaining == 25
+
+
+@pytest.mark.parametrize("command", [("node", "clients.js"), GO_TEST], ids=["node", "go"])
+def test_clients_in_other_languages(urls, cluster_urls, command):
+    addresses = {"FIRST_URL": urls[0], "SECOND_URL": urls[1], "CLUSTER_URL": cluster_urls[0]}
+    assert subprocess.run(command, cwd=HERE / command[0], env=os.environ | addresses, check=False).returncode == 0
+
+
+@pytest.mark.parametrize("setup", [setups.django_behind_haproxy, setups.cluster_client])
+def test_no_stored_session_is_lost_when_a_node_is_killed(setup, tmp_path, figure):
+    with setup(tmp_path) as (store, kill):
+        result = sessions.through_kill(store, kill)
+    figure("longest wait for a session", result.outage_s)
+    assert result.stored >= 2 * sessions.SESSIONS_EACH_SIDE
+    assert result.lost == 0
