@@ -145,12 +145,12 @@ class Machine:
         # A signal that arrived during the fork would not reach the new process.
         with signals.deferred():
             if not self._is_stopping:
-                pid = os.fork()
+                supervisor, pid = os.getpid(), os.fork()
                 if pid == 0:
-                    self._be(member)
+                    self._be(member, supervisor)
                 self._running[pid] = member
 
-    def _be(self, member: Settings) -> NoReturn:
+    def _be(self, member: Settings, supervisor: int) -> NoReturn:
         """Run a member in this new process.
 
         The process has its own session. Otherwise Ctrl-C would reach it twice: from the terminal and from its parent.
@@ -159,8 +159,9 @@ class Machine:
         try:
             os.setsid()
             die_with_parent()
-            signals.begin_start()
-            code = self._run(member)
+            if os.getppid() == supervisor:  # Otherwise it died too early for the kernel to kill this process.
+                signals.begin_start()
+                code = self._run(member)
         except Exception as error:  # noqa: BLE001  # `os._exit` would hide it
             structlog.get_logger().critical("fault", member=member.id, exc_info=error)
         finally:
