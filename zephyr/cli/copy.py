@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
-import time
 from collections.abc import Callable, Iterator, Mapping
 
 import click
@@ -16,6 +15,7 @@ from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_message, print_warnings
 from zephyr.config import SLOTS
+from zephyr.system.clock import monotonic_s
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
@@ -111,14 +111,14 @@ def _progress(counts: Mapping[str, int]) -> Iterator[Callable[[bytes], None]]:
 
     bar = Progress(console=Console(stderr=True), transient=True)
     task = bar.add_task("0 copied", total=SLOTS)
-    is_terminal, line_at_s = sys.stderr.isatty(), time.monotonic() + PROGRESS_LINE_S
+    is_terminal, line_at_s = sys.stderr.isatty(), monotonic_s() + PROGRESS_LINE_S
 
     def advance(key: bytes) -> None:
         nonlocal line_at_s
         if is_terminal:
             bar.update(task, completed=key_slot(key), description=f"{counts['copied']:,} copied")
-        elif time.monotonic() >= line_at_s:
-            line_at_s = time.monotonic() + PROGRESS_LINE_S
+        elif monotonic_s() >= line_at_s:
+            line_at_s = monotonic_s() + PROGRESS_LINE_S
             click.echo(f"{key_slot(key) / SLOTS:.0%}: {_summary(counts)}", err=True)
 
     try:

@@ -9,6 +9,7 @@ import click
 
 from zephyr.cli.client import ask, client_options, document_of
 from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_json, print_table, printable
+from zephyr.system.clock import monotonic_s
 
 FINISH_WAIT_S = 15.0
 """Longer than a node keeps the order (`zephyr.membership.upgrade.ORDER_S`)."""
@@ -41,9 +42,9 @@ def finish(urls: list[str], timeout_s: float, output: str) -> None:
     Every member must be alive and run the new release. Repeating the command does no harm.
     """
     document = _request(urls, timeout_s, "POST")
-    deadline_s = time.monotonic() + FINISH_WAIT_S
+    deadline_s = monotonic_s() + FINISH_WAIT_S
     while document["state"] != "finished":
-        if time.monotonic() >= deadline_s:
+        if monotonic_s() >= deadline_s:
             raise CommandError(f"not confirmed after {FINISH_WAIT_S:g} s: {document['summary']}", EXIT_ERROR)
         time.sleep(POLL_S)
         document = _request(urls, timeout_s, "GET")

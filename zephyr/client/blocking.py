@@ -20,6 +20,7 @@ from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result
 from zephyr.client.messages import Response
 from zephyr.client.operations import Key, Operations, Options
 from zephyr.client.urls import Url
+from zephyr.system.clock import monotonic_s
 
 IDLE_CONNECTIONS_MAX = 64
 IDLE_MAX_S = 15.0
@@ -177,7 +178,7 @@ class _Pool:
 
     def give(self, send: Send, connection: HTTPConnection) -> None:
         with self._own() as idle:
-            idle.append(_Idle((send.url, send.address), connection, time.monotonic()))
+            idle.append(_Idle((send.url, send.address), connection, monotonic_s()))
 
     def close(self) -> None:
         with self._own() as idle:
@@ -189,7 +190,7 @@ class _Pool:
         """Lock the list, and drop connections that are surplus, old or inherited. A fork may inherit a held lock."""
         pid, idle = os.getpid(), self._idle
         with self._locks.setdefault(pid, threading.Lock()):
-            is_forked, oldest_s = len(self._locks) > 1, time.monotonic() - IDLE_MAX_S
+            is_forked, oldest_s = len(self._locks) > 1, monotonic_s() - IDLE_MAX_S
             while idle and (is_forked or len(idle) > IDLE_CONNECTIONS_MAX or idle[0].since_s < oldest_s):
                 idle.pop(0).connection.close()
             self._locks = {pid: self._locks[pid]}

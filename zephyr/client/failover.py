@@ -15,13 +15,13 @@ After the last node, the client pauses and starts over, within `retries` and `ma
 from __future__ import annotations
 
 import random
-import time
 from collections.abc import Generator, Sequence
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from zephyr.client.errors import ClientError, OutcomeUnknownError, UnavailableError, UnreachableError
 from zephyr.client.messages import Request, Response
 from zephyr.client.urls import Url
+from zephyr.system.clock import monotonic_s
 
 REFRESH_S = 30.0
 """How often names are resolved and a node is picked anew, so that new and restarted nodes get their share."""
@@ -157,7 +157,7 @@ class Nodes:
 
     def exchange(self, attempts: Attempts) -> Steps[Response]:
         """Get a response from some node. Raises ClientError."""
-        if (now_s := time.monotonic()) >= self._refresh_at_s:
+        if (now_s := monotonic_s()) >= self._refresh_at_s:
             self._refresh_at_s = now_s + REFRESH_S
             self._urls, self._resolved = self._ordered(self._urls), set()
         while (response := (yield from self._round(attempts))) is None and (pause := attempts.start_over()):
