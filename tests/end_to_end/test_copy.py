@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import sys
 
 import pytest
@@ -80,7 +81,8 @@ async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, t
         source.incr("old +counter", 41)
     values |= {b"old +json": b"{}", b"old +counter": b"41"}
     code, out, err = copy(old.nodes[1].http, "--prefix", "old +", "-o", "json")
-    assert (code, err) == (0, "")
+    assert code == 0
+    assert re.fullmatch(r"(\d+%: .*, 0 failed\n)*", err), "only the progress lines of a slow copy"
     assert json.loads(out)["copied"] == len(values)
     assert target.get_many(target.scan("old")) == values
     headers = target.request("GET", key_path("old +json")).headers

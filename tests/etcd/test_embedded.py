@@ -133,7 +133,7 @@ def test_a_claim_ends_when_it_is_closed():
 def not_linux(monkeypatch):
     """Take away prctl and abstract sockets."""
     monkeypatch.setattr(sys, "platform", "darwin")
-    monkeypatch.setattr(embedded.ctypes, "CDLL", lambda *_, **__: object())
+    monkeypatch.setattr("ctypes.CDLL", lambda *_, **__: object())
     monkeypatch.delattr(socket, "AF_UNIX")
 
 

@@ -641,7 +641,7 @@ def test_a_text_is_not_taken_for_a_key(operation, arguments):
     loner = Loner()
     loner.hears_of("a", "b")
     status, payload = loner.node.serve_peer(operation, arguments, bytes(RING_VERSION_BYTES), at(loner.second))
-    assert (status, "Expected `bytes`" in payload[0]) == (Status.BAD_REQUEST, True)
+    assert (status, "got `str`" in payload[0]) == (Status.BAD_REQUEST, True)
 
 
 VALUES = st.recursive(
