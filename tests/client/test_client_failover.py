@@ -217,6 +217,7 @@ assert not {{"grpc", "uvloop", "click", "zephyr.node"}} & set(sys.modules)
         (lambda _: Client("redis://me:fish@h"), "HOST:PORT"),
         (lambda _: Client("1", token="app read fish"), "without its name"),  # noqa: S106
         (lambda _: Client("1", timeout=0), "above 0"),
+        (lambda _: Client("1", timeout=None), "above 0"),
         (lambda _: Client("https://h", ca=__file__), "no PEM certificate"),
         (lambda cache: cache.delete(""), "key is empty"),
         (lambda cache: cache.set("k", 5), "not int"),

@@ -6,12 +6,14 @@ import re
 import sys
 
 import pytest
+import redis
 from stand_in import StandIn, refused, run
 from waiting import NEVER_S, WAIT_MAX_S, until
 
 from tools import releases
 from zephyr.client import Client
 from zephyr.client.operations import key_path
+from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
 
 
@@ -42,14 +44,41 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
     assert 1000 - WAIT_MAX_S < target.get_entry("a:ttl").ttl <= 1000
     assert target.get_many(["a:both", "other"]) == {"a:both": b"new"}
     result = copy(node.http, "--overwrite", "-o", "json")
-    assert "refused large" in refused(result, 1)
-    assert json.loads(result[1]) == {"copied": 4, "kept": 0, "gone": 0, "failed": 1, "bytes": 8}
+    assert "could not copy large" in refused(result, 1)
+    assert json.loads(result[1]) == {
+        "copied": 4,
+        "kept": 0,
+        "gone": 0,
+        "failed": 1,
+        "bytes": 8,
+        "databases_left_out": [],
+    }
     assert target.get("a:both") == b"old"
+
+
+async def test_a_copy_fails_if_it_leaves_out_hashes_or_databases(start_cluster, target, copy):
+    port = free_port()
+    [node] = (await start_cluster(1, "--redis", str(port), etcd=False)).nodes
+    for database, command in ((0, "SET r:+ 0"), (1, "SET r:+ 1"), (15, "HSET r:+h f 1"), (0, "HSET h:a f 1")):
+        with redis.Redis("127.0.0.1", port, database) as source:
+            source.execute_command(*command.split())
+    result = copy(node.http, "--prefix", "r:+", "-o", "json")
+    assert "left out: 1, 15" in refused(result, 1)
+    assert json.loads(result[1])["databases_left_out"] == [1, 15]
+    assert target.get("r:+") == b"0"
+    result = copy(node.http, "--prefix", "h:", "-o", "json")
+    assert "could not copy h:a: it is a Redis hash" in refused(result, 1)
+    assert json.loads(result[1])["databases_left_out"] == []
+
+
+def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):
+    assert "the same cluster" in refused(copy(lone_node.http.replace("127.0.0.1", "localhost")), 1)
 
 
 def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, target):
     with contextlib.closing(StandIn()) as source:
         source.will_answer(200, {})
+        source.will_answer(404)
         source.will_answer(503)
         source.will_answer(200, {"keys": ["deleted", "expiring"], "cursor": "AQ"})
         source.will_answer(404, {"type": "urn:zephyr:problem:not-found"})

@@ -60,10 +60,10 @@ def copy(
 ) -> int:
     """Copy keys with their TTLs and content types from one cluster to another. It is safe to run again.
 
-    The exit code is 1 if the target refused some keys.
+    The exit code is 1 if keys are left out: Redis hashes, databases other than 0, or keys that the target refused.
     """
     from zephyr.client import Client  # noqa: PLC0415  # slow
-    from zephyr.client.copy import copy_keys  # noqa: PLC0415
+    from zephyr.client.copy import copy_keys, databases_left_out  # noqa: PLC0415
 
     if set(source_urls) & set(target_urls):
         raise click.UsageError("--from and --to name the same node.")
@@ -85,15 +85,18 @@ def copy(
             counts[result.outcome] += 1
             counts["bytes"] += result.value_bytes
             if result.reason and counts["failed"] <= FAILURES_SHOWN:
-                print_message(f"the target refused {printed(result.key)}: {result.reason}")
+                print_message(f"could not copy {printed(result.key)}: {result.reason}")
             advance(result.key)
-    if not any(counts.values()):
+        left_out = databases_left_out(source, os.fsencode(prefix))
+    if left_out:
+        print_message(f"only database 0 was copied; Redis databases left out: {', '.join(map(str, left_out))}")
+    elif not any(counts.values()):
         print_warnings(prefix_warnings(prefix))
     if output == "json":
-        print_json(counts)
+        print_json({**counts, "databases_left_out": left_out})
     else:
         click.echo(_summary(counts))
-    return EXIT_ERROR if counts["failed"] else 0
+    return EXIT_ERROR if counts["failed"] or left_out else 0
 
 
 def _summary(counts: Mapping[str, int]) -> str:

@@ -66,7 +66,7 @@ class Operations:
         parsed = [parse_url(url) for text in ([urls] if isinstance(urls, str) else urls) for url in split_urls(text)]
         if not parsed:
             raise ValueError("set at least one URL")
-        if not (timeout > 0 and retries >= 0 and max_wait >= 0):
+        if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
             raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
         self.tls = tls_context(ca) if any(url.scheme == "https" for url in parsed) else None
         self._nodes = Nodes(parsed, is_shuffled=shuffle)
@@ -187,7 +187,7 @@ class Operations:
         return [unquote_to_bytes(key) for key in page["keys"]], page["cursor"]
 
     def flush(self, prefix: Key) -> Steps[None]:
-        """Remove all keys with a prefix. The empty prefix removes every key."""
+        """Remove all keys with a prefix. The empty prefix removes all of database 0."""
         target = self._target("/kv/", prefix=_bytes(prefix), timeout=FLUSH_DEADLINE_S)
         request = Request("DELETE", target, None, {}, FLUSH_DEADLINE_S + self._timeout_s, is_write=True)
         checked((yield from self._send(request)))

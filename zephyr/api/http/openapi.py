@@ -24,6 +24,7 @@ from zephyr.api.limits import SCAN_LIMIT_MAX, STEP_MAX, STEP_MIN, TIMEOUT_S_MAX
 from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
 from zephyr.membership.upgrade import UpgradeState
+from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
 
@@ -390,6 +391,7 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         ),
         "limit": _parameter("query", limit, "Most keys of a page."),
         "cursor": _parameter("query", cursor, "Cursor of the previous page, from any node.", allowEmptyValue=True),
+        "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
         "remove": _parameter("query", list[_Id], "Ids of members that leave; one or both are needed."),
         "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),

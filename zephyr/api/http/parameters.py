@@ -12,6 +12,7 @@ from zephyr.api.errors import RefusedError, shown
 from zephyr.api.http.targets import percent_decoded
 from zephyr.api.limits import STEP_MAX, STEP_MIN, TIMEOUT_S_MAX, TTL_MS_MAX
 from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol.keys import DATABASES
 from zephyr.text import readers
 
 PARAMETERS: dict[str, tuple[str, ...]] = {
@@ -22,7 +23,7 @@ PARAMETERS: dict[str, tuple[str, ...]] = {
     "DELETE": ("w", "sloppy", "timeout"),
     "PATCH": ("ttl", "w", "timeout"),
     "/batch": ("r", "w", "sloppy", "timeout"),
-    "/scan": ("prefix", "limit", "cursor", "timeout"),
+    "/scan": ("prefix", "limit", "cursor", "database", "timeout"),
     "/kv/": ("prefix", "timeout"),
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
@@ -113,6 +114,11 @@ def parse_step(text: str) -> int:
     return _whole_number("incr", text, STEP_MIN, STEP_MAX, "an integer of 64 bits")
 
 
+def parse_database(text: str) -> int:
+    """Read the number of a Redis database. Raises `RefusedError` (400)."""
+    return _whole_number("database", text, 0, DATABASES - 1, f"between 0 and {DATABASES - 1}")
+
+
 def parse_sloppy(text: str) -> bool:
     """Read `sloppy`. Raises `RefusedError` (400) unless it is true or false."""
     return read_parameter(readers.parse_boolean, "sloppy", text, "true or false")
@@ -140,3 +146,4 @@ class Options:
     prefix: bytes | None = None
     limit: int = 100
     cursor: str = ""
+    database: int = 0

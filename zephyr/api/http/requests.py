@@ -20,6 +20,7 @@ from zephyr.api.http.parameters import (
     Options,
     form_decoded,
     parse_count,
+    parse_database,
     parse_optional_ttl_ms,
     parse_prefix,
     parse_sloppy,
@@ -60,6 +61,7 @@ class Requests:
             "prefix": parse_prefix,
             "limit": partial(parse_count, "limit", most=SCAN_LIMIT_MAX),
             "cursor": str,
+            "database": parse_database,
         }
 
     def read_request(self, method: str, target: Target) -> ReadRequest:

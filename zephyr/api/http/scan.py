@@ -53,7 +53,7 @@ def parse_cursor(text: str) -> ScanCursor:
 def scan_request(options: Options) -> ScanRequest:
     """Return the page that a query asks for. Raises `RefusedError` (400)."""
     cursor = parse_cursor(options.cursor) if options.cursor else BEGINNING
-    return ScanRequest(options.prefix or b"", options.limit, cursor, options.timeout)
+    return ScanRequest(options.prefix or b"", options.limit, cursor, options.timeout, options.database)
 
 
 def scan_response(responses: Responses, scan: Scan) -> Response:
