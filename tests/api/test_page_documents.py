@@ -400,6 +400,14 @@ async def test_figures_are_rates_and_sums(show):
     assert await page.locator(".ring .fetching").count() == 1
 
 
+async def test_the_facts_of_the_banner_share_one_row_on_a_wide_screen(show):
+    upgrade = {"cluster_id": "9ce10a529012cc60", "cluster_version": 2, "state": "finished"}
+    page, _ = await show(Backend(cluster(answer(views("n1", *THREE, upgrade=upgrade)))), width=1280)
+    titles = page.locator(".facts dt")
+    await expect(titles).to_have_count(5)
+    assert len(set(await titles.evaluate_all("all => all.map((title) => title.offsetTop)"))) == 1
+
+
 async def test_hot_keys_are_named_with_the_node_that_they_burden_most(show):
     first = info("n1", hot_keys={"user%3A1": 0.3, "x" * 300: 0.02})
     second = info("n2", hot_keys={"user%3A1": 0.42})
