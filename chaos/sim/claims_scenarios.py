@@ -203,11 +203,12 @@ class ClaimsRun(FaultyCluster):
             simulation.take_stock(self.keys)
         self._read_back()
         simulation.take_stock(self.keys)
+        if self._full:  # Time passes in this check, so it comes before the history is judged.
+            simulation.history.sort()
+            self._full.check(keeps_data=not Facts(simulation.history).eras_s)
         simulation.history.sort()
         report = check(simulation.history)
         report.verdicts += self._client_verdicts(updates)
-        if self._full:
-            self._full.check(keeps_data=not Facts(simulation.history).eras_s)
         return report
 
     def _client_verdicts(self, updates: UpdateClient) -> list[Verdict]:
