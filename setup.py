@@ -41,5 +41,8 @@ if os.environ.get("ZEPHYRCACHE_COMPILED"):
     found = {str(path) for pattern in COMPILED for path in Path().glob(pattern) if path.name != "__init__.py"}
     # Level 2 saves 5 % of the time of a GET, compared with level 1. Level 3 takes nearly twice the processor time to
     # build. One C file for each module halves that time.
-    extensions = mypycify(["--config-file", "setup.cfg", *sorted(found - INTERPRETED)], opt_level="2", multi_file=True)
+    level = os.environ.get("MYPYC_OPT_LEVEL", "2")
+    extensions = mypycify(
+        ["--config-file", "setup.cfg", *sorted(found - INTERPRETED)], opt_level=level, multi_file=True
+    )
 setup(ext_modules=extensions)

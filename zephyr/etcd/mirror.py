@@ -100,7 +100,7 @@ class Mirror:
         self.is_synced = True
         notes: list[Effect] = []
         previous, version = self.registrations, version_of(self.record)
-        self.registrations, self._keys, self.record, self.newer = {}, {}, None, None
+        self._clear()
         for pair in event.pairs:
             notes += self._take(pair, now, previous)
         for node_id in previous:
@@ -113,6 +113,10 @@ class Mirror:
         self._watch_id += 1
         self._plan_check(now)
         return [*notes, WatchKeys(self._watch_id, event.revision + 1)]
+
+    def _clear(self) -> None:
+        # Inlined, this would make mypyc assume that `record` stays None for the rest of the caller.
+        self.registrations, self._keys, self.record, self.newer = {}, {}, None, None
 
     def on_watched(self, event: EtcdWatched, now: Instant) -> list[Effect]:
         """Apply the changes of one revision."""

@@ -71,7 +71,8 @@ class Repair:
         """Do one slice of each kind of work."""
         self.departed.poll(ring)
         effects: list[Effect] = []
-        if not self.catch_up.is_done:
+        was_done = self.catch_up.is_done
+        if not was_done:
             effects = self.catch_up.poll(living, now)
             if self.catch_up.is_done:
                 text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
