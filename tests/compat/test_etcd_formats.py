@@ -9,6 +9,7 @@ from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.etcd.registration import decode_registration, encode_registration
 from zephyr.protocol.events import EtcdSnapshotRead, KeyValue, Stop
+from zephyr.protocol.keys import ALL_DATABASES
 from zephyr.protocol.model import FlushMark, Instant, Member, Registration
 from zephyr.ring.record import ClusterShape, NewerRecordError, Orders, Place, decode_record, first_record
 
@@ -22,6 +23,14 @@ RECORD_1 = (
 RECORD_2 = (
     b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
     b'"created":1700000000000,"number":2,"step":"settled","by":"n1","why":"upgraded to cluster version 2",'
+    b'"cluster_version":2,"cluster_id":"0ba2188b1a75e549"}'
+)
+RECORD_2_FLUSHED = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":3,"step":"settled","by":"n1","why":"orders","flushes":['
+    b'{"prefix":"","version":"01010101010101010101010101010101","ends":1700000060000,"database":-1},'
+    b'{"prefix":"","version":"02020202020202020202020202020202","ends":1700000060000},'
+    b'{"prefix":"","version":"03030303030303030303030303030303","ends":1700000060000,"database":15}],'
     b'"cluster_version":2,"cluster_id":"0ba2188b1a75e549"}'
 )
 MEMBER_FIELDS = b'{"id":"n1","http":"h:1","gossip":"h:2","peer":"h:3","epoch":1000,"weight":2.0,"zone":"east",'
@@ -56,6 +65,15 @@ def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before(
     assert record.shape == FIRST.shape
     assert json.loads(record.next("n1", "reshaped", shape=ClusterShape(2, 64)).text)["hash_version"] == 2
     assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
+
+
+def test_a_flush_mark_names_its_database_unless_that_is_0():
+    marks = tuple(
+        FlushMark(b"", bytes([number] * 16), 1_700_000_060_000, database)
+        for number, database in enumerate([ALL_DATABASES, 0, 15], 1)
+    )
+    assert FIRST.upgrade("n1", 2).amend("n1", "orders", Orders((), marks)).text == RECORD_2_FLUSHED
+    assert decode_record(RECORD_2_FLUSHED).orders.flushes == marks
 
 
 def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
