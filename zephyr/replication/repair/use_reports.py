@@ -84,7 +84,7 @@ class UseReports:
 
     def _send(self, node_id: NodeId, outbox: _Outbox, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
-        if not outbox.used and not outbox.missing:
+        if not (outbox.used or outbox.missing) or not self._transfers.calls.supports(ReportUses):
             del self._outboxes[node_id]
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)

@@ -57,8 +57,7 @@ class Forwarder:
         group = owner, placement.version, frozenset(placement.writers), request.quorum, deadline_s // SHARED_DEADLINE_S
         call = self._with_room.get(group)
         if call is None or call.room_bytes < size_bytes:
-            room_bytes = BATCH_BYTES_MAX if self._context.calls.supports(ForwardUpdates) else 0
-            call = self._with_room[group] = _Call(owner, room_bytes, [], [])
+            call = self._with_room[group] = _Call(owner, BATCH_BYTES_MAX, [], [])
             self._unsent.append(call)
             self._context.requests.is_turn_open = True
         call.room_bytes -= size_bytes
@@ -68,6 +67,12 @@ class Forwarder:
     def end_turn(self) -> None:
         """Emit the calls of this turn."""
         calls, emit = self._context.calls, self._context.requests.emit
+        if self._unsent and not calls.supports(ForwardUpdates):  # The cluster version can fall during a turn.
+            self._unsent = [
+                _Call(call.owner, 0, [update], [message])
+                for call in self._unsent
+                for update, message in zip(call.updates, call.messages, strict=True)
+            ]
         for call in self._unsent:
             message = call.messages[0] if len(call.messages) == 1 else ForwardUpdates(tuple(call.messages))
             deadline_s, version = min([item.deadline_s for item in call.updates]), call.updates[0].placement.version
