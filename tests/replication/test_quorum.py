@@ -10,7 +10,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.writes import RESTAMPS_MAX, Write
-from zephyr.store.record import pack_record, version_after
+from zephyr.store.record import VERSION_ZERO, pack_record, version_after
 
 OWNERS = ("a", "b", "c")
 READ, DIGEST, REPAIR, WRITE = Operation.READ, Operation.DIGEST, Operation.REPAIR, Operation.WRITE
@@ -57,7 +57,7 @@ class Played:
         return self._note(self.coordinator.replied(self.open.pop(node_id).call_id, status, payload, self.now))
 
     def found(self, node_id, entry, mark=NO_VERSION, *, is_in_sync=True):
-        return self.answer(node_id, Status.OK, entry, is_in_sync, mark)
+        return self.answer(node_id, Status.OK, entry, is_in_sync, mark or VERSION_ZERO)
 
     def repaired(self, node_id):
         return self.answer(node_id, Status.OK, True)

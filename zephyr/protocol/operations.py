@@ -108,7 +108,7 @@ class Found(_Fixed):
     entry: bytes | None
     """The record or None. For `ReadVersion`, the version or empty bytes."""
     is_in_sync: bool
-    mark: _OptionalVersion
+    mark: _Version
 
 
 class WriteRecord(_Fixed):
@@ -186,7 +186,8 @@ class ForwardUpdate(Message):
     conditions: Annotated[tuple[_Condition, ...], Meta(max_length=CONDITIONS_MAX)]
     value: bytes
     content_type: Annotated[bytes, Meta(max_length=255)]
-    ttl_ms: Annotated[int, Meta(ge=1)] | None
+    ttl_ms: Annotated[int, Meta(ge=1, lt=1 << 47)] | None
+    """Added to the time, it must fit into the 48 bits of a record's deadline."""
     step: Annotated[int, Meta(ge=-(1 << 63), le=(1 << 63) - 1)]
     quorum: Annotated[str, Meta(pattern=r"^(quorum|all|[0-9]{1,3})\Z")] | None
     left_ms: Annotated[int, Meta(ge=1, le=ALLOWANCE_MS_MAX)]

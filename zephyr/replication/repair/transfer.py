@@ -246,6 +246,8 @@ class Transfer:
             slot = key_slot(key)
             if slot not in asked or not self._owns(slot):
                 continue
+            if not transfers.clock.observe(record_version(found), now.unix_ms):
+                continue  # Even the ghost of a version that is too far ahead would block the key's writes.
             if used_ms:
                 store.note_use(slot, key, used_ms, unix_ms)
             if len(found) > VERSION_BYTES:
