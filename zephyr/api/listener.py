@@ -19,8 +19,9 @@ from zephyr.api.tls import ServerTls, TlsLayer
 from zephyr.system.pauses import Backlog
 from zephyr.system.tasks import Tasks, spawn
 
-LISTEN_BACKLOG = 1024
-"""Limit of connections that wait to be accepted. This is enough for a burst while the loop is busy for a few ms."""
+LISTEN_BACKLOG = 4096
+"""Limit of connections that wait to be accepted, and Linux's default maximum. Beyond it the kernel drops the SYN, also
+that of a probe, and the client repeats it after a second or more."""
 ACCEPTS_PER_TURN_MAX = 64
 """libuv accepts one connection in each turn of the loop. On a busy node, a probe would wait behind a burst for
 seconds, so the listener accepts connections itself."""

@@ -73,9 +73,10 @@ from zephyr.runtime.cluster_keys import ClusterKeys, serves_version_1
 from zephyr.runtime.driver import Driver, now
 from zephyr.runtime.faults import end_at_once, on_loop_error
 from zephyr.runtime.memory_guard import MemoryGuard
-from zephyr.runtime.tuning import tune_collector, with_files
+from zephyr.runtime.tuning import tune_collector, with_files, with_tls_memory
 from zephyr.system import signals
 from zephyr.system.addresses import announce, moved
+from zephyr.system.cgroup import process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import PAUSE_MIN_S, Pauses
 from zephyr.system.tasks import spawn
@@ -343,7 +344,7 @@ def run(settings: Settings, shared_http: Address = "", shared_redis: Address = "
     unexpected exception ends the process at once, with `EXIT_FAULT`.
     """
     configure_logging(settings, settings.id if shared_http else "")
-    settings = with_files(settings)
+    settings = with_files(with_tls_memory(settings, process_limit_bytes() // processes))
     tune_collector()
     try:
         with output_queued(), asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:

@@ -1,4 +1,4 @@
-"""Limits of the process: open files and garbage collection."""
+"""Limits of the process: open files, TLS connections and garbage collection."""
 
 from __future__ import annotations
 
@@ -13,6 +13,9 @@ from zephyr.config import Settings
 FILES_BESIDE_CLIENTS = 2048
 """File descriptors for all other uses than clients' connections: peers in both directions, etcd, and the process
 itself."""
+TLS_CONNECTION_BYTES = 40 << 10
+TLS_MEMORY_SHARE = 1 / 4
+"""Share of the container for clients' TLS connections. The memory guard can take that much from the store."""
 COLLECT_AFTER = 20_000
 """Number of new containers after which the garbage collector looks for cycles. Requests make no cycles, so looking more
 often finds nothing. With CPython's default of 700, the collector would run several times in one batch."""
@@ -35,6 +38,15 @@ def with_files(settings: Settings) -> Settings:
         return settings
     connections_max = max(allowed - FILES_BESIDE_CLIENTS, allowed // 2)
     log.warning("file-limit", allowed=allowed, wanted=wanted, connections_max=connections_max, detail="raise ulimit -n")
+    return replace(settings, connections_max=connections_max)
+
+
+def with_tls_memory(settings: Settings, system_bytes: int) -> Settings:
+    """Return settings with no more TLS clients than fit a process that the system kills at `system_bytes`."""
+    connections_max = max(1, int(system_bytes * TLS_MEMORY_SHARE / TLS_CONNECTION_BYTES))
+    if not settings.tls_cert or settings.connections_max <= connections_max:
+        return settings
+    log.info("tls-connection-limit", connections_max=connections_max, detail="more need a higher memory limit")
     return replace(settings, connections_max=connections_max)
 
 

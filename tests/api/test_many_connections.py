@@ -1,0 +1,38 @@
+"""Thousands of connections: the queue in which a burst waits, and their memory with TLS."""
+
+import socket
+import struct
+import sys
+from pathlib import Path
+
+import pytest
+from http_served import serving
+
+from zephyr.config import Settings
+from zephyr.runtime import tuning
+
+MIB = 1 << 20
+TLS = {"tls_cert": "cert.pem", "tls_key": "key.pem"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads Linux's TCP_INFO")
+async def test_the_accept_queue_is_as_long_as_linux_allows_by_default():
+    async with serving() as served:
+        bound = socket.socket()
+        bound.bind(("127.0.0.1", 0))
+        served.api.listener.listen(bound, None)
+        [backlog] = struct.unpack("28xI", bound.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32))
+    assert backlog >= min(4096, system_backlog())
+
+
+def system_backlog():
+    path = Path("/proc/sys/net/core/somaxconn")
+    return int(path.read_text()) if path.exists() else pytest.skip("the system hides its limit")
+
+
+@pytest.mark.parametrize(
+    ("values", "system_mib", "expected"),
+    [(TLS, 512, 3276), (TLS, 2048, 10_000), ({**TLS, "connections_max": 50}, 512, 50), ({}, 512, 10_000)],
+)
+def test_tls_connections_take_at_most_a_quarter_of_the_container(values, system_mib, expected):
+    assert tuning.with_tls_memory(Settings(id="n1", **values), system_mib * MIB).connections_max == expected
