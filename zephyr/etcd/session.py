@@ -133,7 +133,10 @@ class Session:
         """Record that etcd has accepted the registration."""
         self.register.succeed()
         self._register_pause_until_s = now.monotonic_s + REGISTER_PAUSE_S
+        before = self._mirror.registrations.get(self.member.id)
         self._mirror.on_registered(self.member.id, KeyValue(self._key, self._written, revision, self.lease_id), now)
+        if before is not None and (before.member, before.lease_id) == (self.member, self.lease_id):
+            return []  # Only the cluster's id or version changed.
         return [note(now, "registered", self.member.id, f"state {self.member.state}")]
 
     def on_registration_refused(self, now: Instant) -> None:
