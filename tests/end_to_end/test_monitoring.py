@@ -50,6 +50,9 @@ RIGHTLY_EMPTY = {
     "zephyr_gossip_send_errors": "the network took every packet",
     "zephyr_gossip_overflows": "no bound of gossip was reached",
     "zephyr_peer_wire_errors": "no peer broke the protocol",
+    "zephyr_redis_commands": "these nodes have no Redis port",
+    "zephyr_redis_connections": "these nodes have no Redis port",
+    "zephyr_redis_split_commands": "these nodes have no Redis port",
 }
 
 
@@ -298,6 +301,7 @@ async def check_metrics(prometheus: Prometheus) -> None:
     for item in await prometheus.series('max by (__name__) (count by (__name__, instance) ({__name__=~"zephyr_.+"}))'):
         name = re.sub(r"_(total|bucket|count|sum)$", "", item["metric"]["__name__"])
         counts[name] += max(int(value) for _, value in item["values"])
-    for name, spec in (item for section in CATALOGUE.values() for item in section.items()):
-        assert counts[name] or name in RIGHTLY_EMPTY, f"{name} was never seen"
+    specs = {name: spec for section in CATALOGUE.values() for name, spec in section.items()}
+    assert [name for name in specs if not counts[name] and name not in RIGHTLY_EMPTY] == [], "never seen"
+    for name, spec in specs.items():
         assert counts[name] <= spec.series_max, f"{name} has {counts[name]} series"
