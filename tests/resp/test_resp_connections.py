@@ -81,6 +81,8 @@ async def test_only_a_lone_command_that_applied_nothing_invites_a_retry(served, 
     assert await redis("EXEC") == [6, "-ERR unavailable: by the test"]
     for line in ('{code="504",op="incr"} 1', '{code="503",op="batch"} 1', 'split_commands_total{command="exec"} 1'):
         assert line in served.metrics()
+    for line in ('zephyr_redis_commands_total{command="mget"} 1', "zephyr_redis_connections 1"):
+        assert line in served.metrics()
 
 
 async def test_a_watch_that_failed_or_saw_a_change_stops_its_transaction(served, redis):
