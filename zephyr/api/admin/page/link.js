@@ -218,7 +218,7 @@ export class Link {
   }
 }
 
-/** `fetch` refuses a relative path if the page was opened as `https://name:secret@host/`. */
+/** `fetch` refuses a relative path if the page was opened as `a URL with a name and a secret`. */
 function ownUrl(path) {
   return location.origin + path;
 }
