@@ -170,13 +170,14 @@ function marks(entries, x, topPx, widthPx, known) {
     }
     ends[row] = leftPx + lengthPx;
     const place = { leftPx, atPx: x(entry.at_unix_ms), yPx: topPx + row * ROW_PX, lengthPx };
-    drawn.push(mark(group, { label, words, level }, place, known));
+    drawn.push([rowKey(entry), mark(group, { label, words, level }, place, known)]);
   }
   if (crowded) {
     const text = `+${crowded} more in the list`;
-    drawn.push(svg`<text class="crowded" x=${widthPx - 6} y=${topPx + LANE_PX - 12}>${text}</text>`);
+    drawn.push(["more", svg`<text class="crowded" x=${widthPx - 6} y=${topPx + LANE_PX - 12}>${text}</text>`]);
   }
-  return drawn;
+  // A mark keeps its element, and so the focus, when older ones leave the lane.
+  return repeat(drawn, ([key]) => key, ([, shape]) => shape);
 }
 
 /** The entries, those of one kind at about one moment together; each death by itself, since each can be opened. */
