@@ -226,7 +226,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Requests from peers, served or past their deadline.", "result", series_max=2
         ),
         "zephyr_peer_connections": _counter(
-            "Peer connections opened, accepted, rejected or dropped.", "event", series_max=4
+            "Peer connections opened, accepted, rejected, dropped, or of another cluster.", "event", series_max=5
         ),
         "zephyr_peer_bytes": _counter("Peer traffic in bytes.", "direction", series_max=2),
         "zephyr_peer_plaintext_accepted": _gauge("1 while the peer port accepts connections without TLS."),
