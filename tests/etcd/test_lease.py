@@ -94,6 +94,17 @@ def test_a_node_lists_then_watches_then_registers_under_a_lease():
     assert machine.lease_deadline_s == pytest.approx(10.1), "the lease lives from the sending on"
 
 
+@pytest.mark.parametrize("is_watch_first", [False, True])
+def test_a_registration_is_noted_whether_the_watch_or_the_reply_comes_first(is_watch_first):
+    machine = Fixture().machine
+    machine.start(at(0))
+    machine.on_snapshot(EtcdSnapshotRead(10, (ring_pair(),)), at(0.1))
+    [put] = calls(machine.on_granted(LeaseGranted(77, 10, 0.1), at(0.2)))
+    if is_watch_first:
+        machine.on_watched(EtcdWatched(1, 11, (KeyChange(put.key, put.value, 11, 77),)), at(0.25))
+    assert notes(machine.on_transacted(EtcdTransactionDone("register", True, 11), at(0.3))) == ["registered"]
+
+
 def test_a_lease_that_was_wanted_again_while_it_was_granted_is_granted_once():
     machine = Fixture().machine
     machine.start(at(0))

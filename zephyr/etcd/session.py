@@ -50,6 +50,8 @@ class Session:
         self._mirror = mirror
         self._written = b""
         """Value of the last write of the registration."""
+        self._replaced: Registration | None = None
+        """What that write replaces. The mirror cannot tell later, because the watch may be faster than the reply."""
         self._register_pause_until_s = -inf
 
     @property
@@ -96,7 +98,7 @@ class Session:
         if self.grant.start_if_due(now):
             calls.append(GrantLease(self._settings.lease_ttl_s))
         if self.register.start_if_due(now):
-            own = self._mirror.registrations.get(self.member.id)
+            own = self._replaced = self._mirror.registrations.get(self.member.id)
             shape = self._settings.replicas, self._settings.virtual_nodes
             self._written = encode_registration(self.member, shape, *self.cluster)
             calls.append(
@@ -133,7 +135,7 @@ class Session:
         """Record that etcd has accepted the registration."""
         self.register.succeed()
         self._register_pause_until_s = now.monotonic_s + REGISTER_PAUSE_S
-        before = self._mirror.registrations.get(self.member.id)
+        before = self._replaced
         self._mirror.on_registered(self.member.id, KeyValue(self._key, self._written, revision, self.lease_id), now)
         if before is not None and (before.member, before.lease_id) == (self.member, self.lease_id):
             return []  # Only the cluster's id or version changed.
