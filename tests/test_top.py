@@ -100,6 +100,13 @@ def test_a_hot_key_is_shown_with_the_node_that_it_burdens_most():
     assert [line for line, _ in table.lines(24)][-1] == "Hot keys: a%20b (40 % at n2), c (10 % at n1)"
 
 
+def test_the_database_of_a_hot_key_is_not_escaped_like_its_name():
+    one, table = node("n1"), Table()
+    one["info"]["hot_keys"] = {"a%3A%20b (database 1)": 0.2}
+    table.take(answer(0, one), None)
+    assert table.hot_keys == "a:%20b (database 1) (20 % at n1)"
+
+
 def test_a_node_that_is_silent_says_why(table):
     assert "n9             nothing came within 1 s" in [line for line, _ in table.lines(24)]
 

@@ -149,6 +149,11 @@ def hot_keys_of(now: Mapping[str, Any]) -> list[tuple[float, str, str]]:
     return sorted(found.values(), reverse=True)[:HOT_KEYS]
 
 
+def _hot_key_text(text: str) -> str:
+    key, space, database = text.partition(" ")
+    return reprinted(key) + space + database
+
+
 class Table:
     """Contents of the screen, and the actions of the keys."""
 
@@ -184,7 +189,7 @@ class Table:
         """Replace the contents by a new answer."""
         self.rows = rows_of(now, before)
         self.hot_keys = ", ".join(
-            f"{reprinted(key)} ({_share(share)} at {node})" for share, key, node in hot_keys_of(now)
+            f"{_hot_key_text(key)} ({_share(share)} at {node})" for share, key, node in hot_keys_of(now)
         )
         answered = [row for row in self.rows if not row.silence]
         requests_s = sum(row.requests_s or 0 for row in answered)
@@ -243,9 +248,12 @@ def _cells(row: Row) -> Iterator[str]:
 @client_options
 def top(interval_s: float, urls: list[str], timeout_s: float, output: str) -> None:
     """Show live request rates, latency, hits, memory and rebalancing per node. In a pipe, print once."""
+    context = click.get_current_context()
 
     def look() -> dict[str, Any]:
-        return document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "node", "nodes", "now_unix_ms", "not_asked")
+        with context.scope(cleanup=False):  # It holds the client, and another thread does not inherit it.
+            response = ask(urls, timeout_s, "GET", "/debug/cluster")
+        return document_of(response, "node", "nodes", "now_unix_ms", "not_asked")
 
     first = look()
     if output == "table" and sys.stdin.isatty() and sys.stdout.isatty():
