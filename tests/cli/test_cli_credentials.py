@@ -49,6 +49,7 @@ def test_a_ca_file_may_come_from_windows(encoding, locked, capfdbinary):
 
 def test_a_token_that_came_by_https_never_reaches_a_member_in_plain_text(locked, node, capfdbinary):
     locked.will_answer(200, {"disagreements": 0, "members": [{"id": "n2", "routable": True, "http": node.address}]})
+    locked.will_answer(200, {"nodes": []})
     assert run(capfdbinary, "members", "--url", locked.url, "--ca", locked.ca, "--token", "one")[0] == 0
     assert not node.requests
 

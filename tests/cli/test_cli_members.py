@@ -26,12 +26,17 @@ def seen_by(*addresses):
     return {**VIEWS, "members": members}
 
 
+def gathered(**info):
+    """Return `/debug/cluster` with the `/info` of n1."""
+    return {"nodes": [{"id": "n1", "info": info}, {"id": "n2", "info": None}]}
+
+
 @pytest.mark.parametrize(("slots_pending", "copied_in_s", "in_sync"), [
     (0, 0.0, "yes"), (120, None, "120 slots to fetch"), (120, 3.4, "120 slots to fetch, about 3 s"), (None, None, ""),
 ])  # fmt: skip
 def test_members_are_tab_separated_when_piped(slots_pending, copied_in_s, in_sync, node, capfdbinary):
     node.will_answer(200, seen_by(node.address, "h:2"))
-    node.will_answer(200, {"slots_pending": slots_pending, "copied_in_s": copied_in_s})
+    node.will_answer(200, gathered(slots_pending=slots_pending, copied_in_s=copied_in_s))
     code, out, err = run(capfdbinary, "members")
     assert (code, err) == (0, "")
     assert out.decode().splitlines() == [
@@ -39,21 +44,24 @@ def test_members_are_tab_separated_when_piped(slots_pending, copied_in_s, in_syn
         f"n1\tserving\t{in_sync}\tyes\tyes\t{node.address}\tagree\tregistered and serving\t0.2.0",
         "n2\tserving\t\tyes\tno\th:2\t\tits lease runs out\t",
     ]
-    assert [request[1] for request in node.requests] == ["/debug/views", "/info"], "an unreachable member is not asked"
+    assert [request[1] for request in node.requests] == ["/debug/views", "/debug/cluster"], "no member is contacted"
 
 
 def test_a_member_that_gossip_declared_dead_is_not_shown_as_serving(node, capfdbinary):
     dead = {**VIEWS["members"][1], "gossip": {"state": "dead"}}
     node.will_answer(200, {**VIEWS, "members": [dead]})
+    node.will_answer(200, gathered())
     assert run(capfdbinary, "members")[1].splitlines()[1].split(b"\t")[:2] == [b"n2", b"dead"]
 
 
 def test_a_member_that_does_not_say_whether_it_is_in_sync_is_a_member_all_the_same(node, nobody, capfdbinary):
     node.will_answer(200, seen_by(nobody.removeprefix("http://"), "h:2"))
+    node.will_answer(200, {"nodes": []})
     code, out, _ = run(capfdbinary, "members")
     assert (code, out.splitlines()[1].split(b"\t")[:4]) == (0, [b"n1", b"serving", b"", b"yes"])
     for status, body in ((503, {"detail": "it starts"}), (200, b"<html>"), (None, b"")):
         node.will_answer(200, seen_by(node.address, "h:2"))
+        node.will_answer(status, body)
         node.will_answer(status, body)
         document = json.loads(run(capfdbinary, "members", "-o", "json")[1])
         assert [row["slots_pending"] for row in document["members"]] == [None, None]
@@ -62,7 +70,7 @@ def test_a_member_that_does_not_say_whether_it_is_in_sync_is_a_member_all_the_sa
 @pytest.mark.parametrize("output", ["table", "json"])
 def test_views_that_disagree_are_printed_all_the_same_and_exit_code_5(output, node, capfdbinary):
     node.will_answer(200, {**seen_by(node.address, "h:2"), "disagreements": 1})
-    node.will_answer(200, {"slots_pending": 0})
+    node.will_answer(200, gathered(slots_pending=0))
     result = run(capfdbinary, "members", "-o", output)
     refused(result, 5)
     assert b"n2" in result[1]
@@ -71,6 +79,7 @@ def test_views_that_disagree_are_printed_all_the_same_and_exit_code_5(output, no
 def test_members_as_json_is_the_nodes_own_document_and_what_each_has_still_to_fetch(node, capfdbinary):
     view = seen_by(node.address, "h:2")
     node.will_answer(200, view)
+    node.will_answer(200, {"nodes": []})  # In a large cluster, the node asks only some of the members.
     node.will_answer(200, {"slots_pending": 3, "copied_in_s": 0.5})
     document = json.loads(run(capfdbinary, "members", "-o", "json")[1])
     assert [row.pop("slots_pending") for row in document["members"]] == [3, None]

@@ -247,7 +247,7 @@ def test_a_certificate_of_silence_without_confirmation_is_printed_too(node, capf
         assert part in text
 
 
-def test_the_certificate_is_fetched_from_the_accuser(node, nobody, capfdbinary):
+def test_the_certificate_is_fetched_from_the_accuser_if_the_node_cannot_get_it(node, nobody, capfdbinary):
     def stub(url):
         return {"member": "n3", "accuser": "n1", "accuser_url": url, "declared_at_unix_ms": 1_700_000_000_250}
 
@@ -255,7 +255,7 @@ def test_the_certificate_is_fetched_from_the_accuser(node, nobody, capfdbinary):
     node.will_answer(200, stub(there))
     node.will_answer(200, CERTIFICATE)
     assert run(capfdbinary, "certificate", "n3")[0] == 0
-    assert [request[1] for request in node.requests] == ["/debug/certificate/n3"] * 2
+    assert [request[1] for request in node.requests] == ["/debug/cluster/certificate/n3", "/debug/certificate/n3"]
     for url, answers, code in (
         (f"{nobody}/x", (), 2),
         (there, ((404, {"detail": "nothing is known"}),), 3),
@@ -275,4 +275,4 @@ def test_no_certificate_is_exit_code_3(node, capfdbinary):
     assert refused(run(capfdbinary, "certificate", "n9"), 3)
     node.will_answer(404, {"detail": "no such id"})
     assert refused(run(capfdbinary, "certificate", "\udcff\n/"), 3)
-    assert node.requests[1][1] == "/debug/certificate/%FF%0A%2F"
+    assert node.requests[1][1] == "/debug/cluster/certificate/%FF%0A%2F"

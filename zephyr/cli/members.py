@@ -33,8 +33,12 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
     response = ask(urls, timeout_s, "GET", "/debug/views")
     document = document_of(response, "members", "disagreements")
     rows = document["members"]
-    for row, copying in zip(rows, _copying(rows, response, min(timeout_s, CATCH_UP_TIMEOUT_S)), strict=True):
-        row.update(copying)
+    infos = _gathered_infos(urls, timeout_s)
+    infos |= _direct_infos(
+        [row for row in rows if row["id"] not in infos], response, min(timeout_s, CATCH_UP_TIMEOUT_S)
+    )
+    for row in rows:
+        row.update({name: infos.get(row["id"], {}).get(name) for name in ("slots_pending", "copied_in_s")})
     if output == "json":
         print_json(document)
     else:
@@ -48,8 +52,17 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
     return 0
 
 
-def _copying(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s: float) -> list[dict[str, Any]]:
-    """Ask each member how many slots it still has to fetch, and how long that will take. None: no answer."""
+def _gathered_infos(urls: Sequence[str], timeout_s: float) -> dict[str, dict[str, Any]]:
+    """Return `/info` of the members that the node asks over its peer links. This machine need not reach them."""
+    try:
+        nodes = document_of(ask(urls, timeout_s, "GET", "/debug/cluster"), "nodes")["nodes"]
+    except CommandError:
+        return {}
+    return {node["id"]: node["info"] or {} for node in nodes}
+
+
+def _direct_infos(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s: float) -> dict[str, dict[str, Any]]:
+    """Ask members themselves for `/info`. In a large cluster, the node asks only some of them."""
     from concurrent.futures import ThreadPoolExecutor  # noqa: PLC0415  # slow
 
     clients = {}
@@ -58,15 +71,14 @@ def _copying(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s: floa
             with contextlib.suppress(CommandError):
                 clients[row["id"]] = connect(member_urls(row["http"], views), timeout_s)
 
-    def ask_one(row: Mapping[str, Any]) -> dict[str, Any]:
-        info: dict[str, Any] = {}
-        if row["id"] in clients:
-            with contextlib.suppress(ClientError, CommandError):
-                info = document_of(clients[row["id"]].request("GET", "/info"))
-        return {name: info.get(name) for name in ("slots_pending", "copied_in_s")}
+    def ask_one(node_id: str) -> dict[str, Any]:
+        try:
+            return document_of(clients[node_id].request("GET", "/info"))
+        except (ClientError, CommandError):
+            return {}
 
     with ThreadPoolExecutor(CATCH_UP_ASKED_MAX) as pool:
-        return list(pool.map(ask_one, rows))
+        return dict(zip(clients, pool.map(ask_one, clients), strict=True))
 
 
 def _state_cell(row: Mapping[str, Any]) -> str | None:

@@ -158,7 +158,7 @@ def certificate(node_id: str, urls: list[str], timeout_s: float, output: str) ->
 
     The exit code is 3 when there is no certificate.
     """
-    path = f"/debug/certificate/{_quoted_id(node_id)}"
+    path = f"/debug/cluster/certificate/{_quoted_id(node_id)}"
     names = ("member", "accuser", "accuser_url", "declared_at_unix_ms")
     response = ask(urls, timeout_s, "GET", path)
     document = document_of(response, *names)
