@@ -595,6 +595,7 @@ def test_a_write_is_answered_by_what_stood_there(method, existed, status, tagged
         (Failure.PRECONDITION, 412, None, False),
         (Failure.CONFLICT, 409, None, True),
         (Failure.NOT_A_NUMBER, 409, None, False),
+        (Failure.WRONG_TYPE, 409, None, False),
         (Failure.ABSENT, 404, None, False),
     ],
 )

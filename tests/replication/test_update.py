@@ -13,7 +13,7 @@ from zephyr.replication.updates.apply import COUNTER_MAX, COUNTER_MIN, ROUND_WOR
 from zephyr.replication.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
 from zephyr.replication.updates.rounds import UPDATES_IN_LINE_MAX
 from zephyr.store.entry import Entry, unpack_entry
-from zephyr.store.record import pack_record
+from zephyr.store.record import ValueType, pack_record, type_extension
 
 NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
@@ -93,6 +93,11 @@ def test_a_counter_is_an_integer_of_64_bits(value, step, becomes):
         assert decided.failure is Failure.NOT_A_NUMBER
     else:
         assert decided.value == becomes
+
+
+def test_only_a_string_can_be_a_counter():
+    record = standing(b"1", extensions=type_extension(ValueType.HASH))
+    assert decide(increment(1), record, NOW_UNIX_MS).failure is Failure.WRONG_TYPE
 
 
 def test_a_counter_keeps_its_deadline_and_type_and_begins_at_zero():

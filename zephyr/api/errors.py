@@ -91,6 +91,7 @@ FAILURES: dict[Failure, Problem] = {
         PRECONDITION_FAILED,
         Problem("conflict", 409, "Another write won the race", retryable=True),
         Problem("not-a-number", 409, "The value is not an integer of 64 bits, or the sum would not be one"),
+        WRONG_TYPE,
         NOT_FOUND,
     )
 }

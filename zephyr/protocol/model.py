@@ -203,6 +203,8 @@ class Failure(enum.Enum):
     """Another write came between the read of the current record and the change."""
     NOT_A_NUMBER = "not-a-number"
     """The value of a counter is not an integer of 64 bits, or would not stay one. Nothing was applied."""
+    WRONG_TYPE = "wrong-type"
+    """The value of a counter is not a string, which is possible from cluster version 2 on. Nothing was applied."""
     ABSENT = "not-found"
     """The value to change does not exist. Nothing was applied."""
 

@@ -136,7 +136,7 @@ def _values(settings: Settings) -> Json:
         "post": _operation(
             "values", "postValue", "Write a value, or with `incr` add to a number",
             written | {"200": _answer("With `incr`: the new number.", *_CHANGED, content=number)},
-            *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER],
+            *problems, *_WITH_BODY, errors.VALUE_TOO_LARGE, FAILURES[Failure.NOT_A_NUMBER], errors.WRONG_TYPE,
             parameters=known["POST"], requestBody=value,
             description="With `incr`, the request has no body, and the answer is the new number. An absent key starts "
             "at 0, and only then `ttl` counts.",

@@ -16,7 +16,7 @@ from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Ve
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
-from zephyr.store.record import VERSION_BYTES
+from zephyr.store.record import VERSION_BYTES, ValueType
 
 if TYPE_CHECKING:
     from zephyr.redis.scripts import Scripts
@@ -105,6 +105,8 @@ def _apply(request: UpdateRequest, entry: Entry | None, now_unix_ms: int) -> tup
 
 
 def _increment(entry: Entry, step: int) -> tuple[Entry, Outcome]:
+    if entry.value_type is not ValueType.STRING:
+        return entry, Outcome(Failure.WRONG_TYPE, "the key holds a hash or another type of Redis, not a counter")
     number = int(entry.value) if _COUNTER.fullmatch(entry.value) else COUNTER_MAX + 1
     if not COUNTER_MIN <= number <= COUNTER_MAX:
         return entry, Outcome(Failure.NOT_A_NUMBER, "the value is not an integer of 64 bits")
