@@ -1,5 +1,6 @@
 """Several members on one machine behind one port for clients."""
 
+import contextlib
 import json
 import os
 import re
@@ -140,3 +141,41 @@ def test_a_host_name_starts_no_resolver_thread_that_the_members_would_lack():
     count_threads = "os.register_at_fork(before=lambda: print(len(os.listdir('/proc/self/task')), flush=True))"
     with node("--processes", "2", host="localhost", program=after(count_threads), stdout=subprocess.PIPE) as machine:
         assert int(machine.stdout.readline()) == 1
+
+
+@contextlib.contextmanager
+def members_that_need(file):
+    """Run a supervisor whose members only read a file at their start, as real ones read their secrets."""
+    program = f"""
+import signal, zephyr.cli
+def member(settings, **_):
+    if not os.path.exists({str(file)!r}):
+        return 64
+    os.write(2, b"serving\\n")
+    signal.pause()
+zephyr.cli._run = member
+from zephyr.runtime import supervisor
+supervisor.RESTART_PAUSE_S = 0.05
+"""
+    with node("--processes", "2", program=after(program)) as machine:
+        yield machine
+
+
+def test_a_member_that_cannot_restart_leaves_the_others_running_and_returns_once_it_can(tmp_path):
+    secret = tmp_path / "secret"
+    secret.touch()
+    with members_that_need(secret) as machine:
+        block_until(lambda: machine.log.text().count("serving") == 2)
+        victim, other = children(machine)
+        secret.unlink()
+        os.kill(victim, signal.SIGKILL)
+        block_until(lambda: machine.poll() is not None or machine.log.text().count("code=64") >= 2)
+        assert machine.poll() is None
+        secret.touch()
+        block_until(lambda: machine.log.text().count("serving") == 3)
+        assert other in children(machine)
+
+
+def test_settings_that_do_not_work_at_the_first_start_end_all_members(tmp_path):
+    with members_that_need(tmp_path / "missing") as machine:
+        assert machine.wait(WAIT_MAX_S) == 64

@@ -110,7 +110,8 @@ class Machine:
         """Run until all members have ended. Return the first exit code that is not 0, or 0.
 
         SIGTERM, SIGINT and SIGHUP are forwarded to every member. A member that ends by itself is started again. If its
-        settings cannot work, all members end instead.
+        settings do not work at its first start, all members end instead. Later, the cause is something like a broken
+        file of secrets, and the others keep their data.
         """
         configure_logging(self._settings, self._settings.id)
         with signals.handled_by(self._pass_on):
@@ -119,16 +120,17 @@ class Machine:
             return self._supervise()
 
     def _supervise(self) -> int:
-        exit_code = 0
+        exit_code, restarted = 0, set[str]()
         while self._running:
             pid, status = os.wait()
             member, code = self._running.pop(pid, None), os.waitstatus_to_exitcode(status)
             if member is None:  # Process 1 of a container inherits all orphans.
                 continue
-            if code == EXIT_CONFIG:
+            if code == EXIT_CONFIG and member.id not in restarted:
                 self._pass_on(signal.SIGTERM)
             elif code and not self._is_stopping:
                 structlog.get_logger().error("member-exited", member=member.id, code=code, detail="restarting it")
+                restarted.add(member.id)
                 time.sleep(RESTART_PAUSE_S)
                 self._start(member)
                 continue
