@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import pytest
 import structlog
-from http_served import DEADLINE_S, QUICK, FakeNode, Served, now, on_both_loops, serving, stored, until
+from http_served import DEADLINE_S, QUICK, Client, FakeNode, Served, now, on_both_loops, serving, stored, until
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S
 
@@ -489,6 +489,24 @@ async def test_a_client_that_vanishes_while_its_rest_is_drained_leaves_nothing_b
         await until(served.is_reading_a_body, "the rest is waited for")
         client.close()
         await until(served.is_every_connection_gone, "its handler has ended")
+
+
+async def test_connections_that_wait_to_be_accepted_are_served_when_the_port_closes(monkeypatch):
+    monkeypatch.setattr("zephyr.api.listener.ACCEPTS_PER_TURN_MAX", 1)
+    async with serving() as served:
+        waiting = [socket.create_connection(served.address) for _ in range(3)]
+        served.api.stop_accepting()
+        for sock in waiting:
+            served.clients.append(Client(*await asyncio.open_connection(sock=sock)))
+        for client in served.clients:
+            assert (await client.ask("PUT", "/kv/a", b"v")).status in (201, 204)
+
+
+async def test_a_refusal_for_size_names_the_limit_that_was_exceeded():
+    async with serving(value_max=10) as served:
+        client = await served.connect()
+        assert b"10 bytes (--value-max)" in (await client.ask("PUT", "/kv/a", bytes(11))).body
+        assert b"128 headers" in (await client.ask("GET", "/kv/a", **{f"H{n}": "x" for n in range(129)})).body
 
 
 MISBEHAVIOUR = (

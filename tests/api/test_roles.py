@@ -136,6 +136,14 @@ async def test_a_request_is_refused_before_its_body(files, line, secret, status)
         assert (await client.answer()).status == status
 
 
+async def test_refused_requests_with_unfinished_bodies_do_not_keep_clients_out(files):
+    async with serving(tokens=str(files.tokens), connections_max=1) as served, reloading(served):
+        stranger = await served.connect()
+        stranger.send(b"PUT /kv/k HTTP/1.1\r\nHost: h\r\nContent-Length: 100\r\n\r\n")
+        assert (await stranger.answer()).status == 401
+        assert (await (await served.connect()).ask("PUT", "/kv/k", b"v", **bearer("write"))).status == 201
+
+
 async def test_each_operation_of_a_batch_needs_its_role(files):
     rows = [{"op": "put", "key": "k", "text": "new"}, {"op": "delete", "key": "k"}, {"op": "get", "key": "k"}]
     async with locked(files) as served:

@@ -21,7 +21,9 @@ from zephyr.store.record import record_value
 AT_ONCE_MAX = 128
 """Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
 VALUES_BYTES_MAX = CLIENT_BATCH_VALUES_BYTES_MAX
-TOO_LARGE = RefusedError(errors.ANSWER_TOO_LARGE, "read it by itself")
+TOO_LARGE = RefusedError(
+    errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
+)
 """The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
 _TOO_LATE = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
 

@@ -30,7 +30,9 @@ def checked_key(key: bytes) -> bytes:
 def check_value_length(value_bytes_max: int, value_bytes: int) -> None:
     """Refuse a value that is too large, before or while it is read."""
     if value_bytes > value_bytes_max:
-        raise RefusedError(errors.VALUE_TOO_LARGE, f"the most is {value_bytes_max} bytes")
+        raise RefusedError(
+            errors.VALUE_TOO_LARGE, f"the value exceeds the limit of {value_bytes_max} bytes (--value-max)"
+        )
 
 
 def request_bytes(request: WriteRequest | UpdateRequest) -> int:

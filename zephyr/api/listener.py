@@ -30,6 +30,8 @@ ACCEPT_RETRY_S = 1.0
 CROWDED_SHARE = 0.01
 """Share of all connections that make room together. Among 10,000, it takes 1 ms to find those that have been idle
 longest."""
+_IDLE = WAITING | {"rest"}
+"""Steps in which the node owes a client nothing. One without a token could stay in `rest` for minutes."""
 
 Factory: TypeAlias = Callable[[float], Connection]
 """Makes a connection, given the reading of `Pauses` from before it can have arrived."""
@@ -65,7 +67,7 @@ class Listener(Connections):
         """Add a connection. At the limit, close those that have been idle longest, or this one if all are busy."""
         connections_max = self.commands.settings.connections_max
         if len(self.open) >= connections_max:
-            idle = [item for item in self.open if item.step in WAITING]
+            idle = [item for item in self.open if item.step in _IDLE]
             count = max(1, int(connections_max * CROWDED_SHARE))
             for victim in heapq.nsmallest(count, idle, key=lambda item: item.since_s):
                 victim.end("crowded")
@@ -127,16 +129,16 @@ class _Port:
 
     def _watch(self) -> None:
         if self._socket.fileno() >= 0:
-            self._loop.add_reader(self._socket.fileno(), self._accept)
+            self._loop.add_reader(self._socket.fileno(), self._accept, ACCEPTS_PER_TURN_MAX)
 
     def close(self) -> None:
         if self._socket.fileno() >= 0:
-            self._accept()  # Closing would reset the connections that the kernel has completed.
+            self._accept(LISTEN_BACKLOG)  # Closing would reset the connections that the kernel has completed.
             self._loop.remove_reader(self._socket.fileno())
             self._socket.close()
 
-    def _accept(self) -> None:
-        for _ in range(ACCEPTS_PER_TURN_MAX):
+    def _accept(self, count_max: int) -> None:
+        for _ in range(count_max):
             try:
                 accepted, _ = self._socket.accept()
             except BlockingIOError:

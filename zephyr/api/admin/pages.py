@@ -342,7 +342,9 @@ class Pages:
         """Stream the events as they happen."""
         node = self.served_node()
         if len(self.streams) >= self.limits.streams_max:
-            raise RefusedError(errors.TOO_MANY_STREAMS, f"the most is {self.limits.streams_max}")
+            raise RefusedError(
+                errors.TOO_MANY_STREAMS, f"a node serves at most {self.limits.streams_max} event streams"
+            )
         response = web.StreamResponse(headers=_EVENT_STREAM)
         if request.method == "HEAD":
             return response

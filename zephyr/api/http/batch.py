@@ -64,7 +64,7 @@ class _Number(msgspec.Struct, gc=False):
 def check_length(body_bytes: int) -> None:
     """Refuse a body that is too large (413), before or while it is read."""
     if body_bytes > BODY_BYTES_MAX:
-        raise RefusedError(BATCH_TOO_LARGE, f"the most is {BODY_BYTES_MAX} bytes")
+        raise RefusedError(BATCH_TOO_LARGE, f"the batch exceeds the limit of {BODY_BYTES_MAX} bytes; split it")
 
 
 class JsonBatch:
@@ -94,7 +94,7 @@ class JsonBatch:
         """
         items = _items(body)
         if len(items) > OPERATIONS_MAX:
-            raise RefusedError(BATCH_TOO_LARGE, f"the most is {OPERATIONS_MAX} operations")
+            raise RefusedError(BATCH_TOO_LARGE, f"the batch exceeds the limit of {OPERATIONS_MAX} operations; split it")
         self._rows = [b""] * len(items)
         for place, item in enumerate(items):
             try:

@@ -146,7 +146,8 @@ class Parser:
             or len(fields) > self._fields_max
             or self._silent_bytes > self._header_bytes_max
         ):
-            raise RefusedError(errors.HEADERS_TOO_LARGE, f"the most is {self._header_bytes_max} bytes")
+            detail = f"a request has at most {self._fields_max // 2} headers, of {self._header_bytes_max} bytes in all"
+            raise RefusedError(errors.HEADERS_TOO_LARGE, detail)
 
     # --- what llhttp reports ------------------------------------------------------------------------
 
