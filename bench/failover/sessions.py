@@ -20,6 +20,8 @@ from django.urls import path
 
 SESSIONS_EACH_SIDE = 200
 """At least this many sessions are stored before the kill, and after it."""
+BEFORE_KILL_S = 1.5
+"""For a second after it has connected, redis-py's cluster client does not fetch the slot map again."""
 AFTER_KILL_S = 3.0
 """The load also covers the ring change that follows."""
 USERS = 4
@@ -130,6 +132,7 @@ def through_kill(store: Store, kill: Callable[[], None]) -> Result:
     with ThreadPoolExecutor(USERS) as pool:
         loads = [pool.submit(log_in_users) for _ in range(USERS)]
         try:
+            time.sleep(BEFORE_KILL_S)
             wait_for_sessions()
             waits_s.clear()
             kill()
