@@ -74,6 +74,7 @@ async def test_only_a_lone_command_that_applied_nothing_invites_a_retry(served, 
     assert await redis("INCR lost") == "-ERR outcome unknown: by the test"
     assert await redis("INCR down") == "-TRYAGAIN unavailable: by the test"
     assert await redis("INCR down", "INCR a") == ["-ERR unavailable: by the test", 1]
+    assert await redis("MGET a a", "GET down") == [[b"1", b"1"], "-ERR unavailable: by the test"]
     assert await redis("MGET a down") == "-TRYAGAIN unavailable: by the test"
     assert await redis("DEL down lost") == "-ERR outcome unknown: by the test"
     assert await redis("MSET a 5 down 1") == "-ERR outcome unknown: 1 of 2 keys failed: by the test"
@@ -81,7 +82,7 @@ async def test_only_a_lone_command_that_applied_nothing_invites_a_retry(served, 
     assert await redis("EXEC") == [6, "-ERR unavailable: by the test"]
     for line in ('{code="504",op="incr"} 1', '{code="503",op="batch"} 1', 'split_commands_total{command="exec"} 1'):
         assert line in served.metrics()
-    for line in ('zephyr_redis_commands_total{command="mget"} 1', "zephyr_redis_connections 1"):
+    for line in ('zephyr_redis_commands_total{command="mget"} 2', "zephyr_redis_connections 1"):
         assert line in served.metrics()
 
 
@@ -157,9 +158,6 @@ async def test_what_is_too_large_gets_an_error_changes_nothing_and_keeps_the_con
         (["MSET", "a", "1", "k" * 1025, "2"], "key too long"),
     ]:
         assert error in await redis(command)
-    replies = await redis("MULTI", *[["SET", "a", bytes(MIB)]] * 11, "EXEC")
-    assert "the transaction is larger" in replies[9]
-    assert replies[-1].startswith("-EXECABORT")
     assert await redis("DBSIZE") == 0
     assert served.admission.bodies.used_bytes == 0
 

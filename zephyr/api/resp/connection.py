@@ -42,8 +42,8 @@ class RedisConnection(Connection):
     """The connection of one Redis client."""
 
     __slots__ = (
-        "_ahead", "_ahead_bytes", "_awaits_memory", "_bodies", "_commands", "_is_running", "_parser", "_pipeline",
-        "_session",
+        "_ahead", "_ahead_bytes", "_awaits_memory", "_bodies", "_commands", "_is_in_pipeline", "_is_running", "_parser",
+        "_pipeline", "_session",
     )  # fmt: skip
 
     def __init__(self, api: RedisApi, accept_reading_s: float | None = None) -> None:
@@ -60,6 +60,8 @@ class RedisConnection(Connection):
         self._ahead_bytes = 0
         self._is_running = False
         """Whether a run is on its way from `_parse` to `_end_run`."""
+        self._is_in_pipeline = False
+        """Whether the last run left commands for the next."""
         self._awaits_memory = False
 
     # --- what the transport reports -----------------------------------------------------------------
@@ -178,8 +180,11 @@ class RedisConnection(Connection):
             self._commands.begin(self.caller, None, now)
         except RefusedError as refused:
             refusal = refused.with_traceback(None)
-        is_alone = len(parser.commands) == 1 and not parser.size_bytes and not self._ahead
-        if self._pipeline.run(now, refusal, is_alone=is_alone):
+        has_more = bool(parser.size_bytes or self._ahead)
+        is_alone = len(parser.commands) == 1 and not has_more and not self._is_in_pipeline
+        is_complete = self._pipeline.run(now, refusal, is_alone=is_alone)
+        self._is_in_pipeline = has_more or bool(parser.commands)
+        if is_complete:
             self.all.defer(self, self._end_run, None)
 
     def _end_run(self, _nothing: None) -> None:

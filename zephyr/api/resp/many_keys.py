@@ -74,8 +74,9 @@ class Pending(NamedTuple):
 class Blocks:
     """Collects commands by key, and runs the block of each key."""
 
-    def __init__(self, session: Session) -> None:
+    def __init__(self, session: Session, stage: Stage = Stage.NEW) -> None:
         self.shares: dict[Key, Share] = {}
+        self._stage = stage
         self._session = session
         self._value_max = session.commands.settings.value_max
         self._room_bytes = VALUES_BYTES_MAX + self._value_max
@@ -131,7 +132,7 @@ class Blocks:
         try:
             for start in range(0, len(shares), AT_ONCE_MAX):
                 if len(shares) > LIGHT_KEYS_MAX:
-                    await self._session.pass_heavy_gate(Stage.RUNNING if start else Stage.NEW)
+                    await self._session.pass_heavy_gate(Stage.RUNNING if start else self._stage)
                 wave = shares[start : start + AT_ONCE_MAX]
                 await self._run_wave(wave)
                 for share in wave:

@@ -59,7 +59,7 @@ class Pipeline:
 
     __slots__ = (
         "_began", "_calls", "_commands", "_done", "_lines", "_may_repeat", "_queue", "_replies", "_run_max",
-        "_session", "_task", "_value_max",
+        "_session", "_task", "_unfinished", "_value_max",
     )  # fmt: skip
 
     def __init__(self, session: Session, queue: deque[list[bytes] | Error], done: Callable[[], None]) -> None:
@@ -76,12 +76,14 @@ class Pipeline:
         self._lines: dict[Key, list[_Call]] = {}
         """Key with a request in flight -> the calls that wait for it."""
         self._task: asyncio.Task[Any] | None = None
+        self._unfinished: Callable[[], Coroutine[Any, Any, object]] | None = None
+        """Continues the EXEC at the head of the queue, whose reply has begun."""
         self._began: Instant
         self._may_repeat = False
 
     def close(self) -> None:
         """Drop the work that has not begun."""
-        self._done = None
+        self._done = self._unfinished = None
         self._queue.clear()
         if self._task is not None:
             self._task.cancel()
@@ -182,6 +184,10 @@ class Pipeline:
         return True
 
     def _run_other(self, words: list[bytes] | Error, refusal: RefusedError | None) -> None:
+        if self._unfinished is not None:
+            self._spawn(TABLE[b"exec"], self._unfinished())
+            self._unfinished = None
+            return
         session, spec = self._session, _UNKNOWN
         try:
             spec, words = self._checked(words)
@@ -251,7 +257,12 @@ class Pipeline:
         status = error_status if type(reply) is Error else 200
         if type(reply) is many_keys.Partial:
             reply, status = reply
-        self._reply(spec, reply, status, monotonic_s() - self._began.monotonic_s)
+        if type(reply) is transactions.Unfinished:
+            self._replies.append(reply.data)
+            self._unfinished = reply.resume
+            self._queue.appendleft([b"exec"])
+        else:
+            self._reply(spec, reply, status, monotonic_s() - self._began.monotonic_s)
         self._session.caller.response_bytes += len(self._replies[-1])
 
     def _reply(self, spec: Spec, reply: object, status: int, took_s: float) -> None:

@@ -29,7 +29,7 @@ class RedisApi:
         self.bound_address: Address = settings.redis
         self.is_cluster: bool = settings.redis_cluster == "on"
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
-        """Limit of the memory of one command, and of one transaction."""
+        """Limit of the memory of one command, and of one part of a transaction."""
         self.started = self.commands.now()
         self.scripts = ScriptCache()
         self.slot_map: SlotMap | None = None

@@ -2,22 +2,27 @@
 
 EXEC gathers the commands of each key into one atomic block. A command of several steps, such as KEYS or RENAME, ends
 the blocks before it. WATCH is a condition on the version of one key, so it can guard only that key's block.
+A long transaction runs and replies in `zephyr.api.resp.parts`.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections import deque
+from collections.abc import Callable, Coroutine
+from functools import partial
+from typing import Any, Final, NamedTuple
 
 from zephyr.api import errors
 from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import RefusedError
+from zephyr.api.queues import Stage
 from zephyr.api.resp import scripts
 from zephyr.api.resp.encoding import NULL_ARRAY, Encoded, encode
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.many_keys import ACROSS_KEYS, Blocks, Partial, Pending, Share, refuse
 from zephyr.api.resp.parser import words_bytes
+from zephyr.api.resp.parts import Queued, part_bytes, split
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.protocol.keys import Key, key_name
@@ -27,6 +32,9 @@ from zephyr.redis.requests import watch_condition
 from zephyr.redis.scripts import script_key
 from zephyr.system.clock import monotonic_s
 
+TRANSACTION_BYTES_MAX: Final = 32 << 20
+"""Limit of the queued commands, unless that of one command is higher."""
+_ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _DISCARDED: Final = "EXECABORT Transaction discarded because of"
 _NOT_WATCHABLE: Final = f"{_DISCARDED}: with WATCH, it can watch and use only one key; {ACROSS_KEYS}"
 
@@ -40,11 +48,18 @@ class Watch(NamedTuple):
     has_other_keys: bool = False
 
 
+class Unfinished(NamedTuple):
+    """A piece of the reply to EXEC. The next run must call `resume` for the rest."""
+
+    data: bytes
+    resume: Callable[[], Coroutine[Any, Any, object]]
+
+
 class Transaction:
     """The commands between MULTI and EXEC."""
 
     def __init__(self) -> None:
-        self.commands: list[tuple[Spec, list[bytes]]] = []
+        self.commands: list[Queued] = []
         self.size_bytes = 0
         self.error = ""
         """The reply to EXEC, once the transaction is doomed."""
@@ -54,10 +69,12 @@ class Transaction:
         if spec.handler is refuse:
             refuse(session)
         if not self.error:
-            self.commands.append((spec, words))
-            self.size_bytes += words_bytes(words)
-            if self.size_bytes > session.api.command_bytes_max:
-                raise CommandError(f"ERR the transaction is larger than {session.api.command_bytes_max} bytes")
+            self.commands.append(Queued(spec, words, words_bytes(words)))
+            self.size_bytes += self.commands[-1].size_bytes
+            if self.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
+                error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
+                self.abort(error)
+                raise CommandError(error)
         return "QUEUED"
 
     def abort(self, cause: str = "") -> None:
@@ -126,13 +143,35 @@ async def exec_(session: Session) -> object:
     session.transaction = session.watch = None
     if transaction.error:
         raise CommandError(transaction.error)
-    execution = _Execution(session, transaction)
+    parts = await split(transaction.commands) if watched is None else [transaction.commands]
+    if max(map(part_bytes, parts)) > (bytes_max := session.api.command_bytes_max):
+        raise CommandError(_aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
+    if len(parts) > 1:
+        session.api.splits["exec"] += 1
+        return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
+    execution = _Execution(session, transaction.commands)
     if watched is None:
-        await execution.add_all()
-        await execution.run_blocks()
+        await execution.run()
     elif not await execution.run_watched(watched):
         return NULL_ARRAY
-    return await execution.replies()
+    session.api.splits["exec"] += execution.steps > 1
+    return Partial(await execution.replies(), execution.status)
+
+
+async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, status: int) -> Unfinished | Partial:
+    """Run the next part. Only the first has a `head`, which announces the replies of all."""
+    part = parts.popleft()
+    execution = _Execution(session, part, Stage.NEW if head else Stage.RUNNING)
+    try:
+        await execution.run()
+        replies = await execution.replies()
+    except Exception as error:  # noqa: BLE001  # every announced reply must follow
+        replies = [execution.failed(error)] * len(part)
+    data = b"".join([head, *[encode(reply, session.protocol) for reply in replies]])
+    status = max(status, execution.status)
+    if parts:
+        return Unfinished(data, partial(_run_part, session, parts, b"", status))
+    return Partial(Encoded(data, data), status)
 
 
 def _shapes_blocks(spec: Spec) -> bool:
@@ -140,29 +179,33 @@ def _shapes_blocks(spec: Spec) -> bool:
 
 
 class _Execution:
-    """One EXEC."""
+    """One EXEC, or one part of it."""
 
-    def __init__(self, session: Session, transaction: Transaction) -> None:
+    def __init__(self, session: Session, commands: list[Queued], stage: Stage = Stage.NEW) -> None:
         self._session = session
-        self._commands = transaction.commands
-        self._blocks = Blocks(session)
+        self._commands = commands
+        self._blocks = Blocks(session, stage)
         self._replies: list[object] = [None] * len(self._commands)
-        self._steps = 0
+        self.steps = 0
         """The number of atomic steps so far."""
         self._has_scripts = False
-        self._status = 200
+        self.status = 200
         self._turned_s = monotonic_s()
 
-    async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
+    async def run(self) -> None:
+        await self._add_all()
+        await self._run_blocks()
+
+    async def _add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""
-        for place, (spec, words) in enumerate(self._commands):
+        for place, (spec, words, _) in enumerate(self._commands):
             if not is_due(spec):
                 continue
             self._session.api.calls[spec.name] += 1
             try:
                 reply = await self._add(spec, words)
             except (CommandError, RefusedError) as error:
-                reply = self._failed(error)
+                reply = self.failed(error)
             if type(reply) is not Pending:
                 data = encode(reply, self._session.protocol)
                 reply = Encoded(data, data) if self._blocks.keeps(len(data)) else self._blocks.too_large()
@@ -181,49 +224,50 @@ class _Execution:
             case Kind.LOCAL:
                 return spec.call(session, words)
             case Kind.TASK:
-                await self.run_blocks()
-                self._steps += 1
+                await self._run_blocks()
+                self.steps += 1
                 return await spec.call(session, words)
 
-    async def run_blocks(self) -> None:
-        self._steps += len(self._blocks.shares)
+    async def _run_blocks(self) -> None:
+        self.steps += len(self._blocks.shares)
         await self._blocks.run(has_scripts=self._has_scripts)
 
     async def run_watched(self, watched: Watch) -> bool:
         """Run a transaction on the watched key. Return False if that has changed."""
         if watched.condition is None:
             return False
-        if watched.has_other_keys or any(spec.kind is Kind.TASK for spec, _ in self._commands):
+        if watched.has_other_keys or any(command.spec.kind is Kind.TASK for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
         share = Share(watched.key, [[b"exists", key_name(watched.key)]], watched.condition)  # No block is empty.
         self._blocks.shares[share.key], database = share, self._session.database
-        await self.add_all(_shapes_blocks)
+        await self._add_all(_shapes_blocks)
         selected, self._session.database = self._session.database, database  # A SELECT counts only if the block runs.
         if len(self._blocks.shares) > 1:
             raise CommandError(_NOT_WATCHABLE)
-        await self.run_blocks()
+        await self._run_blocks()
         if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
             return False
         if isinstance(share.result, Exception) and len(share.block) == 1:  # No command's reply would show it.
             raise CommandError(_aborted(error_reply(share.result).text))
         self._session.database = selected
-        await self.add_all(lambda spec: not _shapes_blocks(spec))
+        await self._add_all(lambda spec: not _shapes_blocks(spec))
         return True
 
-    async def replies(self) -> Partial:
-        self._session.api.splits["exec"] += self._steps > 1
+    async def replies(self) -> list[object]:
         for place, reply in enumerate(self._replies):
             if type(reply) is Pending:
                 try:
                     self._replies[place] = reply.reply()
                 except (CommandError, RefusedError) as error:
-                    self._replies[place] = self._failed(error)
+                    self._replies[place] = self.failed(error)
                 await self._share_the_loop()
-        return Partial(self._replies, self._status)
+        return self._replies
 
-    def _failed(self, error: Exception) -> Error:
-        self._status = max(self._status, status_of(error))
-        return error_reply(error.with_traceback(None))
+    def failed(self, error: Exception) -> Error:
+        self.status = max(self.status, status_of(error))
+        reply = error_reply(error)  # It logs the traceback of a bug.
+        error.with_traceback(None)
+        return reply
 
     async def _share_the_loop(self) -> None:
         if monotonic_s() - self._turned_s > HEAVY_TURN.slice_s:

@@ -1,0 +1,67 @@
+"""The parts in which a long transaction runs.
+
+redis-py wraps each pipeline in MULTI, so bulk loads arrive as transactions. In one piece, such a transaction would need
+several times its size in memory, and its client would time out before the first reply. All commands on a key are in the
+same part, so they are still one atomic block.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from zephyr.api.resp.spec import Kind, Spec
+
+PART_COMMANDS_USUAL = 512
+PART_BYTES_USUAL: Final = 1 << 20
+"""A part that has reached either size ends as soon as none of its keys is used again."""
+BYTES_PER_TURN_MAX: Final = 256 << 10
+"""Splitting lets the event loop turn after commands of this size."""
+
+
+class Queued(NamedTuple):
+    """A command that waits for EXEC."""
+
+    spec: Spec
+    words: list[bytes]
+    size_bytes: int
+
+    def names(self) -> list[bytes]:
+        """Return the keys that it may use, in whichever database."""
+        first, last, step = (3, 3, 1) if self.spec.kind is Kind.SCRIPT else self.spec.keys
+        return self.words[first : last + 1 or None : step] if first else []
+
+
+async def split(commands: list[Queued]) -> list[list[Queued]]:
+    """Return the parts of a transaction in their order. There is at least one."""
+    if len(commands) <= PART_COMMANDS_USUAL and part_bytes(commands) <= PART_BYTES_USUAL:
+        return [commands]
+    last_uses: dict[bytes, int] = {}
+    async for place, command in _in_turns(commands):
+        last_uses.update(dict.fromkeys(command.names(), place))
+    parts: list[list[Queued]] = [[]]
+    reach = size_bytes = 0
+    async for place, command in _in_turns(commands):
+        if place > reach and (len(parts[-1]) >= PART_COMMANDS_USUAL or size_bytes >= PART_BYTES_USUAL):
+            parts.append([])
+            size_bytes = 0
+        parts[-1].append(command)
+        size_bytes += command.size_bytes
+        reach = max([reach, *map(last_uses.__getitem__, command.names())])
+    return parts
+
+
+def part_bytes(part: list[Queued]) -> int:
+    """Return the memory of a part's commands."""
+    return sum([command.size_bytes for command in part])
+
+
+async def _in_turns(commands: list[Queued]) -> AsyncIterator[tuple[int, Queued]]:
+    size_bytes = 0
+    for place, command in enumerate(commands):
+        yield place, command
+        size_bytes += command.size_bytes
+        if size_bytes > BYTES_PER_TURN_MAX:
+            size_bytes = 0
+            await asyncio.sleep(0)
