@@ -28,6 +28,8 @@ class StoreStatus(NamedTuple):
     """The entries and their memory."""
 
     items: int
+    items_by_database: dict[int, tuple[int, int]]
+    """All values, and those with a TTL."""
     bytes_used: int
     bytes_max: int
     withheld_bytes: int
@@ -46,6 +48,7 @@ def of_store(store: Store) -> StoreStatus:
     """Take a snapshot of the store's counts."""
     return StoreStatus(
         items=store.items,
+        items_by_database=store.items_by_database(),
         bytes_used=store.bytes_used,
         bytes_max=store.memory.limit_bytes,
         withheld_bytes=store.bytes_max - store.memory.limit_bytes,

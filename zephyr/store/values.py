@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from sys import getsizeof
 
-from zephyr.protocol.keys import DATABASE_KEY_BYTES, DatabaseKey, Key
+from zephyr.protocol.keys import DATABASE_KEY_BYTES, DATABASES, DatabaseKey, Key, key_database
 from zephyr.store.compaction import Move
 from zephyr.store.deadlines import Deadlines
 from zephyr.store.eviction import EvictionPolicy, make_eviction
@@ -44,6 +44,9 @@ class Values:
     def __init__(self, eviction: str, memory_bytes: int, slot_of: Callable[[Key], int]) -> None:
         self.slots: dict[int, dict[Key, bytes]] = {}
         self.items = 0
+        self.counts = [0] * DATABASES
+        self.expiring_counts = [0] * DATABASES
+        """By database: the number of values, and of those with a TTL."""
         self.bytes_used = 0
         self.uses = Uses(memory_bytes)
         self.policy: EvictionPolicy = (
@@ -112,10 +115,14 @@ class Values:
 
         `growth`: the memory that the entry takes more, in bytes. The caller lists a new key with the policy.
         """
+        database = key_database(key)
         if not current:
             self.items += 1
+            self.counts[database] += 1
             if current is not None:
                 self._emptied -= 1
+        elif current[FLAGS_AT] & FLAG_DEADLINE:
+            self.expiring_counts[database] -= 1
         if current is None:
             self._insert(slot, key, record)
         else:
@@ -123,6 +130,7 @@ class Values:
         self.bytes_used += growth
         self.uses.count_written(growth)
         if record[FLAGS_AT] & FLAG_DEADLINE:
+            self.expiring_counts[database] += 1
             self.deadlines.add(slot, record[HEADER_BYTES:DEADLINE_END])
 
     def replace(self, slot: int, key: Key, current: bytes, record: bytes, now_unix_ms: int) -> int | None:
@@ -156,7 +164,11 @@ class Values:
 
     def _unlink(self, key: Key, record: bytes) -> None:
         """Remove a value from all counts."""
+        database = key_database(key)
         self.items -= 1
+        self.counts[database] -= 1
+        if record[FLAGS_AT] & FLAG_DEADLINE:
+            self.expiring_counts[database] -= 1
         self.uses.forget(key)
         self.bytes_used -= self.size(key, record)
 
@@ -211,4 +223,8 @@ class Values:
         assert self.bytes_used == tables_bytes + sum(self.size(key, record) for _, key, record in values)
         assert all(self.slots.values())
         assert all(self._slot_of(key) == slot for slot, key, _ in values)
-        self.deadlines.check_invariants([item for item in live if record_expires_unix_ms(item[2])])
+        expiring = [item for item in live if record_expires_unix_ms(item[2])]
+        self.deadlines.check_invariants(expiring)
+        for counts, counted in ((self.counts, live), (self.expiring_counts, expiring)):
+            databases = bytes([key_database(key) for _, key, _ in counted])
+            assert counts == [databases.count(database) for database in range(DATABASES)]

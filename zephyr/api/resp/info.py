@@ -116,6 +116,14 @@ def _stats(session: Session, store: StoreStatus) -> Fields:
     }
 
 
+def _keyspace(_session: Session, store: StoreStatus) -> Fields:
+    """Count this node's replicas. Parsers need `avg_ttl`, for which 0 means unknown."""
+    return {
+        f"db{database}": f"keys={count},expires={expiring},avg_ttl=0"
+        for database, (count, expiring) in store.items_by_database.items()
+    }
+
+
 _SECTIONS: dict[str, Callable[[Session, StoreStatus], Fields]] = {
     "Server": _server,
     "Clients": _clients,
@@ -125,5 +133,5 @@ _SECTIONS: dict[str, Callable[[Session, StoreStatus], Fields]] = {
     "Replication": lambda *_: {"role": "master", "connected_slaves": 0},
     "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},
     "Cluster": lambda session, _: {"cluster_enabled": int(session.api.is_cluster)},
-    "Keyspace": lambda *_: {},
+    "Keyspace": _keyspace,
 }

@@ -1,0 +1,13 @@
+"""INFO, as monitoring tools read it."""
+
+from resp_wire import serving
+
+
+async def test_the_keyspace_has_a_row_for_each_database_with_keys():
+    async with serving() as served:
+        redis = await served.connect()
+        assert await redis("INFO keyspace") == b"# Keyspace\r\n"
+        await redis("MSET a 1 b 2 c 3", "EXPIRE a 600", "SET b 2 EX 600", "PERSIST b", "EXPIRE c 600", "DEL c")
+        await redis("SELECT 15", "HSET a f 1", "SELECT 2", "SET a 1", "DEL a")
+        rows = (await redis("INFO keyspace")).splitlines()[1:]
+        assert rows == [b"db0:keys=2,expires=1,avg_ttl=0", b"db15:keys=1,expires=0,avg_ttl=0"]
