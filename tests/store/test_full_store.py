@@ -221,3 +221,16 @@ def test_the_table_of_uses_agrees_with_a_dict_while_it_grows_and_shrinks():
         if now_ms % 200 == 0:
             assert {key: used_ms for key in keys if (used_ms := uses.last_ms(key))} == model
             assert len(uses) == len(model)
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_copy_without_room_outdates_all_earlier_versions_of_its_key(is_deleted):
+    cache, slot = Cache(), key_slot(b"key")
+    cache.fill(2 * ROOM)
+    cache.put(b"key", 0, tombstone=is_deleted)
+    older, newest = cache.record(), cache.record()
+    assert not cache.copy(b"key", newest, None, fetched=False)
+    assert not cache.store.apply(slot, b"key", older, cache.now_ms).applied
+    assert not cache.store.lacks(slot, b"key", newest[:16]), "anti-entropy would fetch it in each round"
+    assert cache.store.refused == 1
+    cache.store.check_invariants()
