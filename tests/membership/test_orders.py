@@ -151,3 +151,11 @@ def test_there_is_room_for_so_many_flushes_and_then_for_one_that_contains_others
     assert not orders.has_room_for(b"b", record.orders, at(0))
     assert orders.has_room_for(b"a/", record.orders, at(0))
     assert orders.has_room_for(b"b", record.orders, at(SETTINGS.tombstone_grace + 1)), "all others have ended"
+
+
+def test_the_flush_of_a_database_stays_out_of_a_record_of_version_1():
+    """Release 0.1 skips the field `database`, and would remove all its keys."""
+    orders = PendingOrders(SETTINGS, None, Gossip(), Gossip().progress)
+    orders.flush(1, FlushRequest(b"", b"v" * 16, timeout_s=20, database=3), at(0))
+    assert orders.next_record(ring(*IDS), at(0)) is None
+    assert orders.next_record(ring(*IDS).upgrade("n1", 2), at(1)).orders.flushes[0].database == 3

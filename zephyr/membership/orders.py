@@ -106,7 +106,7 @@ class PendingOrders:
         flushed = [item.mark for item in self._flushes.values() if not orders.has_flushed(item.mark)]
         for mark in flushed:
             with_mark = orders.with_flush(mark, now.unix_ms)
-            orders = with_mark if with_mark.fits else orders
+            orders = with_mark if with_mark.fits and record.can_hold(mark) else orders
         if orders == record.orders:
             return None
         parts = [f"an operator drains {', '.join(added)}"] if added else []

@@ -274,6 +274,10 @@ class RingRecord:
         former = self.former if step == "switch" else None
         return _written(dataclasses.replace(self, number=self.number + 1, step=step, former=former, by=by))
 
+    def can_hold(self, mark: FlushMark) -> bool:
+        """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
+        return self.cluster_version > 1 or not mark.database
+
     def amend(self, by: NodeId, why: str, orders: Orders) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
         return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
