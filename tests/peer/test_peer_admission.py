@@ -183,6 +183,20 @@ async def test_a_link_ends_and_stays_refused_when_one_side_learns_that_it_has_an
     assert two.transport.counters.connections["foreign-id"] >= 2
 
 
+async def test_links_stay_up_when_a_merged_cluster_gives_up_its_former_id(world):
+    one, two = await nodes(world, None, None)
+    one.identity = two.identity = Identity(2, ("b" * 16,), trusts_strangers=False)
+    await one.join(two)
+    former = {*one.transport.connections, *two.transport.connections}
+    one.identity = two.identity = Identity(2, ("a" * 16, "b" * 16), trusts_strangers=False)
+    await polled(lambda: not any(connection.open for connection in former))
+    one.identity = two.identity = Identity(2, ("a" * 16,), trusts_strangers=False)
+    for connection in (*one.transport.connections, *two.transport.connections):
+        assert not connection.open or connection.admit(connection.greeted)
+    assert (await one.call("n2", Operation.WRITE, b"key", b"value"))[0] == Status.OK
+    assert one.disconnections() == []
+
+
 async def test_a_node_of_version_1_is_refused_at_version_2_with_the_requests_behind_its_hello(world):
     [node] = await nodes(world, None)
     node.identity = Identity(2)

@@ -16,8 +16,8 @@ has a new one.
 A link that is up sends requests at once. Requests wait while a link dials for the first time, or for the first time
 after it was up. After a failed attempt, requests fail at once until the link is up again.
 
-A link changes its key without losing a call. It dials a *successor* beside its connection, and switches when that is
-up. The former connection is *retired*: it stays open until its calls have ended.
+A link changes its key or cluster id without losing a call. It dials a *successor* beside its connection, and switches
+when that is up. The former connection is *retired*: it stays open until its calls have ended.
 
 Invariants:
 
@@ -38,6 +38,7 @@ from zephyr.config import parse_address
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, Connection, Shared
 from zephyr.peer.tls import Session
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerRefused, SendPeer
+from zephyr.protocol.identity import ClusterId, decode_ids
 from zephyr.protocol.keyring import PLAINTEXT
 from zephyr.protocol.model import Member
 from zephyr.protocol.peer import ALLOWANCE_MS_MAX, LENGTH_BYTES, TOLD_CALL_ID, Frame, Hello, Reply, encode_request
@@ -78,6 +79,7 @@ class _LinkConnection(Connection):
     takes_requests: bool
     """Whether the link is up, or requests may wait for it. Otherwise they fail at once."""
     up_since_s: float
+    _sent_ids: tuple[ClusterId, ...]
 
     def __init__(self, shared: Shared, link: Link) -> None:
         super().__init__(shared)
@@ -122,7 +124,14 @@ class _LinkConnection(Connection):
             self.cut("nobody listens there")
         elif self.open and (key := self.shared.keys.name_for(self._link.member)) != PLAINTEXT:
             self.session = Session(self.shared.keys, self.write_raw, key)
+        self._sent_ids = self.shared.host.cluster().sent_ids
         self.write(self.shared.hello())
+
+    def has_former_id(self) -> bool:
+        """Return whether either hello names only ids that will be refused once a merge of clusters is over."""
+        assert self.greeted is not None
+        own = self.shared.host.cluster().ids
+        return any(own and ids and own[0] not in ids for ids in (self._sent_ids, decode_ids(self.greeted.cluster_ids)))
 
     def take(self, frames: list[Frame]) -> None:
         for frame in frames:
@@ -276,14 +285,14 @@ class Link:
             self.close("idle")
         for retired, call_ids in self._retired.items():
             if call_ids.isdisjoint(self._in_flight):
-                retired.leave("another key is in use now")
+                retired.leave("a newer connection is in use now")
         self._dial_successor()
 
     def _dial_successor(self) -> None:
         shared, connection = self._shared, self.connection
         if connection is None or not connection.greeted or self.successor is not None:
             return
-        if connection.key != shared.keys.name_for(self.member):
+        if connection.key != shared.keys.name_for(self.member) or connection.has_former_id():
             self.successor = _LinkConnection(shared, self)
             self.successor.dialling = spawn(shared.loop, self.successor.dial(0.0), shared.tasks)
 
