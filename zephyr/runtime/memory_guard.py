@@ -76,9 +76,10 @@ def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
 class MemoryGuard:
     """The guard of a process with one node."""
 
-    def __init__(self, settings: Settings, store: Store) -> None:
+    def __init__(self, settings: Settings, store: Store, processes: int) -> None:
+        """`processes` is the number of nodes that share the container."""
         self._store = store
-        self._limits = resident_limits(settings, process_limit_bytes())
+        self._limits = resident_limits(settings, process_limit_bytes() // processes)
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
         self._resident_bytes = self._trimmed_bytes = 0
         self._trim_at_s = 0.0

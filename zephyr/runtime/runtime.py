@@ -105,6 +105,7 @@ class Runtime:
         """Create the runtime. The shared addresses are explained at `run`."""
         self.settings = settings
         self._shared_http = shared_http
+        self._processes = processes
         self.metrics = Metrics(processes)
         self._shared_redis = shared_redis
         self.started = now()
@@ -186,7 +187,7 @@ class Runtime:
         self.driver.attach(self.node, self._adapters(), flush_peers=self.peers.flush, drain_gossip=self.gossip.drain)
         await self.peers.start()
         self.gossip.start()
-        memory = MemoryGuard(settings, self.node.store)
+        memory = MemoryGuard(settings, self.node.store, self._processes)
         for work in (
             memory.run(),
             self._measure_lag(),
