@@ -140,3 +140,19 @@ def test_the_record_of_an_older_foreign_cluster_is_refused_counted_and_reported_
         node.serve_peer(Operation.RING, (both.node("a1").record.text,), own.version, now)
     both.wait(1)
     assert (node.record, node.status(now).foreign_records, both.log("foreign-record")) == (own, 2, 1)
+
+
+@pytest.mark.parametrize("down_s", [1, 4, 18])
+def test_a_restarted_seed_without_seeds_is_found_before_it_founds_a_ring(down_s):
+    cluster = Cluster(etcd=())
+    simulation = cluster.simulation
+    for node_id in IDS[:2]:
+        simulation.start(node_id)
+    cluster.wait(4)
+    simulation.crash("n1")
+    cluster.wait(down_s)
+    simulation.settings = replace(simulation.settings, join=())
+    simulation.start("n1")
+    cluster.wait(6)
+    assert cluster.ring_of_all() == IDS[:2]
+    assert cluster.log("n1 note ring-changed  owners: n1") == cluster.log("n1 note ring-changed  owners: n1, n2") > 0

@@ -17,6 +17,7 @@ from math import log2
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.duplicates import Duplicates
 from zephyr.gossip.local import Context
+from zephyr.gossip.table import Record
 from zephyr.protocol.events import ResolveSeeds, SeedsResolved
 from zephyr.protocol.gossip import Ping
 from zephyr.protocol.model import Address, Instant, Member
@@ -29,6 +30,9 @@ cluster mends after a partition."""
 LEFT_PING_SHARE = 0.2
 """Share of these pings that go to members that left. They are not expected to live, but a new life may use their
 address."""
+LOST_SEED_PING_INTERVAL_S = 1.0
+"""Interval at which a node without etcd pings the seeds that are dead or have left. A seed often has no seeds itself,
+and must hear of its cluster after a restart before it founds an empty one."""
 SEED_RETRY_FIRST_S = 0.25
 SEED_RETRY_MAX_S = 5.0
 """First and longest pause between two attempts to join while this node knows no live member. The pause doubles each
@@ -48,7 +52,7 @@ class Discovery:
         self._own = context.own
         self._duplicates = duplicates
         self._pace = context.pace
-        self._seeds = context.settings.join
+        self._settings = context.settings
         self._table = context.table
         self._timers = context.timers
         self._outbox = context.outbox
@@ -62,8 +66,10 @@ class Discovery:
         """Set the timers, and resolve the seeds."""
         self._timers.at(now.monotonic_s + self._sync_interval_s() * (0.5 + self._rng.random()), self._sync_with_any)
         self._timers.at(now.monotonic_s + DEAD_PING_INTERVAL_S * (0.5 + self._rng.random()), self._ping_a_dead)
-        if self._seeds:
+        if self._settings.join:
             self._resolve_seeds(now)
+            if not self._settings.etcd:
+                self._ping_lost_seeds(now)
 
     def _sync_interval_s(self) -> float:
         return self._pace.sync_interval_s * (1.0 + max(0.0, log2(self._table.size / SYNC_SCALE_MEMBERS)))
@@ -87,11 +93,23 @@ class Discovery:
         chosen = [record for record in gone if record.state == wanted] or gone
         if chosen:
             record = chosen[int(self._rng.random() * len(chosen))]
-            ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
-            messages = [ping, record.accusation(self._own.member.id), self._own.alive_message]
-            self._outbox.send(record.member.gossip, messages, with_broadcasts=False)
+            self._ping_with_accusation(record)
             if record.member.gossip in self._seed_addresses:  # It may have restarted and founded another cluster.
                 self._outbox.sync_with(record.member.gossip, by_join=True)
+
+    def _ping_lost_seeds(self, now: Instant) -> None:
+        self._timers.at(now.monotonic_s + LOST_SEED_PING_INTERVAL_S, self._ping_lost_seeds)
+        if len(self._table.members) == len(self._table.live) or self._own.is_leaving:
+            return
+        lost = {*self._seed_addresses} - {self._own.member.gossip, *[item.member.gossip for item in self._table.live]}
+        records = {item.member.gossip: item for item in self._table.members.values() if item.member.gossip in lost}
+        for record in list(records.values())[:JOIN_ADDRESSES_MAX]:
+            self._ping_with_accusation(record)
+
+    def _ping_with_accusation(self, record: Record) -> None:
+        ping = encode_message(Ping(self._outbox.next_sequence(), record.member.id))
+        messages = [ping, record.accusation(self._own.member.id), self._own.alive_message]
+        self._outbox.send(record.member.gossip, messages, with_broadcasts=False)
 
     def _resolve_seeds(self, now: Instant) -> None:
         """Resolve the seeds again, and set the timer for the next time."""
@@ -99,7 +117,7 @@ class Discovery:
             return
         if not self._resolving:
             self._resolving = True
-            self._outbox.effects.append(ResolveSeeds(self._seeds))
+            self._outbox.effects.append(ResolveSeeds(self._settings.join))
         if self._table.live:
             self._seed_failures = 0
             pause_s = SEED_REVISIT_S

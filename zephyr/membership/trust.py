@@ -19,6 +19,7 @@ from math import inf
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
+from zephyr.gossip.discovery import LOST_SEED_PING_INTERVAL_S
 from zephyr.gossip.swim import Swim
 from zephyr.membership.proposals import FIRST_RING_WAIT_S
 from zephyr.protocol.events import Effect, Note, Stop
@@ -32,7 +33,7 @@ SEEDS_FIRST_S = 1.0
 """Time after the start in which a node believes no stranger, unless a seed has responded."""
 FOUNDING_S = 5.0
 """Without etcd, nodes that start together may found several rings. Founders accept any id for this long."""
-assert SEEDS_FIRST_S < FIRST_RING_WAIT_S
+assert max(SEEDS_FIRST_S, LOST_SEED_PING_INTERVAL_S) < FIRST_RING_WAIT_S
 
 
 class Trust:
