@@ -4,10 +4,23 @@ import pytest
 from sides import RING_ONE, Side, at, build, key_owned_by, ring, sends
 
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
-from zephyr.protocol.operations import OK, MissingKeys
+from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull
 from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.transfer import pack_slots
 from zephyr.replication.repair.use_reports import UseReports
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
+
+VERSION = HybridLogicalClock("n1").stamp(at(0).unix_ms)
+ENTRIES = {
+    b"{a}string": pack_record(VERSION, b"value"),
+    b"{a}hash": pack_record(VERSION, b"\x80", extensions=type_extension(ValueType.HASH)),
+    DatabaseKey(1, b"{a}string"): pack_record(VERSION, b"value"),
+    DatabaseKey(1, b"{a}deleted"): pack_record(VERSION, b"", tombstone=True),
+}
+at_both_versions = pytest.mark.parametrize(("version", "sent"), [(1, [b"{a}string"]), (2, list(ENTRIES))])
 
 
 def test_updates_that_were_to_share_a_call_go_one_by_one():
@@ -34,3 +47,32 @@ def test_waiting_use_reports_are_dropped(is_answered):
     if is_answered:
         assert not calls.on_answered(PeerAnswered(call.call_id, OK, MissingKeys((b"sent",)).encode()), at(1))
     assert not reports.poll({"n2"}, at(60))
+
+
+@at_both_versions
+@pytest.mark.parametrize("asked", ["records", "versions", "keys"])
+def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, asked):
+    source, receiver, slot = Side("n1"), Side("n2"), key_slot(b"a")
+    for key, record in ENTRIES.items():
+        source.take(key, record)
+    source.transfers.calls.cluster_version = lambda: version
+    if asked == "keys":
+        page = source.transfers.serve_fetch(Fetch(tuple(ENTRIES)))
+    else:
+        page = source.catch_up.serve(Pull(pack_slots([slot]), bytes([asked == "versions"]), b""))
+    assert [key for key, _ in page.pairs] == sent
+    for key in sent:
+        receiver.take(key, ENTRIES[key])
+    assert source.store.digest(slot, 0) == receiver.store.digest(slot, 0), "anti-entropy would never end"
+    source.store.check_invariants()
+
+
+@at_both_versions
+def test_hints_hold_only_entries_that_the_cluster_version_has(version, sent):
+    coordinator = build("n1", "n2", cluster_version=2)
+    for key, record in ENTRIES.items():
+        coordinator.hints.keep("n2", key, record, 0)
+    coordinator.context.calls.cluster_version = lambda: version
+    [call] = coordinator.hints.poll(ring("n1", "n2"), {"n2"}, at(1))
+    assert [key for _, (key, _) in call.arguments] == sent
+    coordinator.check_invariants()

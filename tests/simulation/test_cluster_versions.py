@@ -9,6 +9,9 @@ import pytest
 from simulated_cluster import IDS, Cluster
 
 from zephyr.protocol.events import TransactKey
+from zephyr.protocol.keys import DatabaseKey
+from zephyr.protocol.model import WriteRequest
+from zephyr.replication.repair.anti_entropy import ROUND_S
 
 RING = b"/zephyrcache/ring"
 with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
@@ -111,10 +114,14 @@ def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finis
     cluster.split("n1")
     cluster.wait(10)
     assert status(cluster).cluster_version == 2
+    for key in cluster.keys:
+        assert cluster.ask("n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
     cluster.heal()
     cluster.wait(12)
     assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {1})
     assert cluster.read_all("n1") == []
+    cluster.wait(ROUND_S)
+    assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(cluster.keys), "database 1 is gone"
 
 
 @pytest.mark.thorough

@@ -31,6 +31,7 @@ from typing import Final
 
 import mmh3
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, Version
 
 HEADER_BYTES: Final = 17
@@ -133,6 +134,11 @@ def record_extensions(record: bytes) -> bytes:
         return b""
     start = _extensions_at(record)
     return _FLAGS[flags] + record[start : _skip_extensions(record, start)]
+
+
+def entry_cluster_version(key: Key, record: bytes) -> int:
+    """Return the lowest cluster version whose nodes can read an entry."""
+    return 1 if type(key) is bytes and not record[FLAGS_AT] & EXTENSION_FLAGS else 2
 
 
 def record_type(record: bytes) -> ValueType:

@@ -8,7 +8,8 @@ A hint ends in one of these ways:
 
     delivered    the target answered: it now has this record or a newer one, or has no room for it
     redirected   the target no longer owns the key's slot: each current owner that may lack the record gets a hint
-    expired      the value's deadline passed, or the hint is older than `hint_window` by the monotonic clock
+    expired      the value's deadline passed, the hint is older than `hint_window` by the monotonic clock, or this node
+                 has joined a cluster whose version lacks such entries
     dropped      the limit for one target or for all hints was reached (`zephyr.protocol.limits.memory_shares`)
 
 Invariant: queued = delivered + redirected + expired + dropped + pending.
@@ -40,7 +41,7 @@ from zephyr.protocol.operations import Batch, RepairRecord, call_of
 from zephyr.protocol.peer import Status
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import record_expires_unix_ms, record_version
+from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_version
 
 HINT_OVERHEAD_BYTES = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
@@ -53,6 +54,7 @@ LOOK_PERIOD_S = 1.0
 """Interval at which hints of unreachable targets are checked for expiry."""
 SWEEP_HINTS_MAX = 500
 """Limit of hints of one target that are checked for expiry at once."""
+assert HINT_PAGE_CALLS_MAX <= SWEEP_HINTS_MAX, "each hint is checked before it is sent"
 
 
 class _Hint(NamedTuple):
@@ -196,7 +198,8 @@ class Hints:
         for key in list(islice(target.hints, SWEEP_HINTS_MAX)):
             hint = target.hints[key]
             is_old = hint.from_s + self._window_s <= now.monotonic_s
-            if is_old or 0 < record_expires_unix_ms(hint.record) <= now.unix_ms:
+            is_unreadable = entry_cluster_version(key, hint.record) > self._calls.cluster_version()
+            if is_old or is_unreadable or 0 < record_expires_unix_ms(hint.record) <= now.unix_ms:
                 self.counts["expired"] += 1
                 self._remove(node_id, key)
 

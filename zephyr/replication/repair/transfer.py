@@ -39,7 +39,13 @@ from zephyr.protocol.operations import Fetch, FetchPage, Pull, PullPage, ReportU
 from zephyr.protocol.peer import Status
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
-from zephyr.store.record import VERSION_BYTES, HybridLogicalClock, record_is_valid, record_version
+from zephyr.store.record import (
+    VERSION_BYTES,
+    HybridLogicalClock,
+    entry_cluster_version,
+    record_is_valid,
+    record_version,
+)
 from zephyr.store.store import Store
 
 CALL_TIMEOUT_S = 2.0
@@ -131,7 +137,7 @@ class TransferContext:
             listed = self._lists.pop(number, None) if done == 0 else None
             keys, first = (listed[1], first) if listed and listed[0] == slot else (self.store.keys(slot), 0)
             for index in range(first, len(keys)):
-                record = self.store.stored(slot, keys[index])
+                record = self._sendable(slot, keys[index])
                 looked += 1
                 is_taken = not record or page.takes(keys[index], record_version(record) if held[done] else record)
                 if looked > LOOKED_MAX or not is_taken:
@@ -142,6 +148,17 @@ class TransferContext:
                     return done, self._remember(slot, keys, len(keys))
                 page.ghosts += b"".join([_GHOST.pack(slot, *ghost) for ghost in ghosts.items()])
         return len(slots), b""
+
+    def _sendable(self, slot: int, key: Key) -> bytes | None:
+        """Return the entry of a key, or discard it if this node has brought it into a cluster of a lower version.
+
+        An older release would reject the whole page. If the entry stayed here, the slot would differ for ever.
+        """
+        record = self.store.stored(slot, key)
+        if record and entry_cluster_version(key, record) > self.calls.cluster_version():
+            self.store.discard(slot, key, record_version(record))
+            return None
+        return record
 
     def _remember(self, slot: int, keys: list[Key], index: int) -> bytes:
         """Keep the list of a slot that needs another page, and return the mark for that page."""
@@ -155,7 +172,7 @@ class TransferContext:
         """Answer a peer with the records of some keys."""
         page, done = Page(), 0
         for key in request.keys:
-            record = self.store.stored(key_slot(key), key)
+            record = self._sendable(key_slot(key), key)
             if record and not page.takes(key, record):
                 break
             done += 1
