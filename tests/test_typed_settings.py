@@ -130,6 +130,12 @@ def test_a_name_that_toml_takes_for_a_number_keeps_its_spelling(toml):
     assert (settings.id, settings.zone, settings.cluster) == ("7", "1.10", "2026-01-31")
 
 
+def test_a_switch_in_a_file_may_be_a_boolean(toml):
+    settings = settings_here([toml("redis = 6379\nredis-cluster = true\nredis-scripts = false")])
+    assert (settings.redis_cluster, settings.redis_scripts) == ("on", "off")
+    assert not settings_here([toml("redis = false")]).redis
+
+
 def test_a_file_has_tables_booleans_and_keys_in_any_case(toml):
     text = 'REPLICAS = 5.0\netcd = false\nlease-ttl = 2e1\nadvertise = {http = "h:1"}\n[log]\nlevel = "debug"'
     settings = settings_here([toml(text)])

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from zephyr.cli.environment import closest_name
 from zephyr.compat.settings import IGNORED, RENAMED
-from zephyr.config import SPECS, Spec
+from zephyr.config import SPECS, SWITCH, Spec
 from zephyr.errors import ConfigError
 from zephyr.text.readers import FILE_BYTES_MAX, decode_text
 
@@ -95,15 +95,15 @@ def _text(spec: Spec, key: str, value: Any, source: str) -> str:
     match value:
         case str():
             return value
-        case False if spec.kind in LIST_KINDS:
+        case False if spec.kind in LIST_KINDS or spec is SPECS["redis"]:
             return "none"
         case list() if spec.kind in LIST_KINDS and all(type(item) in (str, int) for item in value):
             return ",".join(map(str, value)) or "none"
         case dict() if spec.kind == "advertised" and all(isinstance(item, str) for item in value.values()):
             return ",".join(f"{listener}={address}" for listener, address in value.items())
-        case bool() | list() | dict():
+        case bool() | list() | dict() if spec.choices != SWITCH:
             pass
-        case int() if spec.kind in NUMBER_KINDS:
+        case int() if spec.kind in NUMBER_KINDS or spec.choices == SWITCH:
             return str(value)
         case _Float(text):
             return repr(float(text)) if spec.kind in NUMBER_KINDS else text
