@@ -1,5 +1,6 @@
 """Tokens and certificate authorities of commands, chaos tools and scripts."""
 
+import asyncio
 import contextlib
 import shutil
 import subprocess
@@ -45,6 +46,17 @@ def test_a_ca_file_may_come_from_windows(encoding, locked, capfdbinary):
     locked.will_answer(200)
     assert run(capfdbinary, "get", "k", "--url", locked.url, "--ca", locked.ca)[0] == 0
     assert "cannot read" in refused(run(capfdbinary, "get", "k", "--url", locked.url, "--ca", f"{path}.gone"), 64)
+
+
+async def test_https_to_a_node_without_tls_suggests_http(capfdbinary):
+    def reply(_reader, writer):
+        writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        writers.callback(writer.close)
+
+    async with await asyncio.start_server(reply, "127.0.0.1", 0) as server:
+        url = f"https://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        with contextlib.ExitStack() as writers:
+            assert "try http://" in refused(await asyncio.to_thread(run, capfdbinary, "get", "k", "--url", url), 2)
 
 
 def test_a_token_that_came_by_https_never_reaches_a_member_in_plain_text(locked, node, capfdbinary):

@@ -161,6 +161,13 @@ def test_ttl_without_a_duration_prints_the_time_left(headers, left, node, capfdb
     assert node.requests[0][:2] == ("HEAD", "/kv/a%20b")
 
 
+@pytest.mark.parametrize("status", [403, 409])
+def test_a_refused_ttl_gives_the_reason_although_head_has_no_body(status, node, capfdbinary):
+    for _ in range(2):
+        node.will_answer(status, {"detail": "the reason"})
+    assert "the reason" in refused(run(capfdbinary, "ttl", "k"), 1)
+
+
 def test_ttl_of_a_key_that_is_absent_is_exit_code_3(node, capfdbinary):
     node.will_answer(404, {"detail": "in a body that HEAD has not"})
     assert "no value" in refused(run(capfdbinary, "ttl", "k"), 3)

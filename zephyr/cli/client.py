@@ -32,6 +32,13 @@ if TYPE_CHECKING:
 
 EXIT_OF_STATUS = {404: EXIT_NOT_FOUND, 503: EXIT_TIME_OUT, 504: EXIT_TIME_OUT}
 """Exit codes of some HTTP statuses. Other errors have `EXIT_ERROR`."""
+REFUSALS_WITH_REASONS = (400, 401, 403, 409, 414, 421)
+"""After these statuses a HEAD is repeated as a GET, because the reason is in the body."""
+TLS_HINTS = {
+    "CERTIFICATE_VERIFY_FAILED": "; see --ca",
+    **dict.fromkeys(("WRONG_VERSION_NUMBER", "record layer failure"), "; if the node has no --tls-cert, try http://"),
+}
+"""Advice by the words in OpenSSL's error."""
 DURATION_MAX_S = 3600.0
 """Longest duration that an option accepts."""
 SILENCE_MAX_S = 45.0
@@ -101,7 +108,7 @@ def exit_codes() -> Iterator[None]:
     except ValueError as error:
         raise CommandError(str(error), EXIT_USAGE) from None
     except UnreachableError as error:
-        hint = "; see --ca" if "CERTIFICATE_VERIFY_FAILED" in str(error) else ""
+        hint = next((advice for words, advice in TLS_HINTS.items() if words in str(error)), "")
         raise CommandError(f"{error}{hint}", EXIT_UNREACHABLE) from None
     except ClientError as error:
         if error.status is None and isinstance(error, UnavailableError | OutcomeUnknownError):
@@ -137,7 +144,10 @@ def ask(
 ) -> Response:
     """Return a node's successful response. Raises CommandError with the matching exit code."""
     with exit_codes():
-        response = connect(urls, timeout_s).request(method, path, body, headers)
+        client = connect(urls, timeout_s)
+        response = client.request(method, path, body, headers)
+        if method == "HEAD" and response.status in REFUSALS_WITH_REASONS:
+            response = client.request("GET", path, body, headers)
         if error := response.error():
             raise error
         return response
