@@ -1,6 +1,7 @@
 """`/debug` in a real browser, on real clusters: the view of a person while nodes and etcd are killed.
 
-Run by `make browser`, one test at a time.
+Run by `make browser`, never beside tests that create containers or networks: when an address of the machine changes,
+Chromium aborts what it is loading (ERR_NETWORK_CHANGED), and the page does not start.
 """
 
 from __future__ import annotations
@@ -276,9 +277,8 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     await cluster.wait_rings(["n1", "n2"], DEADLINE_S)
     await cluster.wait_ready()
     node = cluster.nodes[0]
-    await cluster.request(
-        node, "POST", "/batch", b"[%b]" % b",".join([b'{"op":"put","key":"private","text":""}'] * 900)
-    )
+    assert (await cluster.request(node, "PUT", "/kv/private", b""))[0] == 201
+    await cluster.request(node, "POST", "/batch?r=1", b"[%b]" % b",".join([b'{"op":"get","key":"private"}'] * 900))
 
     login = {"username": "ann", "password": SECRETS["read"]}
     reader, seen = await new_page(ignore_https_errors=True, http_credentials=login)

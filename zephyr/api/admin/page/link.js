@@ -218,7 +218,7 @@ export class Link {
   }
 }
 
-/** `fetch` refuses a relative path if the page was opened as `a URL with a name and a secret`. */
+/** `fetch` refuses a relative path if the page was opened with credentials in its URL. */
 function ownUrl(path) {
   return location.origin + path;
 }
