@@ -9,6 +9,7 @@ from unittest.mock import create_autospec
 
 import pytest
 import schemathesis
+from http_served import a_lonely_node, serving
 
 from zephyr.api import errors
 from zephyr.api.admin.assets import PAGE_PATH, assets
@@ -108,3 +109,9 @@ def test_bounds_are_those_of_the_settings():
     assert parameters["r"]["schema"]["anyOf"][1]["maximum"] == 5
     document = openapi.document(Settings(id="n1", value_max=12345))
     assert "12345" in document["paths"]["/kv/{key}"]["put"]["requestBody"]["description"]
+
+
+async def test_every_field_of_info_is_described():
+    async with serving(real_node=a_lonely_node()) as served:
+        info = json.loads((await (await served.connect()).ask("GET", "/info")).body)
+    assert info.keys() - DOCUMENT["components"]["schemas"]["Info"]["properties"].keys() == set()

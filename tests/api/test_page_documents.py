@@ -417,6 +417,15 @@ async def test_hot_keys_are_named_with_the_node_that_they_burden_most(show):
     assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "a long key is broken"
 
 
+async def test_nodes_that_refused_requests_for_overload_are_named(show):
+    first = info("n1", shed={"overload": 0, "deadline": 0, "disconnected": 4})
+    second = info("n2", shed={"overload": 30, "deadline": 2, "disconnected": 0})
+    page, _ = await show(
+        Backend(cluster(answer(views("n1", *THREE[:2]), first), answer(views("n2", *THREE[:2]), second)))
+    )
+    await expect(page.locator(".shed")).to_have_text("Requests refused for overload since each node started: 32 at n2.")
+
+
 async def test_a_certificate_that_cannot_be_had_is_said_to_be_elsewhere(show):
     event = {
         "at_unix_ms": time.time_ns() // 1_000_000, "kind": "member-dead", "member": "n3", "source": "gossip",

@@ -480,7 +480,7 @@ INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
-    bytes_withheld=int, resident_bytes=int | None, copies_left_out=int,
+    bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
     security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
 )  # fmt: skip

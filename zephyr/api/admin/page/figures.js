@@ -53,8 +53,17 @@ export function figures(known) {
     <p class="quiet">
       Items and memory count each copy. Operations are the requests of clients to this node, in the last seconds.
     </p>
-    ${hotKeys(answering)}
+    ${shed(answering)} ${hotKeys(answering)}
   </section>`;
+}
+
+function shed(answering) {
+  const told = answering.flatMap(({ node, info }) => {
+    const refused = (info.shed?.overload ?? 0) + (info.shed?.deadline ?? 0);
+    return refused ? [`${count(refused)} at ${node.id}`] : [];
+  });
+  if (!told.length) return "";
+  return html`<p class="shed">Requests refused for overload since each node started: ${told.join(", ")}.</p>`;
 }
 
 /** The keys that are used most, each with the owner that it burdens most. */
