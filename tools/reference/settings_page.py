@@ -32,6 +32,7 @@ _SECTIONS = {
     "value_max": "Clients",
     "tokens": "Access control and TLS",
     "shutdown_delay": "Shutdown",
+    "redis": "Redis clients",
     "log_format": "Logging",
 }
 """The title of each section, by the first setting in it. The order is that of the fields."""
