@@ -12,7 +12,7 @@ from pathlib import Path
 from setuptools import setup
 
 COMPILED = (
-    "zephyr/protocol/limits.py", "zephyr/node/*.py",
+    "zephyr/protocol/limits.py", "zephyr/node/*.py", "zephyr/compat/node.py",
     "zephyr/telemetry/request_counts.py", "zephyr/runtime/runtime.py", "zephyr/etcd/lease.py",
     "zephyr/etcd/duty.py", "zephyr/etcd/mirror.py", "zephyr/etcd/session.py",
     "zephyr/api/http/conditions.py", "zephyr/api/http/headers.py", "zephyr/api/http/requests.py",

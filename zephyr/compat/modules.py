@@ -87,7 +87,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "redact": ("text.redact",),
     "replication.catch_up": ("replication.repair.catch_up",),
     "replication.compare": ("replication.repair.anti_entropy",),
-    "replication.coordinator": ("replication.jobs",),
+    "replication.coordinator": ("replication.jobs", "compat.node"),
     "replication.departed": ("replication.repair.departed",),
     "replication.fast_path": ("replication.jobs",),
     "replication.frames": ("replication.batches",),
@@ -96,7 +96,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "replication.leftovers": ("replication.repair.departed",),
     "replication.level": ("replication.repair.catch_up",),
     "replication.replica": ("protocol.operations",),
-    "replication.requests": ("replication.jobs", "replication.updates.rounds", "protocol.model"),
+    "replication.requests": ("replication.jobs", "replication.updates.rounds", "protocol.model", "compat.node"),
     "replication.survey": ("replication.scan", "replication.explain"),
     "replication.transfer": ("replication.repair.transfer",),
     "replication.updates": (

@@ -20,6 +20,7 @@ from functools import partial
 from math import inf
 from typing import Any
 
+from zephyr.compat.node import FormerDataPlane
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.certificate import Certificate, Stub
@@ -103,7 +104,7 @@ def _make_store(settings: Settings) -> Store:
     )
 
 
-class Node:
+class Node(FormerDataPlane):
     """One member of the cluster, without its sockets."""
 
     def __init__(self, settings: Settings, member: Member, rng: random.Random, now: Instant) -> None:
