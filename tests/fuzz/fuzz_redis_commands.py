@@ -12,6 +12,7 @@ SCRIPTS = Scripts()
 COMMAND_SEEDS = [
     b"set\tk\t1\tnx\tpx\t500\nincrby\tk\t-7\nsetrange\tk\t3\tx\nexpire\tk\t9\tgt\ngetex\tk\tpersist",
     b"hset\tk\ta\t1\nhincrby\tk\ta\t2\nhscan\tk\t0\tmatch\t*[^b-d]?\\*\tcount\t5\nhgetall\tk",
+    b"hset\tk\ta\t1\neval\treturn redis.call('restore', 'k', 9, redis.call('dump', 'k'), 'replace')\t1\tk",
     b"eval\treturn {redis.call('set', KEYS[1], ARGV[1]:rep(2)), 1 / 3}\t1\tk\tv",
 ]
 

@@ -86,6 +86,8 @@ FORMS = {
     "set": "v v vo voo vut vout vuto vutut vu",
     "mset setnx getset append incrby decrby": "v",
     "setex psetex": "tv",
+    "restore": "iv ivo",
+    "dump": "v",  # Only its arity: the payloads differ.
     "getex": "- o ut uto u",
     "getrange setrange": "ii",
     "expire pexpire expireat pexpireat": "t tc tcc",
@@ -101,7 +103,7 @@ FORMS_OF = {name.encode(): forms.split() for names, forms in FORMS.items() for n
 def random_command(rng):
     name = rng.choice([*COMMANDS, b"set", b"set", b"hset", b"del"])
     form = rng.choice(FORMS_OF.get(name, ["-"])).strip("-")
-    if rng.random() < 0.03:
+    if rng.random() < 0.03 and name != b"dump":
         form = form[:-1]
     return [rng.choice([name, name.upper()]), KEY, *(rng.choice(WORDS[kind]) for kind in form)]
 

@@ -14,7 +14,7 @@ ALLOWED = {
     Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
     "multi exec discard unwatch",
     Role.READ: "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
-    "hlen hgetall hkeys hvals hscan scan keys dbsize watch",
+    "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump",
 }
 """Everything else needs `write`."""
 

@@ -26,7 +26,7 @@ COMMAND_WORK = 4096
 BRIEF_REPLY_BYTES_MAX = 256
 """Size of a number, a status or an error."""
 _BRIEF = COMMANDS.keys() - {
-    b"get", b"mget", b"getrange", b"getset", b"getdel", b"getex",
+    b"get", b"mget", b"getrange", b"getset", b"getdel", b"getex", b"dump",
     b"hget", b"hmget", b"hgetall", b"hkeys", b"hvals", b"hscan",
 }  # fmt: skip
 

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple, TypeAlias
 
-from zephyr.redis import hashes, strings
+from zephyr.redis import dumps, hashes, strings
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.draft import Draft
 from zephyr.redis.expiry import EX, EXAT, PX, PXAT, expire, ttl
@@ -53,6 +53,8 @@ _TABLE = (
     Command("exists", -2, _FAST_READ, lambda key: int(key.exists), last_key=-1),
     Command("touch", -2, _FAST_READ, lambda key: int(key.exists), last_key=-1),
     Command("type", 2, _FAST_READ, lambda key: key.type_name),
+    Command("dump", 2, _READ, dumps.dump),
+    Command("restore", -4, _GROW, dumps.restore),
     # Expiry
     Command("expire", -3, _FAST_WRITE, partial(expire, "expire", EX)),
     Command("pexpire", -3, _FAST_WRITE, partial(expire, "pexpire", PX)),

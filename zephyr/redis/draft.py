@@ -20,7 +20,7 @@ ITEM_WORK = 512
 """The work of handling one field, argument or array item."""
 WRONG_TYPE = "WRONGTYPE Operation against a key holding the wrong kind of value"
 _NEW_HASH = Entry(b"", value_type=ValueType.HASH, extensions=type_extension(ValueType.HASH))
-_decode_hash = Decoder(dict[bytes, bytes]).decode
+decode_hash = Decoder(dict[bytes, bytes]).decode
 
 
 class Draft:
@@ -124,7 +124,7 @@ class Draft:
         if self._entry.value_type != ValueType.HASH:
             raise CommandError(WRONG_TYPE)
         try:
-            self._fields = _decode_hash(self._entry.value)
+            self._fields = decode_hash(self._entry.value)
         except DecodeError:
             raise CommandError("ERR the stored hash is malformed") from None
         self._hash_bytes = ITEM_BYTES + len(self._entry.value)
