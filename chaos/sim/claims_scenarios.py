@@ -194,11 +194,12 @@ class ClaimsRun(FaultyCluster):
             simulation.at(WARM_S + 1, self._next_fault)
         if self.kills:
             simulation.at(WARM_S + 1, self._next_kill)
+        simulation.at(FAULTS_END_S + CALM_S, self._correct_clocks)
         simulation.run_until(FAULTS_END_S + 1)
         self._heal()
         self._wait_until_in_sync()
         simulation.run_until(simulation.now_s + REPAIR_S)
-        assert simulation.is_in_sync(self.ids), "the nodes were in sync, but are not any more"
+        assert simulation.is_in_sync(self.ids), f"the nodes were in sync, but are not any more: {self._readiness()}"
         if not self._full:  # Anti-entropy adds nothing to a full node, so only reads repair it.
             simulation.take_stock(self.keys)
         self._read_back()
@@ -230,9 +231,11 @@ class ClaimsRun(FaultyCluster):
         simulation = self.simulation
         while not simulation.is_in_sync(self.ids):
             if simulation.now_s > FAULTS_END_S + CATCH_UP_WITHIN_S:
-                missing = {node_id: self.simulation.nodes[node_id].node.readiness() for node_id in self.ids}
-                raise AssertionError(f"not in sync {CATCH_UP_WITHIN_S:g} s after the last fault: {missing}")
+                raise AssertionError(f"not in sync {CATCH_UP_WITHIN_S:g} s after the last fault: {self._readiness()}")
             simulation.run_until(simulation.now_s + 0.5)
+
+    def _readiness(self) -> dict[NodeId, tuple[str, ...]]:
+        return {node_id: self.simulation.nodes[node_id].node.readiness() for node_id in self.ids}
 
     def _read_back(self) -> None:
         simulation = self.simulation
@@ -435,6 +438,12 @@ class ClaimsRun(FaultyCluster):
         if abs(self.simulation.clock_offsets_ms[node_id]) <= SKEW_MAX_MS:
             self.simulation.clock_offsets_ms[node_id] = self._skew_ms()
             self.simulation.record(node_id, f"clock at {self.simulation.clock_offsets_ms[node_id]} ms")
+
+    def _correct_clocks(self) -> None:
+        """Halve the errors of the clocks. They differ by up to 400 ms, and a node that is 250 ms off is not ready."""
+        offsets_ms = self.simulation.clock_offsets_ms
+        for node_id in self.ids:
+            offsets_ms[node_id] //= 2
 
     def _set_clock_ahead(self, lasts_s: float) -> None:
         """Set a node's clock far ahead for a while. Each run always uses the same node.
