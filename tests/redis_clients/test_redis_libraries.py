@@ -13,13 +13,16 @@ import flask
 import flask_caching
 import flask_session
 import limits
+import lone_process
 import pytest
 import redis
 import redis.asyncio
+from client_secrets import SECRETS, WRONG, ClientSecrets
 from django.core.cache.backends.redis import RedisCache
-from waiting import WAIT_MAX_S
+from waiting import WAIT_MAX_S, block_until
 
 from bench.failover import sessions, setups
+from zephyr.local.etcd import free_port
 
 pytestmark = [
     pytest.mark.clients,
@@ -69,6 +72,24 @@ def test_redis_py(urls, protocol):
         with pytest.raises(redis.WatchError):
             pipeline.set("n", 0).execute()
     assert third.get("n") == b"61"
+
+
+def test_a_url_carries_the_token_and_asks_for_tls(tmp_path):
+    files, port, authority = ClientSecrets(tmp_path), free_port(), tmp_path / "ca.crt"
+    files.ca.cert_pem.write_to_path(authority)
+
+    def count(login, **options):
+        with redis.from_url(f"rediss://{login}@127.0.0.1:{port}/1", ssl_ca_certs=authority, **options) as client:
+            return client.incr("n")
+
+    with lone_process.node("--redis", str(port), *files.token_flags, *files.tls_flags) as node:
+        block_until(lambda: "in-sync" in node.log.text())
+        logins = [f"{user}:{SECRETS['write']}" for user in ("", "anyone")]
+        assert [count(login, protocol=protocol) for login in logins for protocol in (2, 3)] == [1, 2, 3, 4]
+        with pytest.raises(redis.AuthenticationError):
+            count(f":{WRONG}")
+        with pytest.raises(redis.exceptions.NoPermissionError):
+            count(f":{SECRETS['read']}")
 
 
 async def test_redis_py_asyncio(urls):

@@ -142,6 +142,16 @@ async def test_random_pipelines_get_the_same_replies_as_from_redis_server(nodes,
                 assert await scanned(ours, *options) == await scanned(theirs, *options)
 
 
+async def test_a_transaction_of_several_parts_gets_the_same_replies(nodes, redis_port):
+    rng, forms = random.Random(1), ONE_KEY * 4 + "RENAME k k, SELECT d,"
+    groups = [some_commands(rng, 40, forms, k=[f"a{at}", f"b{at}"], v=[b"1", b"x"]) for at in range(30)]
+    commands = ["FLUSHALL", "SCRIPT FLUSH", "MULTI", *(words for group in groups for words in group), "EXEC", "DBSIZE"]
+    async with connected(min(nodes)) as ours, connected(redis_port) as theirs:
+        replies = await theirs(*commands)
+        assert len(replies[-2]) == 1200
+        assert await ours(*commands) == replies
+
+
 async def test_inline_commands_and_protocol_errors_get_the_same_bytes(nodes, redis_port):
     rng = random.Random(1)
     pieces = [b"a", b"n", b" ", b"\t", b'"', b'"', b"'", b"\\", b"\\x41", b"\\xz"]
