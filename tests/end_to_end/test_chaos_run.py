@@ -79,6 +79,7 @@ def wait_for(text: str, process: subprocess.Popen[str], tmp_path: Path) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.thorough
 def test_a_killed_process_is_measured_and_nothing_is_left(start_run, tmp_path, figure):
     process = start_run("kill-one", "--repeat", "1", "-o", "json")
     out, _ = process.communicate()
