@@ -6,6 +6,7 @@ import re
 import time
 
 import pytest
+from waiting import promised
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
 
@@ -37,7 +38,7 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
     await verdict.get_by_text(victim.id, exact=True).first.wait_for(timeout=DEADLINE_S * 1000)
     named_s = time.monotonic() - killed_s
     figure("the banner names a killed container", named_s)
-    assert named_s < NAMED_MAX_S
+    assert named_s < promised(NAMED_MAX_S)
     await expect(verdict).to_contain_text(f"{victim.id}: gossip says dead")
     column = (await page.locator(".matrix thead th .id").all_inner_texts()).index(victim.id)
     for node in (serving, *survivors):

@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 from client_secrets import SECRETS, ClientSecrets
+from waiting import promised
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 
@@ -122,7 +123,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await verdict(page).get_by_text("n4", exact=True).first.wait_for(timeout=DEADLINE_S * 1000)
     named_s = time.monotonic() - began_s
     figure("the banner names a killed node", named_s)
-    assert named_s < NAMED_MAX_S
+    assert named_s < promised(NAMED_MAX_S)
 
     for observer in ("n1", "n2", "n3", "n5"):
         await expect(cell(page, observer, 4)).to_have_text(re.compile("dead"))
