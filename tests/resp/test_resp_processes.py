@@ -4,6 +4,7 @@ import contextlib
 import os
 import random
 import shutil
+import signal
 import socket
 import subprocess
 from hashlib import sha1
@@ -225,7 +226,13 @@ async def test_each_node_lists_the_keys_that_the_slot_map_gives_it_also_after_a_
             assert {*await redis(*(["SET", name, name] for name in names))} == {"+OK"}
             assert await redis("CLUSTER KEYSLOT foo") == 12182
         await check(nodes)
-        nodes[min(nodes)].kill()
+        async with connected(max(nodes)) as redis:
+            await redis("PING")
+            nodes[max(nodes)].signal(signal.SIGSTOP)  # It then reads the broken link and the question in one turn.
+            nodes[min(nodes)].kill()
+            redis.send("CLUSTER SLOTS")
+            nodes[max(nodes)].signal(signal.SIGCONT)
+            assert min(nodes) not in {owner[1] for *_, owner in await redis.read()}
         await check(sorted(nodes)[1:])
 
 

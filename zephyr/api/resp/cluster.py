@@ -6,10 +6,11 @@ saves a hop and lists the nodes to fail over to: any node answers for any key, a
 
 from __future__ import annotations
 
+import asyncio
 from functools import cached_property
 from hashlib import sha1
 from itertools import groupby
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.api.resp.encoding import Encoded, encode, verbatim
 from zephyr.api.resp.session import Session
@@ -19,6 +20,10 @@ from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Address, NodeId
 from zephyr.redis.replies import OK, CommandError
 from zephyr.ring.slots import key_slot
+
+SETTLE_S: Final = 0.01
+"""Clients ask for the map the moment a node dies, and redis-py does not ask again for a second. So the reply waits
+until this node has seen its own connection to that node break, which takes a few turns of the event loop."""
 
 
 class Shard(NamedTuple):
@@ -92,12 +97,18 @@ def _slot_map(session: Session) -> SlotMap:
     return api.slot_map
 
 
-def slots(session: Session) -> object:
+async def _settled_map(session: Session) -> SlotMap:
+    accept(session)
+    await asyncio.sleep(SETTLE_S)
+    return _slot_map(session)
+
+
+async def slots(session: Session) -> object:
     """CLUSTER SLOTS."""
-    return _slot_map(session).slots
+    return (await _settled_map(session)).slots
 
 
-def shards(session: Session) -> object:
+async def shards(session: Session) -> object:
     """CLUSTER SHARDS."""
     return [
         {
@@ -115,13 +126,13 @@ def shards(session: Session) -> object:
                 }
             ],
         }
-        for shard in _slot_map(session).shards
+        for shard in (await _settled_map(session)).shards
     ]
 
 
-def nodes(session: Session) -> object:
+async def nodes(session: Session) -> object:
     """CLUSTER NODES."""
-    slot_map, lines = _slot_map(session), []
+    slot_map, lines = await _settled_map(session), []
     for shard in slot_map.shards:
         flags = "myself,master" if shard is slot_map.own else "master"
         ranges = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in shard.ranges)
