@@ -10,7 +10,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
 from zephyr.replication.writes import RESTAMPS_MAX, Write
-from zephyr.store.record import VERSION_ZERO, pack_record, version_after
+from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
 
 OWNERS = ("a", "b", "c")
 READ, DIGEST, REPAIR, WRITE = Operation.READ, Operation.DIGEST, Operation.REPAIR, Operation.WRITE
@@ -243,13 +243,16 @@ def test_a_write_overtaken_by_a_newer_version_is_stamped_above_it_and_ignores_an
     assert write.outcome.version > version_after(UNIX_MS + 100)
 
 
-def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion():
+@pytest.mark.parametrize(
+    ("stamp", "hinted"), [(HybridLogicalClock.stamp, ()), (HybridLogicalClock.stamp_update, ("c",))]
+)
+def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion(stamp, hinted):
     write = write_to(3)
     write.applied("a")
     write.applied("b")
-    assert write.overtaken("c") == []
+    assert write.answer("c", Status.OK, False, True, stamp(HybridLogicalClock("c"), UNIX_MS + 100), UNIX_MS) == []
     assert write.outcome.failure is None
-    assert write.outcome.hinted == ("c",), "it may have refused only because of a promise, and lack the record"
+    assert write.outcome.hinted == hinted, "only an update's version may be a promise, whose owner may lack the record"
 
 
 def test_a_write_gives_up_racing_after_a_bounded_number_of_stamps():

@@ -52,6 +52,8 @@ class _Setbacks(Struct):
     # The other fields are about the current round.
     missed: list[NodeId] = field(default_factory=list)
     """Owners that lack the record, and should receive it as a hint."""
+    ahead: list[NodeId] = field(default_factory=list)
+    """Owners that have seen a newer plain write. They count as acknowledgements, and would refuse a hint."""
     keepers: list[NodeId] | None = None
     """Live nodes that have not been asked to keep the record of a sloppy write, in order of preference."""
     keeping: dict[NodeId, NodeId] = field(default_factory=dict)
@@ -61,6 +63,10 @@ class _Setbacks(Struct):
     """Owners that refused the record because of an update, which may not have seen it."""
     failure: Failure = Failure.UNAVAILABLE
     reason: str = ""
+
+    def holders(self, acknowledged: list[NodeId]) -> list[NodeId]:
+        """Return those of these owners that have applied the record themselves."""
+        return [owner for owner in acknowledged if owner not in self.missed and owner not in self.ahead]
 
 
 class Write(Job[WriteRequest]):
@@ -104,8 +110,7 @@ class Write(Job[WriteRequest]):
         """Send the record to the owners that lack it. If too few new owners live, wait for the next ring."""
         placement, before = self.placement, self._setbacks
         if before is not None:
-            applied = [owner for owner in self._acknowledged if owner not in before.missed]
-            self._acknowledged = [owner for owner in applied if owner in placement.writers]
+            self._acknowledged = [owner for owner in before.holders(self._acknowledged) if owner in placement.writers]
             self._setbacks = _Setbacks(before.written, before.was_absent)
         if (
             placement.second
@@ -169,8 +174,7 @@ class Write(Job[WriteRequest]):
         restamps_max = DEFEATS_MAX if setbacks.refused_by else RESTAMPS_MAX
         if not setbacks.overtaken_by or self.is_update or setbacks.restamps >= restamps_max:
             return False
-        applied = [owner for owner in self._acknowledged if owner not in setbacks.missed]
-        if 2 * self.placement.count(applied) > len(self.placement.owners):
+        if 2 * self.placement.count(setbacks.holders(self._acknowledged)) > len(self.placement.owners):
             self._acknowledged += [owner for owner in setbacks.refused_by if owner not in self._acknowledged]
             return False
         self._end_round()
@@ -264,7 +268,8 @@ class Write(Job[WriteRequest]):
             overtaken, is_refused = self._setback(), version_is_of_update(reply.newest)
             if is_refused or not self.is_update:
                 overtaken.overtaken_by = max(overtaken.overtaken_by, reply.newest)
-                overtaken.missed.append(node_id)  # Perhaps it has no newer record, but only a promise to an update.
+                # An update's version may be only a promise, behind which the owner still has an older record.
+                (overtaken.missed if is_refused else overtaken.ahead).append(node_id)
             if is_refused:
                 overtaken.refused_by.append(node_id)
                 overtaken.reason = f"{node_id} has begun a newer update"
