@@ -2,7 +2,7 @@
 
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.redis.replies import pack_reply, unpack_reply
-from zephyr.redis.requests import replies_for, request_for
+from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.redis.scripts import Scripts
 from zephyr.replication.updates.apply import Rules, apply_updates
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -31,4 +31,6 @@ class OneKey:
             record, [outcome] = apply_updates(self.record, [request], version, now, self.rules)
             self.record = record or self.record
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
+        if len(block) == 1:
+            return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]
         return outcome.failure or replies_for(request, block, outcome, now, value_max)

@@ -17,12 +17,12 @@ from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, Draft
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Error, Reply, packed_bytes
 from zephyr.redis.scripts import Scripts
 from zephyr.store.entry import unpack_entry
-from zephyr.store.record import ValueType, record_is_tombstone, record_type, record_value, record_version
+from zephyr.store.record import FLAG_TOMBSTONE, FLAG_VALUE_TYPE, FLAGS_AT, record_value, record_version
 
 PLAIN_TTL_MS_MAX = EXPIRES_MAX_UNIX_MS // 2
 """A SET with a longer TTL runs as an update, which clamps the expiry."""
 _READS = frozenset(name for name, command in COMMANDS.items() if "readonly" in command.flags)
-_STRING = ValueType.STRING
+_NO_STRING = FLAG_TOMBSTONE | FLAG_VALUE_TYPE
 _UNITS_MS = {b"ex": 1000, b"px": 1, b"setex": 1000, b"psetex": 1}
 
 
@@ -88,14 +88,21 @@ def replies_for(request: Request, block: Block, outcome: Outcome, now_unix_ms: i
         return [OK]
     replies = outcome.replies
     if type(request) is ReadRequest:
-        record = outcome.record
-        if len(block) == 1 and block[0][0].lower() == b"get":  # A `Draft` would cost more than the read.
-            if not record or record_is_tombstone(record):
-                return [None]
-            if record_type(record) is _STRING:
-                return [record_value(record)]
         _, replies = run_block(Draft(unpack_entry(outcome.record), now_unix_ms, value_max), block, None)
     return [replies] * len(block) if isinstance(replies, Error) else replies
+
+
+def command_reply(request: Request, words: Words, outcome: Outcome, now_unix_ms: int, value_max: int) -> Reply:
+    """Like `replies_for`, for a single command."""
+    if type(request) is WriteRequest:
+        return OK
+    if type(request) is ReadRequest and words[0].lower() == b"get":  # A `Draft` would cost more than the read.
+        record = outcome.record
+        if not record:
+            return None
+        if not record[FLAGS_AT] & _NO_STRING:
+            return record_value(record)
+    return replies_for(request, [words], outcome, now_unix_ms, value_max)[0]
 
 
 def run_without_key(words: Words, scripts: Scripts | None, now_unix_ms: int, value_max: int) -> Reply:

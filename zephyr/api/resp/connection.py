@@ -160,6 +160,7 @@ class RedisConnection(Connection):
             self._ahead.appendleft((rest, read[1]))
             self._ahead_bytes += len(rest) + CHUNK_OVERHEAD_BYTES
         if self._parser.commands:
+            self._pipeline.prepare()
             self.all.defer(self, self._admit, None)
         else:
             self._is_running = False

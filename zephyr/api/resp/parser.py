@@ -29,8 +29,8 @@ _LENGTH = re.compile(rb".(0|-?[1-9][0-9]{0,18})\r")
 _COUNTS: Final = {b"*%d\r" % count: count for count in range(64)}
 _SIZES: Final = {b"$%d\r" % size: size for size in range(4097)}
 """The usual headers, without their line feed. A lookup is several times faster than `_LENGTH`."""
-_name_and_key = re.compile(rb"\*([2-9])\r\n\$(\d\d?)\r\n([^\r]{0,99}+)\r\n\$(\d{1,3})\r\n([^\r]{0,999}+)").match
-_next_word = re.compile(rb"\r\n\$(0|[1-9]\d{0,4})\r\n").match
+_name_and_key = re.compile(rb"\*([2-9])\r\n\$(\d\d?+)\r\n([^\r]{0,99}+)\r\n\$(\d{1,3}+)\r\n([^\r]{0,999}+)\r\n").match
+_next_word = re.compile(rb"\$(0|[1-9]\d{0,4}+)\r\n").match
 _DECIMALS: Final = [b"%d" % size for size in range(1000)]
 _TWO: Final = ord("2")
 _HTTP = re.compile(rb"(?:post|host:)\s|[a-z]+ (?:[/*]|https?:)\S* HTTP/\d", re.IGNORECASE)
@@ -114,12 +114,15 @@ class Parser:
             if found is None:
                 return 0
             begin = found.end()
-            at, left = begin + int(found[1]), left - 1
-            words.append(data[begin:at])
-        if data[at : at + 2] != b"\r\n" or at - start > self._bytes_max // 2:
+            end = begin + int(found[1])
+            at, left = end + 2, left - 1
+            if data[end:at] != b"\r\n":
+                return 0
+            words.append(data[begin:end])
+        if at - start > self._bytes_max // 2:
             return 0
         self.commands.append(words)
-        return at + 2
+        return at
 
     def _array(self, data: bytes, at: int) -> int:
         """Begin or continue an array. Return the position after it, or the end of the data."""

@@ -21,6 +21,7 @@ from msgspec import Struct
 
 from zephyr.api.access import Role
 from zephyr.api.admission import HEAVY_TURN
+from zephyr.api.commands import Done
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp import many_keys, scripts, transactions
 from zephyr.api.resp.encoding import encode
@@ -32,7 +33,7 @@ from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
 from zephyr.redis.replies import CommandError, Error
-from zephyr.redis.requests import command_request, replies_for
+from zephyr.redis.requests import command_reply, command_request
 from zephyr.redis.scripts import script_key
 from zephyr.system.clock import monotonic_s
 
@@ -44,22 +45,27 @@ RUN_BYTES_MAX: Final = 32 << 20
 _UNKNOWN: Final = Spec("unknown", 0, Kind.LOCAL, None, Role.ADMIN)
 
 
-class _Call(Struct, gc=False):
+class _Call(Struct):
     """A command on one key."""
 
+    pipeline: Pipeline
     spec: Spec
     words: list[bytes]
     request: Request
-    ended: Instant
     outcome: Outcome | Exception | None = None
+    ended: Instant | None = None
+    """None unless it had to wait."""
+
+    def end(self, outcome: Outcome) -> None:
+        self.pipeline.on_outcome([self], outcome)
 
 
 class Pipeline:
     """Runs the commands of one connection."""
 
     __slots__ = (
-        "_began", "_calls", "_commands", "_done", "_lines", "_may_repeat", "_queue", "_replies", "_run_max",
-        "_session", "_task", "_unfinished", "_value_max",
+        "_began", "_calls", "_commands", "_done", "_lines", "_may_repeat", "_prepared", "_queue", "_replies",
+        "_run_max", "_session", "_task", "_unfinished", "_value_max",
     )  # fmt: skip
 
     def __init__(self, session: Session, queue: deque[list[bytes] | Error], done: Callable[[], None]) -> None:
@@ -70,6 +76,8 @@ class Pipeline:
         self._session = session
         self._commands = session.commands
         self._queue = queue
+        self._prepared: deque[_Call] = deque()
+        """The calls for the first commands of the queue."""
         self._done: Callable[[], None] | None = done
         self._value_max = session.commands.settings.value_max
         self._run_max = max(1, min(RUN_COMMANDS_MAX, RUN_BYTES_MAX // self._value_max))
@@ -85,21 +93,39 @@ class Pipeline:
         """Drop the work that has not begun."""
         self._done = self._unfinished = None
         self._queue.clear()
+        self._prepared.clear()
+        self._calls.clear()
+        self._lines.clear()
         if self._task is not None:
             self._task.cancel()
 
+    def prepare(self) -> None:
+        """Build the requests for the commands on one key at the head of the queue. This has no effect until `run`."""
+        session, prepared = self._session, self._prepared
+        if prepared or session.transaction is not None:
+            return
+        for words in self._queue:
+            if type(words) is not list:
+                return
+            spec = TABLE.get(words[0].lower(), _UNKNOWN)
+            if len(words) not in spec.one_key:
+                return
+            prepared.append(self._call_for(spec, words[1], words))
+
     def run(self, now: Instant, refusal: RefusedError | None, *, is_alone: bool) -> bool:
         """Start a run, and return whether it is complete. With a `refusal`, its commands on data fail."""
-        session, queue = self._session, self._queue
+        session, queue, prepared = self._session, self._queue, self._prepared
+        if refusal is not None:
+            prepared.clear()
         self._began, self._may_repeat = now, is_alone
         room = 1 if is_alone else min(self._run_max, 1 + RUN_BYTES_USUAL // (1 + self._commands.read_bytes))
         while queue and room and session.caller.response_bytes < RUN_BYTES_USUAL:
+            if not prepared and refusal is None:
+                self.prepare()
             words, room = queue.popleft(), room - 1
-            if type(words) is list and session.transaction is None and refusal is None:
-                spec = TABLE.get(words[0].lower(), _UNKNOWN)
-                if len(words) in spec.one_key:
-                    self._add(spec, words[1], words)
-                    continue
+            if prepared:
+                self._add(prepared.popleft())
+                continue
             if not self._lines:
                 self._encode_calls()
                 self._run_other(words, refusal)
@@ -120,29 +146,32 @@ class Pipeline:
 
     # --- commands on one key ------------------------------------------------------------------------
 
-    def _add(self, spec: Spec, name: bytes, words: list[bytes]) -> None:
-        session, now = self._session, self._began
-        key = in_database(session.database, name)
+    def _call_for(self, spec: Spec, name: bytes, words: list[bytes]) -> _Call:
+        key = in_database(self._session.database, name)
         try:
-            call = _Call(spec, words, command_request(key, words, self._value_max), now)
+            return _Call(self, spec, words, command_request(key, words, self._value_max))
         except CommandError as error:
-            self._calls.append(_Call(spec, words, ReadRequest(key), now, error.with_traceback(None)))
-            return
+            return _Call(self, spec, words, ReadRequest(key), error.with_traceback(None))
+
+    def _add(self, call: _Call) -> None:
         self._calls.append(call)
+        if call.outcome is not None:
+            return
+        key = call.request.key
         if key in self._lines:
             self._lines[key].append(call)
             return
-        call.outcome = self._submit([call], call.request, now)
+        call.outcome = self._submit(call.request, self._began, call.end)
         if call.outcome is None:
             self._lines[key] = []
 
-    def _submit(self, calls: list[_Call], request: Request, now: Instant) -> Outcome | Exception | None:
+    def _submit(self, request: Request, now: Instant, done: Done) -> Outcome | Exception | None:
         try:
-            return self._commands.submit(self._session.caller, request, now, partial(self._on_outcome, calls))
+            return self._commands.submit(self._session.caller, request, now, done)
         except RefusedError as refused:
             return refused.with_traceback(None)
 
-    def _on_outcome(self, calls: list[_Call], outcome: Outcome | Exception | None) -> None:
+    def on_outcome(self, calls: list[_Call], outcome: Outcome | Exception | None) -> None:
         """Keep the outcome of a key's request, and start the calls that wait for it."""
         key, now = calls[0].request.key, self._commands.now()
         while outcome is not None and self._done is not None:
@@ -155,7 +184,7 @@ class Pipeline:
                 return
             calls, request = _merged(self._lines[key])
             del self._lines[key][: len(calls)]
-            outcome = self._submit(calls, request, now)
+            outcome = self._submit(request, now, partial(self.on_outcome, calls))
 
     def _encode_calls(self) -> None:
         took_s = monotonic_s() - self._began.monotonic_s
@@ -167,7 +196,8 @@ class Pipeline:
             elif outcome.failure is not None:
                 self._fail(call.spec, refusal_of(outcome))
             else:
-                [reply] = replies_for(call.request, [call.words], outcome, call.ended.unix_ms, self._value_max)
+                unix_ms = (call.ended or self._began).unix_ms
+                reply = command_reply(call.request, call.words, outcome, unix_ms, self._value_max)
                 self._reply(call.spec, reply, 400 if type(reply) is Error else 200, took_s)
         self._calls.clear()
 
@@ -180,7 +210,7 @@ class Pipeline:
         text = self._session.api.scripts.text_of(words)
         if not all(call.spec.kind is Kind.SCRIPT and call.words[1] == text for call in self._calls):
             return False
-        self._add(TABLE[words[0].lower()], words[3], [*self._calls[0].words[:2], *words[2:]])
+        self._add(self._call_for(TABLE[words[0].lower()], words[3], [*self._calls[0].words[:2], *words[2:]]))
         return True
 
     def _run_other(self, words: list[bytes] | Error, refusal: RefusedError | None) -> None:
@@ -222,7 +252,7 @@ class Pipeline:
                 if (name := script_key(words)) is None:
                     self._end(spec, scripts.run_here(session, words))
                 else:
-                    self._add(spec, name, words)
+                    self._add(self._call_for(spec, name, words))
             case Kind.KEYS:
                 self._spawn(spec, many_keys.run(session, spec, words))
             case Kind.TASK:
