@@ -68,14 +68,18 @@ TRACES: dict[str, Callable[[random.Random], Iterator[int]]] = {
 
 def _misses(name: str, requests: list[bytes], capacity: int) -> int:
     """Run requests through a cache of `capacity` keys, one in each ms. Return how many of them miss."""
-    present: dict[Key, tuple[int, int, int]] = {}
+    present: dict[Key, tuple[int, int]] = {}
     ghosts: OrderedDict[Key, int] = OrderedDict()
     ghosts_max = capacity * ENTRY_BYTES * GHOSTS_SHARE / GHOST_BYTES
-    policy = SegmentedLru(capacity * ENTRY_BYTES, present.__getitem__) if name == "slru" else make_eviction(name)
+    policy = (
+        SegmentedLru(capacity * ENTRY_BYTES, present.__getitem__, lambda _: ENTRY_BYTES)
+        if name == "slru"
+        else make_eviction(name)
+    )
     misses = 0
     for now_ms, key in enumerate(requests, 1):
         if key in present:
-            present[key] = present[key][0], now_ms, ENTRY_BYTES
+            present[key] = present[key][0], now_ms
             policy.touch(key)
             continue
         misses += 1
@@ -88,7 +92,7 @@ def _misses(name: str, requests: list[bytes], capacity: int) -> int:
             ghosts[victim] = present.pop(victim)[0]
             if len(ghosts) > ghosts_max:
                 ghosts.popitem(last=False)
-        present[key] = now_ms, now_ms if policy.is_reuse(ghosts.get(key, 0)) else 0, ENTRY_BYTES
+        present[key] = now_ms, now_ms if policy.is_reuse(ghosts.get(key, 0)) else 0
         policy.add(key, ENTRY_BYTES, now_ms)
     return misses
 

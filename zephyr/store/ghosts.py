@@ -23,7 +23,8 @@ GHOSTS_OF_SLOT_MAX = 1500
 together have another limit."""
 _GHOST = struct.Struct(f">Q{VERSION_BYTES}s")
 """Hash of the key, and version."""
-_HASH_MASK = (1 << 64) - 1
+_GHOST_BYTES = _GHOST.size
+_HASH_BYTES = 8
 
 
 class Ghosts:
@@ -45,8 +46,8 @@ class Ghosts:
         ghosts = self.slots[slot]
         if not ghosts:
             return None
-        key_hash = hash_key(key)
-        return _find_ghost(ghosts, key_hash)[1] if ghosts.find(key_hash.to_bytes(8)) >= 0 else None
+        wanted = _packed_hash(key)
+        return _find_ghost(ghosts, wanted)[1] if ghosts.find(wanted) >= 0 else None
 
     def of_slot(self, slot: int) -> dict[int, Version]:
         """Return the ghosts of a slot: hash of the key -> version."""
@@ -54,28 +55,33 @@ class Ghosts:
 
     def room(self, slot: int) -> int:
         """Return how many ghosts a slot can gain before any are forgotten."""
-        return min(GHOSTS_OF_SLOT_MAX - len(self.slots[slot]) // _GHOST.size, self._count_max - len(self))
+        return min(GHOSTS_OF_SLOT_MAX - len(self.slots[slot]) // _GHOST_BYTES, self._count_max - len(self))
 
     def add(self, slot: int, key_hash: int, version: Version) -> None:
         """Remember a version of a key, unless a higher one is known."""
-        ghosts = self.slots[slot]
-        start, earlier = _find_ghost(ghosts, key_hash)
-        if earlier is not None:
-            newest = _GHOST.pack(key_hash, max(version, earlier))
-            self.slots[slot] = ghosts[:start] + ghosts[start + _GHOST.size :] + newest
-            return
-        self.slots[slot] = ghosts + _GHOST.pack(key_hash, version)
-        if len(ghosts) >= GHOSTS_OF_SLOT_MAX * _GHOST.size:
-            self._forget_oldest(slot)  # The new ghost takes over the place of this one in `_queue`.
-            return
-        self._queue += slot.to_bytes(2, "big")
-        if len(self._queue) > 2 * self._count_max:
-            oldest = self._queue[0] << 8 | self._queue[1]
-            del self._queue[:2]
-            self._forget_oldest(oldest)
+        self._add(slot, key_hash.to_bytes(_HASH_BYTES), version)
 
-    def _forget_oldest(self, slot: int) -> None:
-        self.slots[slot] = self.slots[slot][_GHOST.size :]
+    def add_key(self, slot: int, key: Key, version: Version) -> None:
+        """Like `add`, for a caller that knows the key itself."""
+        self._add(slot, _packed_hash(key), version)
+
+    def _add(self, slot: int, packed_hash: bytes, version: Version) -> None:
+        slots, queue = self.slots, self._queue
+        ghosts = slots[slot]
+        if ghosts.find(packed_hash) >= 0:
+            start, earlier = _find_ghost(ghosts, packed_hash)
+            if earlier is not None:
+                slots[slot] = ghosts[:start] + ghosts[start + _GHOST_BYTES :] + packed_hash + max(version, earlier)
+                return
+        slots[slot] = ghosts + (packed_hash + version)
+        oldest_slot = slot  # In a full slot, the new ghost takes over the oldest one's place in the queue.
+        if len(ghosts) < GHOSTS_OF_SLOT_MAX * _GHOST_BYTES:
+            queue += slot.to_bytes(2)
+            if len(queue) <= 2 * self._count_max:
+                return
+            oldest_slot = queue[0] << 8 | queue[1]
+            del queue[:2]
+        slots[oldest_slot] = slots[oldest_slot][_GHOST_BYTES:]
 
     def relocate(self, move: Move) -> Iterator[None]:
         """Move the ghosts for compaction."""
@@ -100,16 +106,21 @@ def just_below(version: Version) -> Version:
     return (int.from_bytes(version, "big") - 1).to_bytes(VERSION_BYTES, "big")
 
 
-def _find_ghost(ghosts: bytes, key_hash: int) -> tuple[int, Version | None]:
+def _find_ghost(ghosts: bytes, wanted: bytes) -> tuple[int, Version | None]:
     """Return the position and version of a key's ghost among the ghosts of its slot; (-1, None) when there is none."""
-    wanted = key_hash.to_bytes(8, "big")
     start = ghosts.find(wanted)
-    while start > 0 and start % _GHOST.size:  # This match lies inside another ghost.
+    while start > 0 and start % _GHOST_BYTES:  # This match lies inside another ghost.
         start = ghosts.find(wanted, start + 1)
-    return (start, ghosts[start + 8 : start + _GHOST.size]) if start >= 0 else (-1, None)
+    return (start, ghosts[start + _HASH_BYTES : start + _GHOST_BYTES]) if start >= 0 else (-1, None)
 
 
 def hash_key(key: Key) -> int:
     """Return 64 bits that represent a key within its slot."""
-    name, seed = (key, 0) if isinstance(key, bytes) else (key.name, key.database)
-    return mmh3.mmh3_x64_128_uintdigest(name, seed) & _HASH_MASK
+    return int.from_bytes(_packed_hash(key))
+
+
+def _packed_hash(key: Key) -> bytes:
+    """Return the lower half of a key's hash in big-endian order. mmh3 returns little-endian bytes."""
+    if isinstance(key, bytes):
+        return mmh3.mmh3_x64_128_digest(key)[7::-1]
+    return mmh3.mmh3_x64_128_digest(key.name, key.database)[7::-1]

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 from zephyr.protocol.keys import Key
 from zephyr.store.eviction import EXAMINED_MAX
-from zephyr.store.ghosts import Ghosts, hash_key
-from zephyr.store.record import record_version
+from zephyr.store.ghosts import Ghosts
+from zephyr.store.record import VERSION_BYTES
 from zephyr.store.tombstones import Tombstones
 from zephyr.store.values import Values
 
@@ -121,5 +121,5 @@ class Memory:
     def _drop(self, key: Key) -> None:
         slot, record = self._values.evict(key)
         if record:
-            self._ghosts.add(slot, hash_key(key), record_version(record))
+            self._ghosts.add_key(slot, key, record[:VERSION_BYTES])
             self.evictions += 1

@@ -115,11 +115,11 @@ def pack_record(
     if content_type and content_type != DEFAULT_CONTENT_TYPE:
         assert len(content_type) <= CONTENT_TYPE_BYTES_MAX
         flags |= FLAG_CONTENT_TYPE
-        parts += len(content_type).to_bytes(1, "big") + content_type
+        parts += _BYTES[len(content_type)] + content_type
     if extensions:
         flags |= extensions[0]
         parts += extensions[1:]
-    return version + _FLAGS[flags] + parts + value
+    return version + _BYTES[flags] + parts + value
 
 
 def type_extension(value_type: int) -> bytes:
@@ -133,7 +133,7 @@ def record_extensions(record: bytes) -> bytes:
     if not flags:
         return b""
     start = _extensions_at(record)
-    return _FLAGS[flags] + record[start : _skip_extensions(record, start)]
+    return _BYTES[flags] + record[start : _skip_extensions(record, start)]
 
 
 def entry_cluster_version(key: Key, record: bytes) -> int:
@@ -188,6 +188,8 @@ def record_content_type(record: bytes) -> bytes:
 
 def record_value(record: bytes) -> bytes:
     """Return the value of a packed record."""
+    if not record[FLAGS_AT]:
+        return record[HEADER_BYTES:]
     start = _extensions_at(record)
     return record[_skip_extensions(record, start) if record[FLAGS_AT] & EXTENSION_FLAGS else start :]
 
@@ -221,7 +223,7 @@ def record_is_valid(record: bytes) -> bool:
     return len(record) >= (_skip_extensions(record, start) if flags & EXTENSION_FLAGS else start)
 
 
-_FLAGS: Final = [bytes([flags]) for flags in range(256)]
+_BYTES: Final = [bytes([number]) for number in range(256)]
 _STRING: Final = ValueType.STRING
 _VALUE_TYPES: Final = {bytes([1, value_type]): value_type for value_type in ValueType}
 
@@ -239,13 +241,13 @@ class HybridLogicalClock:
         """Return a version above all versions that this clock stamped or observed."""
         physical = unix_ms << 16
         self._last = physical if physical > self._last else (self._last | 1) + 1
-        return self._last.to_bytes(8, "big") + self._tag
+        return _CLOCK.pack(self._last) + self._tag
 
     def stamp_update(self, unix_ms: int) -> Version:
         """Return a version for the record of an update, above all versions that this clock stamped or observed."""
         self.stamp(unix_ms)
         self._last |= 1
-        return self._last.to_bytes(8, "big") + self._tag
+        return _CLOCK.pack(self._last) + self._tag
 
     def observe(self, version: Version, unix_ms: int) -> bool:
         """Move the clock up to a peer's version.

@@ -122,12 +122,15 @@ class SegmentedLru(EvictionPolicy):
     overhead_bytes = 18
     counts_uses = False
 
-    def __init__(self, memory_bytes: int, standing_of: Callable[[Key], tuple[int, int, int]]) -> None:
-        """`standing_of` returns (last write, last use or 0, size) of a listed key, and zeros for an empty entry."""
+    def __init__(
+        self, memory_bytes: int, standing_of: Callable[[Key], tuple[int, int]], size_of: Callable[[Key], int]
+    ) -> None:
+        """`standing_of` returns (last write, last use or 0) of a listed key, and zeros for an empty entry."""
         self._probation = _Queue()
         self._protected = _Queue()
         self._probation_units = int(memory_bytes * PROBATION_SHARE) >> _UNIT_BITS
         self._standing_of = standing_of
+        self._size_of = size_of
         self._latest_ms = 0
 
     def add(self, key: Key, size_bytes: int, now_ms: int) -> None:
@@ -174,12 +177,12 @@ class SegmentedLru(EvictionPolicy):
             queue = self._next_queue()
             if not queue.keys:
                 return True
-            listed_ms = queue.stamps[0][0] >> _SIZE_BITS
-            written_ms, used_ms, size_bytes = self._standing_of(queue.keys[0][0])
+            key, listed_ms = queue.keys[0][0], queue.stamps[0][0] >> _SIZE_BITS
+            written_ms, used_ms = self._standing_of(key)
             if listed_ms < written_ms <= latest_ms:
-                self._probation.insert(queue.pop(), written_ms, size_bytes)
+                self._probation.insert(queue.pop(), written_ms, self._size_of(key))
             elif 0 < used_ms <= latest_ms and (used_ms > listed_ms or queue is self._probation):
-                self._protected.insert(queue.pop(), max(used_ms, listed_ms), size_bytes)
+                self._protected.insert(queue.pop(), max(used_ms, listed_ms), self._size_of(key))
             else:
                 return True
         return False

@@ -10,7 +10,7 @@ from collections import OrderedDict
 from collections.abc import Callable
 
 from zephyr.protocol.keys import DATABASE_KEY_BYTES, Key
-from zephyr.store.ghosts import Ghosts, hash_key
+from zephyr.store.ghosts import Ghosts
 from zephyr.store.record import record_version, version_unix_ms
 
 TOMBSTONE_OVERHEAD_BYTES = 300
@@ -70,7 +70,7 @@ class Tombstones:
 
     def _retire(self, key: Key) -> None:
         slot = self._slot_of(key)
-        self._ghosts.add(slot, hash_key(key), record_version(self.slots[slot][key]))
+        self._ghosts.add_key(slot, key, record_version(self.slots[slot][key]))
         self.remove(slot, key)
 
     def check_invariants(self) -> None:

@@ -50,7 +50,7 @@ class Values:
         self.bytes_used = 0
         self.uses = Uses(memory_bytes)
         self.policy: EvictionPolicy = (
-            SegmentedLru(memory_bytes, self._standing) if eviction == "slru" else make_eviction(eviction)
+            SegmentedLru(memory_bytes, self._standing, self._size_of) if eviction == "slru" else make_eviction(eviction)
         )
         self._overhead_bytes = self.policy.overhead_bytes + USE_BYTES
         self.deadlines = Deadlines()
@@ -70,9 +70,12 @@ class Values:
             return size
         return size + (len(record) + 48 & -16)
 
-    def _standing(self, key: Key) -> tuple[int, int, int]:
+    def _standing(self, key: Key) -> tuple[int, int]:
         record = self.slots[self._slot_of(key)][key]
-        return (version_unix_ms(record), self.uses.last_ms(key), self.size(key, record)) if record else (0, 0, 0)
+        return (version_unix_ms(record), self.uses.last_ms(key)) if record else (0, 0)
+
+    def _size_of(self, key: Key) -> int:
+        return self.size(key, self.slots[self._slot_of(key)][key])
 
     def note_use(self, key: Key, used_ms: int) -> None:
         """Record that a value was used at this time, unless a later use is known."""
