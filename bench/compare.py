@@ -14,6 +14,7 @@ FAILED_SHARE_MAX = 0.01
 INSTANCES = 3
 """Processes that take turns as a single node. The same program is up to 15 % faster or slower in another process,
 depending on where its pages fall in the CPU's caches. A cluster averages that out by itself."""
+SINGLE_NODES = (Nodes(), Nodes(is_release=True), Nodes(has_tokens=True))
 
 
 class Round(NamedTuple):
@@ -43,7 +44,7 @@ class Side:
 
     def prepare(self) -> list[list[Server]]:
         """Start and fill the system. Return the servers of each instance."""
-        takes_turns = self.system in (Nodes(), Nodes(is_release=True)) and not OPTIONS.is_quick
+        takes_turns = self.system in SINGLE_NODES and not OPTIONS.is_quick
         instances = [running(self.system, number) for number in range(INSTANCES if takes_turns else 1)]
         for servers in instances:
             self.traffic.prepare(servers)
