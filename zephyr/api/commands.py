@@ -119,14 +119,15 @@ class Commands:
             self.access.require(caller, role)
         if not 0 < len(request.key) <= KEY_BYTES_MAX:
             checked_key(key_name(request.key))
-        if isinstance(request, ReadRequest):
+        if type(request) is ReadRequest:
             return self._read(caller, request, now, done, 0)
         value_bytes = len(request.value or b"")
-        check_value_length(self.settings.value_max, value_bytes)
+        if value_bytes > self.settings.value_max:
+            check_value_length(self.settings.value_max, value_bytes)
         if value_bytes > SMALL_BYTES and request.timeout_s is None and (more_s := transfer_s(value_bytes)):
             request.timeout_s = self.settings.request_timeout + more_s
         result = self.backend.submit(request, now, self._on_outcome)
-        if isinstance(result, Outcome):
+        if type(result) is Outcome:
             return result
         self._track(result, _InFlight(caller, request, done, caller.gate.window, request_bytes(request), 0), now)
         return None
@@ -135,7 +136,7 @@ class Commands:
         self, caller: Caller, request: ReadRequest, now: Instant, done: Done, reserved_bytes: int
     ) -> Outcome | None:
         result = self.backend.submit(request, now, self._on_outcome)
-        if isinstance(result, Outcome):
+        if type(result) is Outcome:
             return result if self._keep(caller, request, result, done, reserved_bytes) else None
         self._track(result, _InFlight(caller, request, done, caller.gate.window, self.read_bytes, reserved_bytes), now)
         return None

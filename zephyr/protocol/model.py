@@ -209,6 +209,7 @@ class Failure(enum.Enum):
     """The value to change does not exist. Nothing was applied."""
 
 
+@final
 class Outcome(Struct, gc=False):
     """The result of one client request. It is not frozen, because the request path creates many of them."""
 

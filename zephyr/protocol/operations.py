@@ -97,6 +97,10 @@ class ReadRecord(Message):
     promised: _OptionalVersion = b""
     """The replica promises to accept no write below this version (`zephyr.replication.promises`)."""
 
+    def encode(self) -> Fields:
+        """Return the fields. Every quorum read sends this message, and a search for defaults would take 1 us."""
+        return (self.key, self.promised) if self.promised else (self.key,)
+
 
 class ReadVersion(ReadRecord):
     """Ask a replica only for the version of its record."""

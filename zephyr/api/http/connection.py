@@ -281,7 +281,7 @@ class HttpConnection(Connection):
         elif type(result) is Page:
             self._finish(result.header)
         else:
-            now = self._commands.now()
+            now = self.all.stage_time()
             self._respond(self._exchange.response(result, self._began, now), now)
 
     def complete_after(self, work: Coroutine[Any, Any, Any]) -> None:

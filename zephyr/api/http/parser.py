@@ -23,6 +23,8 @@ HEADERS: Final = (
 SINGLE_HEADERS: Final = frozenset(("Content-Type", "Host"))
 """Headers that a request may have only once. llhttp itself checks the headers that determine the length of the body."""
 _NAMES: Final = {name.lower().encode(): name for name in HEADERS}
+_METHODS: Final = {name.encode(): name for name in ("GET", "HEAD", "PUT", "POST", "DELETE", "PATCH")}
+"""Interned strings are quicker to compare and look up than newly decoded ones."""
 
 
 class Request(Struct, gc=False):
@@ -196,7 +198,8 @@ class Parser:
             request.length = None
             # A proxy that speaks HTTP/1.0 may disagree about where a chunked body ends (RFC 9112, section 6.1).
             request.is_kept_alive &= request.is_http_1_1
-        request.method = llhttp.get_method().decode()
+        method = llhttp.get_method()
+        request.method = _METHODS.get(method) or method.decode()
         request.arrival_reading_s = self._reading_s
         self.requests.append(request)
 
