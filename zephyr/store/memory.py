@@ -71,33 +71,15 @@ class Memory:
 
         The work is in proportion to the growth, and at most `EVICTED_MAX`, unless the overdraft is used up.
         """
-        used_bytes = self.bytes_used()
-        if used_bytes > self.limit_bytes:
-            repaid_bytes = used_bytes - REPAID_PER_BYTE * growth_bytes
-            target_bytes = self.limit_bytes if repaid_bytes <= self.limit_bytes else min(repaid_bytes, self.bytes_max)
-            self._evict(target_bytes, growth_bytes, spared)
-
-    def evict_slice(self) -> bool:
-        """Evict some of the entries that writes have left above the limit. Return whether there were any."""
-        if self.bytes_used() <= self.limit_bytes:
-            return False
-        work = 0
-        while work < EVICTED_MAX and self.bytes_used() > self.limit_bytes:
-            if not self._values.policy.prepare(self._values.uses.now_ms):
-                work += PREPARE_COST
-                continue
-            work += 1
-            key = self._values.policy.next_victim(max(1, EXAMINED_MAX // work))
-            if key is None:
-                return False
-            self._drop(key)
-        return True
-
-    def _evict(self, target_bytes: int, growth_bytes: int, spared: Key | None) -> None:
-        policy, now_ms = self._values.policy, self._values.uses.now_ms
+        values, other_bytes = self._values, self._tombstones.bytes_used + self.hint_bytes
+        used_bytes = values.bytes_used + other_bytes
+        if used_bytes <= self.limit_bytes:
+            return
+        repaid_bytes = used_bytes - REPAID_PER_BYTE * growth_bytes
+        target_bytes = self.limit_bytes if repaid_bytes <= self.limit_bytes else min(repaid_bytes, self.bytes_max)
+        policy, now_ms = values.policy, values.uses.now_ms
         named_spared = False
         work = slices = 0
-        values, other_bytes = self._values, self._tombstones.bytes_used + self.hint_bytes
         while (used_bytes := values.bytes_used + other_bytes) > target_bytes:
             work += 1
             is_prepared = policy.prepare(now_ms)
@@ -117,6 +99,22 @@ class Memory:
                 self._drop(key)
         if named_spared and spared is not None:
             policy.add(spared, max(0, growth_bytes), now_ms)
+
+    def evict_slice(self) -> bool:
+        """Evict some of the entries that writes have left above the limit. Return whether there were any."""
+        if self.bytes_used() <= self.limit_bytes:
+            return False
+        work = 0
+        while work < EVICTED_MAX and self.bytes_used() > self.limit_bytes:
+            if not self._values.policy.prepare(self._values.uses.now_ms):
+                work += PREPARE_COST
+                continue
+            work += 1
+            key = self._values.policy.next_victim(max(1, EXAMINED_MAX // work))
+            if key is None:
+                return False
+            self._drop(key)
+        return True
 
     def _drop(self, key: Key) -> None:
         slot, record = self._values.evict(key)

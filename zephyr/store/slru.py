@@ -40,6 +40,7 @@ AHEAD_MAX_MS: Final = 5000
 _SIZE_BITS: Final = 20
 _SIZE_MASK: Final = (1 << _SIZE_BITS) - 1
 _UNIT_BITS: Final = 4
+_PREPARED: Final = range(PREPARED_MAX)
 _first: Final = itemgetter(0)
 
 
@@ -173,7 +174,7 @@ class SegmentedLru(EvictionPolicy):
     def prepare(self, now_ms: int) -> bool:
         """List the entries at the front again, until one has not been written or used since it was listed."""
         latest_ms = now_ms + AHEAD_MAX_MS
-        for _ in range(PREPARED_MAX):
+        for _ in _PREPARED:
             queue = self._next_queue()
             if not queue.keys:
                 return True

@@ -43,7 +43,6 @@ class Values:
 
     def __init__(self, eviction: str, memory_bytes: int, slot_of: Callable[[Key], int]) -> None:
         self.slots: dict[int, dict[Key, bytes]] = {}
-        self.items = 0
         self.counts = [0] * DATABASES
         self.expiring_counts = [0] * DATABASES
         """By database: the number of values, and of those with a TTL."""
@@ -57,6 +56,11 @@ class Values:
         self._slot_of = slot_of
         self._emptied = 0
         self._emptied_since_sweep = 0
+
+    @property
+    def items(self) -> int:
+        """Number of values."""
+        return sum(self.counts)
 
     def size(self, key: Key, record: bytes) -> int:
         """Return the memory of an entry without its place in the slot's dict.
@@ -120,7 +124,6 @@ class Values:
         """
         database = key_database(key)
         if not current:
-            self.items += 1
             self.counts[database] += 1
             if current is not None:
                 self._emptied -= 1
@@ -168,7 +171,6 @@ class Values:
     def _unlink(self, key: Key, record: bytes) -> None:
         """Remove a value from all counts."""
         database = key_database(key)
-        self.items -= 1
         self.counts[database] -= 1
         if record[FLAGS_AT] & FLAG_DEADLINE:
             self.expiring_counts[database] -= 1
