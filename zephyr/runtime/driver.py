@@ -20,6 +20,11 @@ from zephyr.protocol.operations import Answer, Fields
 from zephyr.runtime.faults import end_at_once, enters_core
 from zephyr.system.clock import monotonic_s
 
+GATHER_MAX_S = 0.002
+"""Time after which a busy node stops looking for more requests that could share its frames to peers."""
+GATHER_WAITING_MIN = 4
+"""With fewer requests in flight, the node is not busy, and sends at once."""
+
 
 def now() -> Instant:
     """Read both clocks."""
@@ -113,7 +118,17 @@ class Driver:
 
     def _end_turn_soon(self) -> None:
         self._is_turn_ending = True
-        self._loop.call_soon(self._end_turn)
+        self._loop.call_soon(self._gather, GATHER_WAITING_MIN - 1, monotonic_s() + GATHER_MAX_S)
+
+    def _gather(self, waiting_before: int, until_s: float) -> None:
+        """Extend the turn while each poll of the sockets brings more requests. The loop never sleeps for this.
+
+        A frame costs both nodes several times as much as one more call in it.
+        """
+        if len(self._waiting) > waiting_before and monotonic_s() < until_s:
+            self._loop.call_soon(self._loop.call_soon, self._gather, len(self._waiting), until_s)
+        else:
+            self._end_turn()
 
     def _end_turn(self) -> None:
         """Send the calls of all requests that this turn of the event loop has read."""

@@ -190,8 +190,8 @@ class Pipeline:
         took_s = monotonic_s() - self._began.monotonic_s
         for call in self._calls:
             outcome = call.outcome
-            assert outcome is not None
-            if not isinstance(outcome, Outcome):
+            if type(outcome) is not Outcome:
+                assert outcome is not None
                 self._fail(call.spec, outcome)
             elif outcome.failure is not None:
                 self._fail(call.spec, refusal_of(outcome))
