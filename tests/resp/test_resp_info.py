@@ -11,3 +11,13 @@ async def test_the_keyspace_has_a_row_for_each_database_with_keys():
         await redis("SELECT 15", "HSET a f 1", "SELECT 2", "SET a 1", "DEL a")
         rows = (await redis("INFO keyspace")).splitlines()[1:]
         assert rows == [b"db0:keys=2,expires=1,avg_ttl=0", b"db15:keys=1,expires=0,avg_ttl=0"]
+
+
+async def test_each_command_of_a_pipeline_is_counted_with_its_own_status():
+    async with serving() as served:
+        redis = await served.connect()
+        await redis("HSET h f 1")
+        await redis("GET a", "GET b", "GET h", "GET c", "SET a 1", "SET b 1", "GET a")
+        assert served.api.calls == {"hset": 1, "get": 5, "set": 2}
+        reads = dict(served.api.commands.counts.statuses())["get"]
+        assert (reads[200], reads[400]) == (4, 1)

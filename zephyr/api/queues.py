@@ -241,9 +241,11 @@ class Budget(_Queue):
 
     def take(self, holder: object, size_bytes: int) -> bool:
         """Give a holder more bytes if there is room. Otherwise it has to `wait`."""
-        if not self._fits(holder, size_bytes) and (self.waiting or self._overdrawn is not None):
-            return False
-        self._grant(holder, size_bytes)
+        if self.used_bytes + size_bytes > self.bytes_max and not self._fits(holder, size_bytes):
+            if self.waiting or self._overdrawn is not None:
+                return False
+            self._overdrawn = holder
+        self.charge(holder, size_bytes)
         return True
 
     def charge(self, holder: object, size_bytes: int) -> None:

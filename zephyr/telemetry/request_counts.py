@@ -49,11 +49,11 @@ class RequestCounts:
         self._buckets = [[0] * len(_BOUNDS_S) for _ in OPERATIONS]
         self._sums_s = [0.0] * len(OPERATIONS)
 
-    def observe(self, operation: int, status: int, duration_s: float) -> None:
-        """Count one answered request."""
-        self._statuses[operation][status] += 1
-        self._buckets[operation][bisect_left(_BOUNDS_S, duration_s)] += 1
-        self._sums_s[operation] += duration_s
+    def observe(self, operation: int, status: int, duration_s: float, count: int = 1) -> None:
+        """Count answered requests, each of which took this long."""
+        self._statuses[operation][status] += count
+        self._buckets[operation][bisect_left(_BOUNDS_S, duration_s)] += count
+        self._sums_s[operation] += duration_s * count
 
     def by_operation(self) -> dict[str, int]:
         """Return the number of answered requests by operation."""

@@ -187,18 +187,27 @@ class Pipeline:
             outcome = self._submit(request, now, partial(self.on_outcome, calls))
 
     def _encode_calls(self) -> None:
-        took_s = monotonic_s() - self._began.monotonic_s
+        """Encode the replies. Successes of the same command in a row are counted in one step."""
+        spec, count = _UNKNOWN, 0
         for call in self._calls:
             outcome = call.outcome
-            if type(outcome) is not Outcome:
+            if type(outcome) is not Outcome or outcome.failure is not None:
                 assert outcome is not None
-                self._fail(call.spec, outcome)
-            elif outcome.failure is not None:
-                self._fail(call.spec, refusal_of(outcome))
+                self._fail(call.spec, refusal_of(outcome) if isinstance(outcome, Outcome) else outcome)
+                continue
+            unix_ms = (call.ended or self._began).unix_ms
+            reply = command_reply(call.request, call.words, outcome, unix_ms, self._value_max)
+            self._replies.append(encode(reply, self._session.protocol))
+            if type(reply) is Error:
+                self._count(call.spec, 400, 1)
+            elif call.spec is spec:
+                count += 1
             else:
-                unix_ms = (call.ended or self._began).unix_ms
-                reply = command_reply(call.request, call.words, outcome, unix_ms, self._value_max)
-                self._reply(call.spec, reply, 400 if type(reply) is Error else 200, took_s)
+                if count:
+                    self._count(spec, 200, count)
+                spec, count = call.spec, 1
+        if count:
+            self._count(spec, 200, count)
         self._calls.clear()
 
     # --- other commands -----------------------------------------------------------------------------
@@ -292,14 +301,13 @@ class Pipeline:
             self._unfinished = reply.resume
             self._queue.appendleft([b"exec"])
         else:
-            self._reply(spec, reply, status, monotonic_s() - self._began.monotonic_s)
+            self._replies.append(encode(reply, self._session.protocol))
+            self._count(spec, status, 1)
         self._session.caller.response_bytes += len(self._replies[-1])
 
-    def _reply(self, spec: Spec, reply: object, status: int, took_s: float) -> None:
-        session = self._session
-        self._replies.append(encode(reply, session.protocol))
-        session.api.calls[spec.name] += 1
-        self._commands.counts.observe(spec.operation, status, took_s)
+    def _count(self, spec: Spec, status: int, count: int) -> None:
+        self._session.api.calls[spec.name] += count
+        self._commands.counts.observe(spec.operation, status, monotonic_s() - self._began.monotonic_s, count)
 
 
 def _part(outcome: Outcome | Exception, index: int) -> Outcome | Exception:
