@@ -1,7 +1,7 @@
 """A client that keeps a simulated cluster at its memory limit, with a working set that must survive.
 
-The working set is written once, before all else, and then only read, always through the first node that runs. Values
-that nobody reads fill the rest of the memory several times over. The client draws no random numbers.
+The working set is written once, before all else, and then only read, always through the first node that runs and trusts
+its clock. Values that nobody reads fill the rest of the memory several times over. The client draws no random numbers.
 """
 
 from __future__ import annotations
@@ -71,7 +71,8 @@ class FullCache:
         return [bool(nodes[owner].node.store.stored(slot, key)) for owner in nodes[self._ids[0]].node.ring.owners(slot)]
 
     def _submit(self, *requests: ReadRequest | WriteRequest) -> None:
-        node_id = next(filter(self._simulation.is_running, self._ids), "")
+        running = [node_id for node_id in self._ids if self._simulation.is_running(node_id)]
+        node_id = next((item for item in running if not self._simulation.nodes[item].node.coordinator.skew.is_off), "")
         for request in requests if node_id else ():
             self._simulation.submit(node_id, request)
 
