@@ -189,6 +189,18 @@ def test_a_clock_far_ahead_does_not_make_a_flush_remove_later_writes(cluster):
     assert cluster.read_all("n3") == []
 
 
+def test_an_owner_whose_clock_is_beyond_the_end_of_a_flush_mark_obeys_it(cluster):
+    cluster.write_all(b"old")
+    store = cluster.node("n2").store
+    key = next(key for key in KEYS if store.stored(key_slot(key), key))
+    record = store.stored(key_slot(key), key)
+    cluster.simulation.clock_offsets_ms["n2"] = 24 * 3_600_000
+    assert ended(cluster, flush(cluster, "n1")).failure is None
+    cluster.wait(3)
+    assert store.items == 0
+    assert not store.apply(key_slot(key), key, record, cluster.simulation.instant("n2").unix_ms).applied
+
+
 def test_a_flush_does_not_carry_the_fastest_clock_beyond_the_reach_of_the_slowest(cluster):
     cluster.simulation.clock_offsets_ms |= {"n2": 490, "n3": -200}
     assert ended(cluster, flush(cluster, "n1")).failure is None

@@ -116,7 +116,7 @@ class Node(FormerDataPlane):
         self.timeline = Timeline(now)
         self.store = _make_store(settings)
         clock = HybridLogicalClock(settings.id)
-        self._expiry = Expiry(self.store, clock, now)
+        self._expiry = Expiry(self.store, clock, settings.tombstone_grace, now)
         self._control = ControlPlane(settings, member, rng, now, self._expiry.apply_flushes)
         self._rings = RingInstaller(settings, self.cluster.reconcile({}, now, is_asking=True)[0])
         self._repair = Repair(settings, self.ring, TransferContext(self.store, clock, self.calls), now)
