@@ -11,21 +11,21 @@ a record is its ballot.
 
 from __future__ import annotations
 
-from zephyr.protocol.keys import (
-    Key,
-)
+from collections import OrderedDict
+
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 
 PROMISES_MAX = 10_000
-"""Limit of keys with a promise. They take about 1.5 MB."""
+"""Limit of keys with a promise. They take about 2 MB."""
 
 
 class Promises:
     """The highest version that was promised for each key."""
 
     def __init__(self) -> None:
-        self._versions: dict[int, Version] = {}
-        """Hash of the key -> version, the latest promise last."""
+        self._versions: OrderedDict[int, Version] = OrderedDict()
+        """Hash of the key -> version, the latest promise last. A plain dict finds its first item in linear time."""
         self.count = 0
         """Number of promises ever made. Most nodes make none."""
         self._forgotten: Version = b""
@@ -38,8 +38,7 @@ class Promises:
         key_hash = hash(key)
         self._versions[key_hash] = max(version, self._versions.pop(key_hash, b""))
         if len(self._versions) > PROMISES_MAX:
-            oldest = next(iter(self._versions))
-            self._forgotten = max(self._forgotten, self._versions.pop(oldest))
+            self._forgotten = max(self._forgotten, self._versions.popitem(last=False)[1])
 
     def of(self, key: Key) -> Version:
         """Return the version below which writes of a key are refused. It is empty without a promise."""
