@@ -91,7 +91,7 @@ def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
     assert "later" not in after["members"][0]
 
 
-@pytest.mark.parametrize("fields", [{"cluster_version": 3}, {"cluster_version": 3, "members": {}}, {"step": "verify"}])
+@pytest.mark.parametrize("fields", [{"cluster_version": 4}, {"cluster_version": 4, "members": {}}, {"step": "verify"}])
 def test_a_newer_record_is_recognised(fields):
     with pytest.raises(NewerRecordError):
         decode_record(changed(RECORD_2, **fields))

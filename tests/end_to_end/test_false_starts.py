@@ -18,7 +18,7 @@ async def wait_rejoined(cluster, node, version):
     assert (await cluster.json(node, "/cluster/upgrade"))["cluster_version"] == version
 
 
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 3])
 async def test_a_seed_without_seeds_of_its_own_founds_a_ring_and_rejoins(start_cluster, version):
     cluster = await start_cluster(3, etcd=False, program=old_program() if version == 1 else NEW)
     seed, *others = cluster.nodes
@@ -35,7 +35,7 @@ async def test_a_seed_without_seeds_of_its_own_founds_a_ring_and_rejoins(start_c
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize("version", [1, 3])
 async def test_one_survivor_restores_the_cluster_after_etcd_and_two_nodes_restart(start_cluster, version, is_late):
     cluster = await start_cluster(3, program=old_program() if version == 1 else NEW)
     survivor, *others = cluster.nodes

@@ -51,7 +51,7 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(st
 
         await upgrade.finish()
         [(version, cluster_id)] = await identities(cluster)
-        assert version == 2
+        assert version == 3
         assert cluster_id
 
         # Too late for the previous release: first as a rollback, then as an additional node.
@@ -61,7 +61,7 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(st
         await upgrade.start(third, NEW)
         await start_fenced(cluster, new_node(3))
         await upgrade.wait_healthy()
-        assert await identities(cluster) == {(2, cluster_id)}
+        assert await identities(cluster) == {(3, cluster_id)}
     traffic = upgrade.traffic
     figure("requests served", traffic.done, f"and {len(traffic.failed)} failed")
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]

@@ -83,7 +83,7 @@ def test_a_node_that_cannot_read_the_clusters_version_is_ignored_with_its_accusa
 
 def test_packets_have_version_1_while_an_admitted_member_needs_it():
     one = One("a")
-    one.swim.set_identity(cluster(A, admits_version_1=True), at(0))
+    one.swim.set_identity(cluster(A, oldest_admitted=1), at(0))
     assert one.swim.packet_identity().version == 2
     one.hear("old", Alive(OLD, 0))
     assert (one.swim.identity.version, one.swim.packet_identity().version) == (2, 1)

@@ -202,5 +202,5 @@ async def test_a_node_of_version_1_is_refused_at_version_2_with_the_requests_beh
     node.identity = Identity(2)
     raw = await world.raw(node)
     raw.writer.write(HELLO_1 + request(1, b"key"))
-    assert [frame.reason for frame in await raw.rest()] == ["protocol 5 to 5 here, 3 to 4 there"]
+    assert [frame.reason for frame in await raw.rest()] == ["protocol 5 to 6 here, 3 to 4 there"]
     assert not node.served

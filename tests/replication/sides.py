@@ -166,7 +166,7 @@ def route(coordinator, unreachable=(), suspects=(), old=()):
     """Give the coordinator a view in which these members are unreachable, suspected or of release 0.1."""
     rows = [
         SimpleNamespace(
-            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else 2),
+            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else 3),
             routable=node_id not in unreachable,
             in_ring=True,
             gossip="suspect" if node_id in suspects else "alive",

@@ -32,7 +32,7 @@ def three_nodes(folder, *flags):
         for port, node in nodes.items():
             node.start(*flags, *common, "--redis", str(port))
         for node in nodes.values():
-            for line in ("zephyr_ring_members 3", "zephyr_ready 1", "zephyr_cluster_version 2"):
+            for line in ("zephyr_ring_members 3", "zephyr_ready 1", "zephyr_cluster_version 3"):
                 block_until(
                     lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line
                 )

@@ -17,12 +17,12 @@ RING = b"/zephyrcache/ring"
 with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
 
 
-def rolled(ids=IDS, seed=1, **settings) -> Cluster:
-    """Return a cluster of version 1 with data, in which these members have been upgraded."""
+def rolled(ids=IDS, seed=1, old=1, **settings) -> Cluster:
+    """Return a cluster of an old version with data, in which these members have been upgraded."""
     cluster = Cluster(seed, **settings)
-    cluster.simulation.version_max = 1
+    cluster.simulation.version_max = old
     cluster.started().write_all(b"value")
-    cluster.simulation.version_max = 2
+    cluster.simulation.version_max = 3
     for node_id in ids:
         cluster.restart(node_id)
         cluster.wait(3)
@@ -48,7 +48,7 @@ def store(cluster, record: dict) -> None:
 
 
 @with_and_without_etcd
-@pytest.mark.parametrize("lowest", [1, 2])
+@pytest.mark.parametrize("lowest", [1, 2, 3])
 def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):
     cluster = Cluster(**settings)
     cluster.simulation.start("n1")
@@ -75,19 +75,20 @@ def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_up
     for node_id in ("n2", "n4"):
         cluster.simulation.finish_upgrade(node_id)
     cluster.wait(0.5)
-    assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {2})
+    assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {3})
     assert len({status(cluster, node_id).cluster_id for node_id in IDS}) == 1
     assert cluster.read_all("n3") == []
 
 
 @with_and_without_etcd
-def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings):
+@pytest.mark.parametrize("old", [1, 2])
+def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, old):
     cluster = Cluster(**settings).started()
     record = cluster.node("n1").record
-    cluster.simulation.version_max = 1
+    cluster.simulation.version_max = old
     cluster.simulation.start("n6")
     cluster.wait(3)
-    assert "cluster version 2" in cluster.simulation.nodes["n6"].stopped
+    assert "cluster version 3" in cluster.simulation.nodes["n6"].stopped
     assert cluster.node("n1").record == record
 
 
@@ -100,8 +101,8 @@ def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     store(cluster, {**backup, "number": 50})
     cluster.restart("n2")
     cluster.wait(4)
-    assert versions(cluster) == {2}
-    assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (2, 51)
+    assert versions(cluster) == {3}
+    assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (3, 51)
     assert not cluster.log("n1 note ring-record  number 50"), "a running member never uses it, even briefly"
 
 
@@ -113,7 +114,7 @@ def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finis
     cluster.restart("n1")
     cluster.split("n1")
     cluster.wait(10)
-    assert status(cluster).cluster_version == 2
+    assert status(cluster).cluster_version == 3
     for key in cluster.keys:
         assert cluster.ask("n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
     cluster.heal()
@@ -132,6 +133,21 @@ def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
     cluster.simulation.start("n7")
     cluster.split("n6", "n7")
     cluster.wait(10)
+    assert versions(cluster) == {1, 3}
+    cluster.heal()
+    cluster.wait(45)
+    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {3})
+
+
+@pytest.mark.thorough
+def test_a_merge_raises_the_version_no_higher_than_that_of_either_cluster():
+    cluster = rolled(etcd=())
+    cluster.simulation.settings = replace(cluster.simulation.settings, join=("n6:79",))
+    cluster.simulation.start("n6")
+    cluster.simulation.version_max = 2
+    cluster.simulation.start("n7")
+    cluster.split("n6", "n7")
+    cluster.wait(10)
     assert versions(cluster) == {1, 2}
     cluster.heal()
     cluster.wait(45)
@@ -139,8 +155,9 @@ def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
 
 
 @pytest.mark.thorough
-def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns():
-    cluster = rolled(IDS[:4], etcd=())
+@pytest.mark.parametrize("old", [1, 2])
+def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(old):
+    cluster = rolled(IDS[:4], old=old, etcd=())
     cluster.split("n5")
     cluster.wait(25)
     cluster.simulation.finish_upgrade("n1")
@@ -148,10 +165,10 @@ def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns()
     cluster.heal()
     cluster.wait(20)
     assert cluster.simulation.nodes["n5"].stopped
-    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {2})
+    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {3})
 
 
-@pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": 3, "members": {}}])
+@pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": 4, "members": {}}])
 def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
     cluster.write_all(b"value")
     newer = {**stored(cluster), "number": 6, **news}
@@ -170,7 +187,7 @@ def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(clus
 def roll_back(cluster, victim):
     cluster.simulation.version_max = 1
     cluster.restart(victim)
-    cluster.simulation.version_max = 2
+    cluster.simulation.version_max = 3
 
 
 def wipe_etcd(cluster, _victim):
@@ -227,5 +244,5 @@ def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etc
     simulation.finish_upgrade("n1")
     watch(1)
     assert not [life.stopped for life in simulation.nodes.values() if life.stopped]
-    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {2})
+    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {3})
     assert cluster.read_all(victim) == []

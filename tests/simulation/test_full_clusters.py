@@ -17,7 +17,7 @@ ROOM = 170
 
 
 class FullCluster(Cluster):
-    def __init__(self, ids=IDS, version=2, **changes):
+    def __init__(self, ids=IDS, version=3, **changes):
         super().__init__(memory=1 << 20, virtual_nodes=128, shutdown_delay=0.1, **changes)
         self.simulation.version_max = version
         self._numbers = itertools.count()

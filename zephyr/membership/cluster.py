@@ -221,8 +221,8 @@ class Cluster:
 
     # --- upgrades ---------------------------------------------------------------------------------------
 
-    def upgrade_status(self, rows: Sequence[MemberView]) -> UpgradeStatus:
-        """Return how far the members of a view are with an upgrade."""
+    def upgrade_status(self, rows: Sequence[MemberView], wanted: int = 0) -> UpgradeStatus:
+        """Return how far the members of a view are with an upgrade, to the `wanted` version or the highest."""
         record, etcd = self.record, self.etcd
         registrations = {} if etcd is None else etcd.registrations
         if record is None:
@@ -230,7 +230,8 @@ class Cluster:
         objection = self._objection()
         if etcd is not None and not objection and etcd.ring_version != record.version:
             objection = "etcd does not have the current ring record yet"
-        return upgrade_status(record, rows, registrations, objection=objection, lagging=self._lagging(record))
+        lagging = self._lagging(record)
+        return upgrade_status(record, rows, registrations, objection=objection, lagging=lagging, wanted=wanted)
 
     def _lagging(self, record: RingRecord) -> list[NodeId]:
         return [
@@ -250,8 +251,10 @@ class Cluster:
     def _upgraded(self, rows: Sequence[MemberView], now: Instant) -> RingRecord | None:
         if self.record is None:
             return None
-        if self.upgrade.is_ordered(now) and (status := self.upgrade_status(rows)).state == "ready":
-            return self.record.upgrade(self.settings.id, status.target_version)
+        if self.upgrade.is_ordered(now):
+            status = self.upgrade_status(rows, self.upgrade.ordered_version)
+            if status.state == "ready":
+                return self.record.upgrade(self.settings.id, status.target_version)
         return self.upgrade.above_rival(self.record) if self.etcd is None else None
 
     # --- words for the policy ---------------------------------------------------------------------------

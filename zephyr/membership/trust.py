@@ -24,7 +24,7 @@ from zephyr.gossip.swim import Swim
 from zephyr.membership.proposals import FIRST_RING_WAIT_S
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterId, Identity
-from zephyr.protocol.model import Instant, TimelineEntry
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Instant, TimelineEntry
 from zephyr.ring.record import RingRecord
 
 MERGE_S = 60.0
@@ -76,13 +76,13 @@ class Trust:
             is_open = not ids and (self._swim.size > 1 or not self._before(self._seeds_first_until_s, now))
         else:  # Packets of version 1 do not show that they come through --join.
             is_open = version == 1 or self._before(self._founding_until_s, now)
-        registered = () if etcd is None else etcd.registrations.values()
+        registered = [] if etcd is None else [item.member.version_max for item in etcd.registrations.values()]
         return Identity(
             version=version,
             ids=tuple(dict.fromkeys(ids))[:CLUSTER_IDS_MAX],
             trusts_strangers=relies_on_peers and is_open,
             merges_by_join=relies_on_peers,
-            admits_version_1=relies_on_peers or any(item.member.version_max == 1 for item in registered),
+            oldest_admitted=1 if relies_on_peers else min(registered, default=CLUSTER_VERSION_MAX),
         )
 
     def admits(self, offered: RingRecord) -> bool:

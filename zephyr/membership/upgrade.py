@@ -51,12 +51,16 @@ def upgrade_status(
     *,
     objection: str,
     lagging: Sequence[NodeId] = (),
+    wanted: int = 0,
 ) -> UpgradeStatus:
-    """Assess an upgrade. `objection`: why this node cannot change the record; `lagging` members use an older one."""
+    """Assess an upgrade to the `wanted` version, or else to the highest that a member knows.
+
+    `objection`: why this node cannot change the record. `lagging` members use an older one.
+    """
     members = tuple(row for row in rows if row.in_ring or row.gossip not in ("dead", "left"))
     version = 1 if record is None else record.cluster_version
     cluster_id = record.cluster_id if record is not None and version > 1 else ""
-    target = max([version, *(row.member.version_max for row in members if row.member.peer)])
+    target = max(version, wanted or max((row.member.version_max for row in members if row.member.peer), default=1))
     state: UpgradeState
     if record is not None and target == version:
         obstacles = [f"{node_id} has not confirmed version {version} yet" for node_id in lagging]
@@ -83,13 +87,17 @@ class Upgrade:
     """This node's reasons to write the cluster version into the ring record."""
 
     def __init__(self, node_id: NodeId) -> None:
+        self.ordered_version = 0
+        """The aim of the order in force; 0 for the highest version that a member knows."""
         self._id = node_id
         self._ordered_until_s = -inf
         self._rival: RingRecord | None = None
-        """A record of this cluster that a node without the upgrade has made."""
+        """A record of this cluster that a node at version 1 has made."""
 
-    def order(self, now: Instant) -> None:
-        """Raise the version as soon as all members are ready, within `ORDER_S`."""
+    def order(self, now: Instant, version: int = 0) -> None:
+        """Raise the cluster version as soon as all members are ready, within `ORDER_S`. The default is the highest."""
+        if not version or not self.is_ordered(now):
+            self.ordered_version = version
         self._ordered_until_s = now.monotonic_s + ORDER_S
 
     def is_ordered(self, now: Instant) -> bool:
@@ -97,10 +105,10 @@ class Upgrade:
         return now.monotonic_s < self._ordered_until_s
 
     def on_conflict(self, winner: RingRecord, loser: RingRecord, now: Instant) -> None:
-        """Keep the higher cluster version of two records that have met."""
+        """Keep the higher cluster version of two records that have met. Only an operator goes beyond it."""
         if loser.cluster_version > winner.cluster_version and not _is_false_start(loser, winner, now):
-            self.order(now)
-        elif loser.cluster_version < winner.cluster_version and loser.cluster_id == winner.cluster_id:
+            self.order(now, loser.cluster_version)
+        elif loser.cluster_version == 1 < winner.cluster_version and loser.cluster_id == winner.cluster_id:
             self._rival = loser
 
     def above_rival(self, record: RingRecord) -> RingRecord | None:

@@ -10,6 +10,7 @@ from typing import TypeAlias
 from msgspec import Struct
 
 from zephyr.errors import WireError
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 ClusterId: TypeAlias = str
 """`CLUSTER_ID_BYTES` random bytes as lowercase hexadecimal digits."""
@@ -41,14 +42,19 @@ class Identity(Struct, frozen=True):
     """Whether this node listens to members of any cluster."""
     merges_by_join: bool = False
     """Whether `--join` may connect this cluster with one of another id."""
-    admits_version_1: bool = False
-    """Whether to talk to nodes that know only version 1, although the cluster is newer. They exit when they get its
+    oldest_admitted: int = CLUSTER_VERSION_MAX
+    """This node talks to nodes that know only this version, even if the cluster is newer. They exit when they get its
     ring record, or replace it with an older cluster's."""
+
+    @property
+    def admits_version_1(self) -> bool:
+        """Whether to talk to nodes of release 0.1, which read no newer packets and send no cluster id."""
+        return self.oldest_admitted == 1
 
     @property
     def version_min(self) -> int:
         """The version that a member must know."""
-        return 1 if self.admits_version_1 else self.version
+        return min(self.oldest_admitted, self.version)
 
     @property
     def sent_ids(self) -> tuple[ClusterId, ...]:
