@@ -16,7 +16,7 @@ from tools import releases
 
 ROUNDS = 5
 """Interleaved rounds of a ratio. The median of five is right even if two rounds are disturbed."""
-RELEASE = releases.PREVIOUS
+RELEASE = releases.BY_CLUSTER_VERSION[1]
 SUCCESSORS = {
     "http-get-routed": "go-get", "http-put-routed": "go-put", "http-get-client": "http-get",
     "http-put-client": "http-put", "http-get-remote": "eight-get", "http-lag": "overload-healthz",

@@ -16,8 +16,9 @@ from pathlib import Path
 
 FIRST = "b9bd823"
 """Its wire format is gone: `zephyr copy` migrates its data."""
-PREVIOUS = "7668eaa"
-"""It speaks cluster version 1."""
+BY_CLUSTER_VERSION = {1: "7668eaa", 2: "8cf1669"}
+"""Releases 0.1.0 and 0.2.0, by the highest cluster version that each knows."""
+PREVIOUS = BY_CLUSTER_VERSION[max(BY_CLUSTER_VERSION)]
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = ("zephyr", "chaos")
 
@@ -35,6 +36,11 @@ def _git(*arguments: str) -> bytes:
     except (OSError, subprocess.CalledProcessError) as error:
         reason = error if isinstance(error, OSError) else error.stderr.decode(errors="replace").strip()
         raise ReleaseError(f"earlier releases need git and a full clone (git fetch --unshallow): {reason}") from None
+
+
+def read(revision: str, path: str) -> bytes:
+    """Return a file of a release. Raises ReleaseError."""
+    return _git("show", "--end-of-options", f"{revision}:{path}")
 
 
 def install(revision: str) -> Path:

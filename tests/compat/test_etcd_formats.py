@@ -1,4 +1,7 @@
-"""Golden bytes of the ring record and the registration. Those of version 1 were made by release 0.1 (7668eaa)."""
+"""Golden bytes of the ring record and the registration.
+
+Those of version 1 were made by commit 7668eaa, and those of version 2 by 8cf1669.
+"""
 
 import json
 import random
@@ -33,12 +36,21 @@ RECORD_2_FLUSHED = (
     b'{"prefix":"","version":"03030303030303030303030303030303","ends":1700000060000,"database":15}],'
     b'"cluster_version":2,"cluster_id":"0ba2188b1a75e549"}'
 )
+RECORD_3 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":3,"step":"settled","by":"n1","why":"upgraded to cluster version 3",'
+    b'"cluster_version":3,"cluster_id":"0ba2188b1a75e549"}'
+)
 MEMBER_FIELDS = b'{"id":"n1","http":"h:1","gossip":"h:2","peer":"h:3","epoch":1000,"weight":2.0,"zone":"east",'
 REGISTRATION_PROTOTYPE = MEMBER_FIELDS + b'"state":"joining","protocol":[1,1]}'
 REGISTRATION_1 = MEMBER_FIELDS + b'"state":"serving","protocol":[3,4],"replicas":3,"virtual_nodes":1024}'
 REGISTRATION_2 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,5],"extensions":[["release","0.2.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":2}'
+)
+REGISTRATION_3 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,6],"extensions":[["release","0.3.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":3}'
 )
 FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
 
@@ -65,6 +77,15 @@ def test_a_record_of_version_2_fences_the_release_out_and_places_keys_as_before(
     assert record.shape == FIRST.shape
     assert json.loads(record.next("n1", "reshaped", shape=ClusterShape(2, 64)).text)["hash_version"] == 2
     assert record.version > FIRST.next("n1", "much later", above=1 << 31).version
+
+
+def test_a_record_of_version_3_keeps_the_id_and_the_fence_and_outranks_both_earlier_versions():
+    record, earlier = decode_record(RECORD_3), decode_record(RECORD_2)
+    assert record == earlier.upgrade("n1", 3) == FIRST.upgrade("n1", 3, above=2)
+    assert record.version.hex() == "fe74301a97ffc300000003243dfec991"
+    assert record.shape == FIRST.shape
+    for older in (FIRST, earlier):
+        assert record.version > older.next("n1", "much later", above=1 << 31).version
 
 
 def test_a_flush_mark_names_its_database_unless_that_is_0():
@@ -106,11 +127,12 @@ def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
     assert not isinstance(caught.value, NewerRecordError)
 
 
-def test_registrations_of_both_versions_are_read_and_may_grow():
+def test_registrations_of_all_versions_are_read_and_may_grow():
     assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
-    current, more = member(5).extended(release="0.2.0"), ((3, 1024), "0123456789abcdef", 2)
-    assert encode_registration(current, *more) == REGISTRATION_2
-    assert decode_registration("n1", changed(REGISTRATION_2, later=1)) == Registration(current, 0, 0, *more)
+    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3)):
+        current, more = member(3 + version).extended(release=f"0.{version}.0"), ((3, 1024), "0123456789abcdef", version)
+        assert encode_registration(current, *more) == text
+        assert decode_registration("n1", changed(text, later=1)) == Registration(current, 0, 0, *more)
 
 
 @pytest.mark.parametrize(("prefix", "lease_id", "exits"), [(b"", 7, 1), (b"", 0, 0), (b"other/", 7, 0)])

@@ -1,4 +1,7 @@
-"""Golden bytes of gossip and the peer hello, and how they may grow. Commit 7668eaa wrote those of version 1."""
+"""Golden bytes of gossip and the peer hello, and how they may grow.
+
+Commit 7668eaa wrote those of version 1, and 8cf1669 those of version 2.
+"""
 
 from __future__ import annotations
 
@@ -36,6 +39,7 @@ ID = "0123456789abcdef"
 KEYRING = Keyring((bytes(range(32)),))
 OLD = Member("n1", "h:1", "h:2", "h:3", 1_700_000_000_000, 2.5, "east", "leaving", (3, 4))
 NEW = replace(OLD, protocol=(3, 5)).extended(release="0.2.0")
+NEWEST = replace(OLD, protocol=(3, 6)).extended(release="0.3.0")
 RING = b"ring" * 4 + b"\1"
 
 
@@ -54,7 +58,7 @@ def one_of_each(member, payload):
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(("version", "member"), [(1, OLD.extended(release="0.2.0")), (2, NEW)])
+@pytest.mark.parametrize(("version", "member"), [(1, OLD.extended(release="0.2.0")), (2, NEW), (3, NEWEST)])
 def test_a_node_sends_exactly_the_bytes_of_its_clusters_version(version, member):
     messages = [encode_message(message) for message in one_of_each(member, RING + b"more")]
     sync = Sync((SyncEntry(member, 1, "suspect"),), True, by_join=True)
@@ -63,25 +67,29 @@ def test_a_node_sends_exactly_the_bytes_of_its_clusters_version(version, member)
     assert envelope(version).seal_stream([encode_message(sync)], 7) == golden(version, "stream")
 
 
-@pytest.mark.parametrize("reader", [1, 2])
-@pytest.mark.parametrize(("version", "member", "payload"), [(1, OLD, RING), (2, NEW, RING + b"more")])
-def test_a_node_reads_the_bytes_of_both_versions(reader, version, member, payload):
+@pytest.mark.parametrize("reader", [1, 2, 3])
+@pytest.mark.parametrize(
+    ("version", "member", "payload"), [(1, OLD, RING), (2, NEW, RING + b"more"), (3, NEWEST, RING + b"more")]
+)
+def test_a_node_reads_the_bytes_of_all_versions(reader, version, member, payload):
     assert envelope(reader).open(golden(version, "datagram")).messages == one_of_each(member, payload)
     assert envelope(reader, KEYRING).open(golden(version, "encrypted")).messages == one_of_each(member, payload)
-    sync = Sync((SyncEntry(member, 1, "suspect"),), True, by_join=version == 2)
+    sync = Sync((SyncEntry(member, 1, "suspect"),), True, by_join=version > 1)
     assert envelope(reader).open_stream(golden(version, "stream")).messages == (sync,)
 
 
-def test_the_hellos_of_both_versions_are_read():
-    hello = Hello(5, 5, "dev", 1 << 20, NEW, bytes.fromhex(ID))
-    assert encode_hello(hello) == golden(2, "hello")
-    assert decode_frame(golden(2, "hello")[4:]) == hello
+def test_the_hellos_of_all_versions_are_read():
+    for version, member in ((2, NEW), (3, NEWEST)):
+        hello = Hello(3 + version, 3 + version, "dev", 1 << 20, member, bytes.fromhex(ID))
+        assert encode_hello(hello) == golden(version, "hello")
+        assert decode_frame(golden(version, "hello")[4:]) == hello
     assert decode_frame(golden(1, "hello")[4:]) == Hello(3, 4, "dev", 1 << 20, OLD)
 
 
 def test_gossip_of_version_1_carries_the_highest_version_of_a_member():
-    packet = envelope(1).seal([encode_message(Alive(member, 0)) for member in (OLD, NEW)], 7)
-    assert [message.member.version_max for message in envelope(1).open(packet).messages] == [1, 2]
+    packet = envelope(1).seal([encode_message(Alive(member, 0)) for member in (OLD, NEW, NEWEST)], 7)
+    assert [message.member.version_max for message in envelope(1).open(packet).messages] == [1, 2, 3]
+    assert Member("n1", "h:1", "h:2", "h:3", 1).protocol == NEWEST.protocol
 
 
 def test_unknown_types_and_appended_fields_are_skipped_and_unknown_extensions_are_kept():

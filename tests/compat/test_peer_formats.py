@@ -1,4 +1,7 @@
-"""Golden bytes of the peer operations: a request and its reply each. Those of version 1 were made by commit 7668eaa."""
+"""Golden bytes of the peer operations: a request and its reply each.
+
+Those of version 1 were made by commit 7668eaa, and those of version 2 by 8cf1669.
+"""
 
 import json
 from pathlib import Path
@@ -84,7 +87,9 @@ VERSION_2 = {
     ),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
-CASES = VERSION_1 | VERSION_2
+VERSION_3 = {}
+BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
+CASES = VERSION_1 | VERSION_2 | VERSION_3
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")
@@ -113,7 +118,7 @@ def test_golden_bytes_are_read_and_are_what_this_release_sends(name):
 
 def test_each_operation_has_golden_bytes_of_its_cluster_version():
     for spec in op.OPERATIONS.values():
-        cases = VERSION_1 if spec.cluster_version == 1 else VERSION_2
+        cases = BY_VERSION[spec.cluster_version]
         assert spec.request in {type(request) for request, _ in cases.values()}
 
 

@@ -18,5 +18,5 @@ def test_every_listed_command_flag_variable_and_python_name_exists():
 @pytest.mark.thorough
 async def test_a_running_cluster_offers_every_listed_name():
     listed = read_list()
-    assert {releases.FIRST, releases.PREVIOUS} < set(listed.values())
+    assert {releases.FIRST, *releases.BY_CLUSTER_VERSION.values()} <= set(listed.values())
     assert not sorted(listed.keys() - await collect()), ADVICE

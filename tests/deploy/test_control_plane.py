@@ -40,7 +40,7 @@ def installed(plane, request):
 def previous(plane):
     """Return a namespace with the manifest of the previous release."""
     namespace = Namespace(plane, "baseline")
-    manifest = run("git", "-C", DEPLOY, "show", f"{releases.PREVIOUS}:deploy/kubernetes.yml")
+    manifest = run("git", "-C", DEPLOY, "show", f"{releases.BY_CLUSTER_VERSION[1]}:deploy/kubernetes.yml")
     namespace.run("kubectl", "apply", "--filename", "-", stdin=manifest)
     namespace.start_pods()
     return namespace

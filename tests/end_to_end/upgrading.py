@@ -28,8 +28,8 @@ LOAD_KEYS, LOAD_COUNTERS, LOAD_PAUSE_S = 40, 4, 0.06
 PATIENT = f"timeout={WAIT_MAX_S / 2:.0f}s"
 
 
-def old_program():
-    return releases.program(releases.PREVIOUS)
+def old_program(version=1):
+    return releases.program(releases.BY_CLUSTER_VERSION[version])
 
 
 class DataSet:

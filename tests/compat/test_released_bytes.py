@@ -1,0 +1,26 @@
+"""The golden bytes of a released cluster version stay as the release had them. It needs the git history."""
+
+import json
+from pathlib import Path
+
+import pytest
+import test_etcd_formats
+
+from tools import releases
+
+pytestmark = pytest.mark.thorough
+
+
+@pytest.mark.parametrize("version", releases.BY_CLUSTER_VERSION)
+@pytest.mark.parametrize("kind", ["peer", "gossip"])
+def test_no_released_frame_or_packet_is_changed_or_removed(kind, version):
+    name = f"{kind}_version_{version}.json"
+    released = json.loads(releases.read(releases.PREVIOUS, f"tests/compat/{name}"))
+    assert json.loads(Path(__file__).with_name(name).read_text()) == released
+
+
+def test_no_released_value_in_etcd_is_changed_or_removed():
+    source = releases.read(releases.PREVIOUS, "tests/compat/test_etcd_formats.py").decode()
+    released = {}
+    exec(source[source.index("RECORD_1 =") : source.index("FIRST =")], {}, released)  # noqa: S102
+    assert {name: getattr(test_etcd_formats, name, None) for name in released} == released
