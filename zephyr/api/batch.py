@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import defaultdict
 from itertools import islice
 from math import inf
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
@@ -18,14 +18,14 @@ from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
 from zephyr.store.record import record_value
 
-AT_ONCE_MAX = 128
+AT_ONCE_MAX: Final = 128
 """Limit of operations in a wave, which share one frame to each peer. They take about 2 ms of the event loop."""
-VALUES_BYTES_MAX = CLIENT_BATCH_VALUES_BYTES_MAX
-TOO_LARGE = RefusedError(
+VALUES_BYTES_MAX: Final = CLIENT_BATCH_VALUES_BYTES_MAX
+TOO_LARGE: Final = RefusedError(
     errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
 )
 """The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
-_TOO_LATE = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
+_TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
 
 Result: TypeAlias = Outcome | RefusedError
 

@@ -6,13 +6,13 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Any
+from typing import Any, Final
 
 from zephyr.errors import RequestError
 from zephyr.protocol.model import Failure
 
-PROBLEM_TYPE_PREFIX = "urn:zephyr:problem:"
-SHOWN_CHARACTERS_MAX = 64
+PROBLEM_TYPE_PREFIX: Final = "urn:zephyr:problem:"
+SHOWN_CHARACTERS_MAX: Final = 64
 """Limit of a client's text that is quoted in an error."""
 
 
@@ -31,56 +31,60 @@ class Problem:
     empties, or a connection is made again."""
 
 
-MALFORMED = Problem("malformed-request", 400, "The request cannot be read")
-BAD_KEY = Problem("malformed-key", 400, "The key cannot be read")
-BAD_PARAMETER = Problem("bad-parameter", 400, "A parameter is wrong")
-BAD_HEADER = Problem("bad-header", 400, "A header is wrong")
-TLS_REQUIRED = Problem("tls-required", 400, "The connection must use TLS")
-UNAUTHORIZED = Problem("unauthorized", 401, "A valid token is required")
-FORBIDDEN = Problem("forbidden", 403, "The token's role does not allow this")
-CROSS_ORIGIN = Problem("cross-origin", 403, "A web page of another origin asks for a change")
-UNKNOWN_PAGE = Problem("unknown-page", 404, "There is no such page")
-UNKNOWN_MEMBER = Problem("unknown-member", 404, "There is no such member")
-NO_CERTIFICATE = Problem("no-certificate", 404, "This node has no report of that member's death")
-NOT_FOUND = Problem("not-found", 404, "The key is not here")
-METHOD_NOT_ALLOWED = Problem("method-not-allowed", 405, "The method is not allowed here")
-TOO_SLOW = Problem("too-slow", 408, "The request arrived too slowly", retryable=True)
-CANNOT_EVICT = Problem("cannot-evict", 409, "This node cannot propose the eviction")
-CANNOT_DRAIN = Problem("cannot-drain", 409, "That member cannot be drained now")
-CANNOT_UPGRADE = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
-WRONG_TYPE = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
-NO_STRING = "the key holds a hash or another type of Redis: read it with a Redis client, or overwrite or delete it"
-PRECONDITION_FAILED = Problem("precondition-failed", 412, "The current value does not meet the condition")
-VALUE_TOO_LARGE = Problem("value-too-large", 413, "The value is too large")
-ANSWER_TOO_LARGE = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
-KEY_TOO_LONG = Problem("key-too-long", 414, "The key is too long")
-UNSUPPORTED_ENCODING = Problem("unsupported-encoding", 415, "The encoding of the body is not supported")
-EXPECTATION_FAILED = Problem("expectation-failed", 417, "The expectation cannot be met")
-HOST_NOT_ALLOWED = Problem("host-not-allowed", 421, "The node does not serve this host name")
-TOO_MANY_BODIES = Problem(
+MALFORMED: Final = Problem("malformed-request", 400, "The request cannot be read")
+BAD_KEY: Final = Problem("malformed-key", 400, "The key cannot be read")
+BAD_PARAMETER: Final = Problem("bad-parameter", 400, "A parameter is wrong")
+BAD_HEADER: Final = Problem("bad-header", 400, "A header is wrong")
+TLS_REQUIRED: Final = Problem("tls-required", 400, "The connection must use TLS")
+UNAUTHORIZED: Final = Problem("unauthorized", 401, "A valid token is required")
+FORBIDDEN: Final = Problem("forbidden", 403, "The token's role does not allow this")
+CROSS_ORIGIN: Final = Problem("cross-origin", 403, "A web page of another origin asks for a change")
+UNKNOWN_PAGE: Final = Problem("unknown-page", 404, "There is no such page")
+UNKNOWN_MEMBER: Final = Problem("unknown-member", 404, "There is no such member")
+NO_CERTIFICATE: Final = Problem("no-certificate", 404, "This node has no report of that member's death")
+NOT_FOUND: Final = Problem("not-found", 404, "The key is not here")
+METHOD_NOT_ALLOWED: Final = Problem("method-not-allowed", 405, "The method is not allowed here")
+TOO_SLOW: Final = Problem("too-slow", 408, "The request arrived too slowly", retryable=True)
+CANNOT_EVICT: Final = Problem("cannot-evict", 409, "This node cannot propose the eviction")
+CANNOT_DRAIN: Final = Problem("cannot-drain", 409, "That member cannot be drained now")
+CANNOT_UPGRADE: Final = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
+WRONG_TYPE: Final = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
+NO_STRING: Final = (
+    "the key holds a hash or another type of Redis: read it with a Redis client, or overwrite or delete it"
+)
+PRECONDITION_FAILED: Final = Problem("precondition-failed", 412, "The current value does not meet the condition")
+VALUE_TOO_LARGE: Final = Problem("value-too-large", 413, "The value is too large")
+ANSWER_TOO_LARGE: Final = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
+KEY_TOO_LONG: Final = Problem("key-too-long", 414, "The key is too long")
+UNSUPPORTED_ENCODING: Final = Problem("unsupported-encoding", 415, "The encoding of the body is not supported")
+EXPECTATION_FAILED: Final = Problem("expectation-failed", 417, "The expectation cannot be met")
+HOST_NOT_ALLOWED: Final = Problem("host-not-allowed", 421, "The node does not serve this host name")
+TOO_MANY_BODIES: Final = Problem(
     "too-many-bodies", 429, "The node is receiving too much at once; nothing was done", retryable=True
 )
-OVERLOADED = Problem("overloaded", 429, "The node is overloaded", retryable=True)
-HEADERS_TOO_LARGE = Problem("headers-too-large", 431, "The header block is too large")
-INTERNAL_ERROR = Problem("internal-error", 500, "The node failed to answer")
-NOT_SUPPORTED = Problem("not-supported", 501, "This is not supported yet")
-CANNOT_FLUSH = Problem("cannot-flush", 503, "Keys cannot be removed by prefix now; nothing was removed", retryable=True)
-TOO_MANY_FLUSHES = Problem(
+OVERLOADED: Final = Problem("overloaded", 429, "The node is overloaded", retryable=True)
+HEADERS_TOO_LARGE: Final = Problem("headers-too-large", 431, "The header block is too large")
+INTERNAL_ERROR: Final = Problem("internal-error", 500, "The node failed to answer")
+NOT_SUPPORTED: Final = Problem("not-supported", 501, "This is not supported yet")
+CANNOT_FLUSH: Final = Problem(
+    "cannot-flush", 503, "Keys cannot be removed by prefix now; nothing was removed", retryable=True
+)
+TOO_MANY_FLUSHES: Final = Problem(
     "too-many-flushes", 429, "Too many prefixes were flushed lately; nothing was done", retryable=True,
     retry_after_s=60,
 )  # fmt: skip
-FLUSH_UNCONFIRMED = Problem(
+FLUSH_UNCONFIRMED: Final = Problem(
     "flush-unconfirmed", 504, "It is not known that every member has removed the keys", retryable=True
 )
-NOT_READY = Problem("not-ready", 503, "The node is not ready", retryable=True)
-DEADLINE_PASSED = Problem(
+NOT_READY: Final = Problem("not-ready", 503, "The node is not ready", retryable=True)
+DEADLINE_PASSED: Final = Problem(
     "deadline-passed", 503, "The request waited in a paused node beyond its deadline; nothing was applied",
     retryable=True,
 )  # fmt: skip
-TOO_MANY_STREAMS = Problem("too-many-streams", 503, "Too many clients watch this node", retryable=True)
-TOO_MANY_CONNECTIONS = Problem("too-many-connections", 503, "Too many connections are busy", retryable=True)
+TOO_MANY_STREAMS: Final = Problem("too-many-streams", 503, "Too many clients watch this node", retryable=True)
+TOO_MANY_CONNECTIONS: Final = Problem("too-many-connections", 503, "Too many connections are busy", retryable=True)
 
-FAILURES: dict[Failure, Problem] = {
+FAILURES: Final[dict[Failure, Problem]] = {
     Failure(problem.name): problem
     for problem in (
         Problem("unavailable", 503, "Too few replicas can be reached; nothing was applied", retryable=True),
@@ -96,12 +100,12 @@ FAILURES: dict[Failure, Problem] = {
     )
 }
 """Each failure of a request has the name of its problem."""
-FLUSH_FAILURES: dict[Failure, Problem] = {
+FLUSH_FAILURES: Final[dict[Failure, Problem]] = {
     Failure.UNAVAILABLE: CANNOT_FLUSH,
     Failure.OVERLOADED: TOO_MANY_FLUSHES,
     Failure.UNKNOWN: FLUSH_UNCONFIRMED,
 }
-WAIT_STATUSES = (429, 503)
+WAIT_STATUSES: Final = (429, 503)
 """Statuses with a `Retry-After` header."""
 
 

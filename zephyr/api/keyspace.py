@@ -9,7 +9,7 @@ All functions raise `RefusedError` rather than return an incomplete result.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.api import errors
 from zephyr.api.access import Role
@@ -23,11 +23,11 @@ from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 from zephyr.ring.slots import key_slot
 
-NAMES_BYTES_MAX = 16 << 20
+NAMES_BYTES_MAX: Final = 16 << 20
 """Limit of the memory of the keys in one result: about 200,000 short keys."""
-NAME_OVERHEAD_BYTES = 56
+NAME_OVERHEAD_BYTES: Final = 56
 """Memory of a key in a list, beyond its length."""
-COUNT_MIN = 100
+COUNT_MIN: Final = 100
 """Each page asks all members, so smaller pages would only cost more. As in Redis, the count is a hint."""
 
 

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from msgspec.structs import replace
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
 
-ROUNDS_MAX = 64
+ROUNDS_MAX: Final = 64
 """Limit of requests to the cluster for one page. With a rare prefix, a page may be empty and still have a cursor."""
-BEGINNING = ScanCursor(0, b"")
+BEGINNING: Final = ScanCursor(0, b"")
 
 
 class Scan:

@@ -78,7 +78,7 @@ class ServerTls:
         """The open connections that are served without TLS."""
 
 
-class TlsLayer(asyncio.BufferedProtocol):
+class TlsLayer:
     """The protocol of one socket, and the transport of its `Connection`."""
 
     __slots__ = ("_connection", "_incoming", "_outgoing", "_server", "_socket", "_state", "_timer", "_tls")

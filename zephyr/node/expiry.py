@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from zephyr.protocol.model import FlushMark, Instant
 from zephyr.ring.record import RingRecord
 from zephyr.store.record import HybridLogicalClock
 from zephyr.store.store import Store
 
-EXPIRY_SLICE_KEYS = 200
+EXPIRY_SLICE_KEYS: Final = 200
 """Number of expired keys that end a slice. Each takes 6 us, or 12 us on a busy machine with far more memory than CPU
 cache."""
-EXPIRY_PAUSE_S = 0.004
+EXPIRY_PAUSE_S: Final = 0.004
 """Pause between two slices of active expiry while more keys have expired. Some 50,000 keys can expire in a second."""
-EXPIRY_PERIOD_S = 1.0
+EXPIRY_PERIOD_S: Final = 1.0
 """Interval of checks for expired entries. Reads never return such an entry, but its memory is needed."""
 
 

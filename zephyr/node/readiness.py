@@ -13,6 +13,7 @@ cannot get a place for now is ready without one: while etcd is away or refuses t
 from __future__ import annotations
 
 from math import inf
+from typing import Final
 
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.membership.cluster import Cluster
@@ -21,15 +22,15 @@ from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.catch_up import CatchUp
 
-LOOK_AROUND_FIRST_S = 0.05
-LOOK_AROUND_MAX_S = 0.5
+LOOK_AROUND_FIRST_S: Final = 0.05
+LOOK_AROUND_MAX_S: Final = 0.5
 """A new node asks the others whether they have copied their data. The pauses double from the first value to this one,
 because copying may take a moment or many minutes."""
-STALLED_MAX_S = 30.0
+STALLED_MAX_S: Final = 30.0
 """A new node waits at most this long while no data is copied anywhere."""
-SLOTS_SAMPLED = 64
+SLOTS_SAMPLED: Final = 64
 """Number of slots in the sample that shows whether the node can serve most keys."""
-_ADVICE = "check --gossip-keyring, and the gossip ports of all nodes"
+_ADVICE: Final = "check --gossip-keyring, and the gossip ports of all nodes"
 
 
 class Readiness:

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import enum
 from math import inf
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -28,11 +29,11 @@ from zephyr.protocol.model import (
     Instant,
 )
 
-HAND_OVER_LOOK_S = 0.05
+HAND_OVER_LOOK_S: Final = 0.05
 """Interval at which a leaving node checks whether the others have copied its data."""
-GOODBYE_S = 1.5
+GOODBYE_S: Final = 1.5
 """Time reserved for leaving: to end the lease, and to inform the other nodes."""
-LEAVE_LINGER_S = 0.5
+LEAVE_LINGER_S: Final = 0.5
 """Time for which a node still serves peers after it has left, until they have learned of it."""
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterator
-from typing import Any
+from typing import Any, Final
 
 from zephyr.protocol.events import (
     Note,
@@ -15,7 +15,7 @@ from zephyr.protocol.model import (
     TimelineEntry,
 )
 
-TIMELINE_MAX = 1000
+TIMELINE_MAX: Final = 1000
 """Limit of entries for /debug/timeline. They cover hours of a calm cluster, or minutes of a stormy one."""
 
 

@@ -12,21 +12,21 @@ from __future__ import annotations
 
 import ssl
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.errors import WireError
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
 from zephyr.protocol.model import Member
 
-HANDSHAKE_RECORD = 0x16
+HANDSHAKE_RECORD: Final = 0x16
 """First byte of TLS. A plaintext connection begins with the length of a hello, whose first byte is 0."""
-FINGERPRINT_CHARACTERS = 8
-RECORD_HEADER_BYTES = 5
-RECORD_BYTES_MAX = 1 << 14
-PIECE_BYTES = 1 << 16
+FINGERPRINT_CHARACTERS: Final = 8
+RECORD_HEADER_BYTES: Final = 5
+RECORD_BYTES_MAX: Final = 1 << 14
+PIECE_BYTES: Final = 1 << 16
 """Bytes that are encrypted at a time. A memory buffer never shrinks, so it must not see a large value whole."""
 
-_EXPLANATIONS = {
+_EXPLANATIONS: Final = {
     "CERTIFICATE_VERIFY_FAILED": "the other node lacks the first key of this node's keyring, or has another --cluster",
     "WRONG_VERSION_NUMBER": "the other node does not speak TLS; it needs --gossip-keyring",
 }

@@ -15,15 +15,15 @@ Two numbers order the statements about a member:
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NamedTuple, TypeAlias
+from typing import Annotated, Final, Literal, NamedTuple, TypeAlias
 
 from zephyr.protocol.identity import ClusterId
 from zephyr.protocol.model import Member, NodeId
 
-COUNT_MAX = (1 << 63) - 1
-LAG_MS_MAX = 600_000
+COUNT_MAX: Final = (1 << 63) - 1
+LAG_MS_MAX: Final = 600_000
 """A longer lag is sent as this value, because ten minutes are as bad as any longer time."""
-PAYLOAD_BYTES_MAX = 64
+PAYLOAD_BYTES_MAX: Final = 64
 
 Count: TypeAlias = Annotated[int, COUNT_MAX]
 LagMs: TypeAlias = Annotated[int, LAG_MS_MAX]
@@ -125,7 +125,7 @@ class Sync(NamedTuple):
 
 GossipMessage: TypeAlias = Ping | Ack | PingRequest | Nack | Alive | Suspect | Exit | Dead | Left | Sync
 
-MESSAGE_TYPES: dict[int, tuple[type, str]] = {
+MESSAGE_TYPES: Final[dict[int, tuple[type, str]]] = {
     1: (Ping, "ping"),
     2: (Ack, "ack"),
     3: (PingRequest, "ping-request"),

@@ -5,7 +5,7 @@ Membership decides the identity. Gossip packets and peer hellos carry it, and bo
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from msgspec import Struct
 
@@ -15,8 +15,8 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX
 ClusterId: TypeAlias = str
 """`CLUSTER_ID_BYTES` random bytes as lowercase hexadecimal digits."""
 
-CLUSTER_ID_BYTES = 8
-CLUSTER_IDS_MAX = 4
+CLUSTER_ID_BYTES: Final = 8
+CLUSTER_IDS_MAX: Final = 4
 """Limit of ids that one node carries. It has more than one only while clusters merge."""
 
 

@@ -4,16 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import Final
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from zephyr.errors import ConfigError
 from zephyr.text.readers import parse_base64, unquoted
 
-PLAINTEXT = "plaintext"
+PLAINTEXT: Final = "plaintext"
 """The line that stands for "no key". A running cluster turns encryption on by rotating away from it."""
-KEY_BYTES = 32
-KEYS_MAX = 16
+KEY_BYTES: Final = 32
+KEYS_MAX: Final = 16
 """Limit of keys. A rotation needs two, and each key increases the cost of refusing a foreign packet."""
 
 

@@ -7,7 +7,7 @@ This module decides which values may become a `Member`. The formats (`zephyr.pro
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Annotated, Any
+from typing import Annotated, Any, Final
 
 import msgspec
 from msgspec import Meta, Struct
@@ -16,17 +16,17 @@ from msgspec.structs import astuple
 from zephyr.config import NODE_ID_PATTERN, SPECS, parse_address
 from zephyr.protocol.model import Member, MemberState
 
-EPOCH_MAX = (1 << 63) - 1
+EPOCH_MAX: Final = (1 << 63) - 1
 WEIGHT_MIN, WEIGHT_MAX = SPECS["weight"].low or 0, SPECS["weight"].high or 0
-ADDRESS_CHARACTERS_MAX = 262
+ADDRESS_CHARACTERS_MAX: Final = 262
 """A DNS name of 253 characters, brackets, a colon and a port, rounded up."""
-MEMBER_CHARACTERS_MAX = 475
+MEMBER_CHARACTERS_MAX: Final = 475
 """Limit of id, addresses and zone together."""
-EXTENSIONS_MAX = 16
-EXTENSION_BYTES_MAX = 336
+EXTENSIONS_MAX: Final = 16
+EXTENSION_BYTES_MAX: Final = 336
 """Limit of the names and values of all extensions together."""
-PROTOCOL_NUMBER_MAX = 0xFFFF
-MEMBER_STATES = ("serving", "leaving")
+PROTOCOL_NUMBER_MAX: Final = 0xFFFF
+MEMBER_STATES: Final = ("serving", "leaving")
 
 Id = Annotated[str, Meta(pattern=rf"\A{NODE_ID_PATTERN.pattern}\Z")]
 """Name of a node, a zone or a cluster."""
@@ -71,7 +71,7 @@ class MemberFields(Struct, frozen=True):
         return Member(*astuple(self)[:_FIELDS])
 
 
-_FIELDS = len(MemberFields.__struct_fields__)
+_FIELDS: Final = len(MemberFields.__struct_fields__)
 
 
 def checked_member(fields: Sequence[Any]) -> Member:

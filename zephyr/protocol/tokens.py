@@ -8,16 +8,17 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass, field
 from enum import IntEnum
+from typing import Final
 
 from zephyr.errors import ConfigError
 from zephyr.text.readers import decode_text, parse_word, unquoted
 
-TOKENS_MAX = 1024
+TOKENS_MAX: Final = 1024
 SECRET_CHARACTERS_MIN, SECRET_CHARACTERS_MAX = 16, 512
 """Nodes do not throttle wrong guesses, so a secret must be too long to guess."""
-NAME_PATTERN = re.compile(r"\w[\w.@+/-]{0,63}")
-NAME_RULE = "a name has 1 to 64 letters, digits or . _ - @ + /"
-_COMMENT = re.compile(r"(^|\s)#.*")
+NAME_PATTERN: Final = re.compile(r"\w[\w.@+/-]{0,63}")
+NAME_RULE: Final = "a name has 1 to 64 letters, digits or . _ - @ + /"
+_COMMENT: Final = re.compile(r"(^|\s)#.*")
 
 
 class Role(IntEnum):
@@ -35,8 +36,8 @@ class Role(IntEnum):
         return self.name.lower()
 
 
-ROLES = {str(role): role for role in Role if role}
-_ROLE_SYNONYMS = {
+ROLES: Final = {str(role): role for role in Role if role}
+_ROLE_SYNONYMS: Final = {
     "monitoring": "monitor", "reader": "read", "readonly": "read", "read-only": "read", "writer": "write",
     "readwrite": "write", "read-write": "write", "administrator": "admin",
 }  # fmt: skip

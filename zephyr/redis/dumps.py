@@ -5,6 +5,7 @@ A payload is `Zs` for a string or `Zh` for a hash, the stored value, and the CRC
 
 from __future__ import annotations
 
+from typing import Final
 from zlib import crc32
 
 from msgspec import DecodeError
@@ -14,8 +15,8 @@ from zephyr.redis.draft import ITEM_WORK, Draft, decode_hash
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
 from zephyr.store.record import ValueType
 
-_TAGS = {ValueType.STRING: b"Zs", ValueType.HASH: b"Zh"}
-_DAMAGED = "ERR DUMP payload version or checksum are wrong"
+_TAGS: Final = {ValueType.STRING: b"Zs", ValueType.HASH: b"Zh"}
+_DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
 
 
 def dump(key: Draft) -> Reply:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError, one_line
 
-QUOTED_BYTES_MAX = 64
+QUOTED_BYTES_MAX: Final = 64
 """Limit of an argument that is repeated in an error."""
 
 
@@ -28,7 +28,7 @@ class Scale(NamedTuple):
 
 EX, PX = Scale(1000, is_relative=True), Scale(1, is_relative=True)
 EXAT, PXAT = Scale(1000, is_relative=False), Scale(1, is_relative=False)
-SCALES = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
+SCALES: Final = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
 
 
 def expire(command: str, scale: Scale, key: Draft, time: bytes, *words: bytes) -> int:

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from zephyr.redis.arguments import SYNTAX_ERROR, add, glob, integer, wrong_arity
 from zephyr.redis.draft import ITEM_WORK, Draft
 from zephyr.redis.replies import OK, CommandError, Reply
 
-_CURSOR = re.compile(rb"([-+]?[0-9]{1,20})?")
+_CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
 
 def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from hashlib import sha1
 from importlib.resources import files
-from typing import Any
+from typing import Any, Final
 
 from lupa.lua51 import LuaMemoryError, LuaRuntime, lua_type
 
@@ -18,23 +18,25 @@ from zephyr.redis.commands import COMMANDS, Words, run_command
 from zephyr.redis.draft import ITEM_WORK, WORK_MAX, Draft
 from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, one_line, reply_bytes
 
-SCRIPT_BYTES_MAX = 64 << 10
-COMPILED_BYTES_MAX = 256 << 10
+SCRIPT_BYTES_MAX: Final = 64 << 10
+COMPILED_BYTES_MAX: Final = 256 << 10
 """Limit of the text of the scripts that stay compiled."""
-COMPILED_OVERHEAD_BYTES = 256
-MEMORY_BYTES_MAX = 8 << 20
+COMPILED_OVERHEAD_BYTES: Final = 256
+MEMORY_BYTES_MAX: Final = 8 << 20
 """What a script may allocate, in addition to `VALUES_MAX` values of the largest size."""
-VALUES_MAX = 4
-GARBAGE_KIB_MAX = 4 << 10
+VALUES_MAX: Final = 4
+GARBAGE_KIB_MAX: Final = 4 << 10
 """If Lua holds more than this after a script, it collects its garbage."""
-INSTRUCTIONS_MAX = 1_000_000
-CPU_MAX_S = 0.1
+INSTRUCTIONS_MAX: Final = 1_000_000
+CPU_MAX_S: Final = 0.1
 """Stops scripts with few but slow instructions, such as concatenations of long strings."""
-CHECK_EVERY_INSTRUCTIONS = 100
-_ONE_KEY = "ERR a script can use only one key, which must be passed in KEYS"
-_TOO_SLOW = f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
-_TOO_LARGE = "ERR the script exceeded its memory limit; nothing was changed"
-_HOST = files(__package__).joinpath("scripts.lua").read_bytes()
+CHECK_EVERY_INSTRUCTIONS: Final = 100
+_ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
+_TOO_SLOW: Final = (
+    f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
+)
+_TOO_LARGE: Final = "ERR the script exceeded its memory limit; nothing was changed"
+_HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 
 
 def script_sha(text: bytes) -> bytes:

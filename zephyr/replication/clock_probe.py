@@ -7,6 +7,7 @@ of `VERSION_MAX`. No replica can give that promise, and its refusal contains its
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
@@ -17,7 +18,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import VERSION_MAX
 
-KEYS_TRIED_MAX = 4096
+KEYS_TRIED_MAX: Final = 4096
 """Limit of the search for a key that each member owns. A member for which none is found counts as silent."""
 
 

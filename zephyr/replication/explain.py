@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import Final
 
 from zephyr.protocol.model import ExplainRequest, Explanation, Instant, NodeId, ReplicaState, RingVersion
 from zephyr.protocol.operations import Explain, KeyState
@@ -12,7 +13,7 @@ from zephyr.replication.survey import Survey
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_version
 
-TIMEOUT_S = 1.0
+TIMEOUT_S: Final = 1.0
 """The result names the owners that did not answer within this time."""
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
+from typing import Final
 
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered
@@ -21,8 +22,8 @@ from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.replication.replica import Replica
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
 
-WAIT_MAX_S = CLOCK_DRIFT_MAX_MS / 1000
-ASK_AGAIN_S = 0.02
+WAIT_MAX_S: Final = CLOCK_DRIFT_MAX_MS / 1000
+ASK_AGAIN_S: Final = 0.02
 """Pause before a member that refused is asked again. It refuses while its ring record differs from this node's."""
 
 

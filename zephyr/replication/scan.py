@@ -20,6 +20,7 @@ import heapq
 from collections.abc import Callable
 from functools import partial
 from statistics import median_high
+from typing import Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import (
@@ -47,7 +48,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
 from zephyr.store.store import Store
 
-LOOKED_MAX = 5000
+LOOKED_MAX: Final = 5000
 """Limit of examined entries in a page, which then ends with the current slot. Few of them may match a prefix."""
 
 

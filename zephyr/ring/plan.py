@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import NodeId
 from zephyr.ring.ring import Ring, RingBuilder, RingMember
 
-SLICE_SLOTS = 512
+SLICE_SLOTS: Final = 512
 """Slots that one step compares, in about 1 ms."""
 
 

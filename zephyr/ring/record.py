@@ -41,7 +41,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import cached_property
 from hashlib import blake2b
-from typing import Annotated, Any, Literal, NamedTuple, TypeAlias, get_args
+from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, get_args
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import msgspec
@@ -66,10 +66,10 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeI
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
 from zephyr.ring.unknown_fields import Layout, keep_unknown
 
-_CREATED_MAX = (1 << 48) - 1
-_NUMBER_MAX = (1 << 32) - 1
-_DIGEST_BYTES = 6
-_CLUSTER_VERSION_BASE = 0xC0
+_CREATED_MAX: Final = (1 << 48) - 1
+_NUMBER_MAX: Final = (1 << 32) - 1
+_DIGEST_BYTES: Final = 6
+_CLUSTER_VERSION_BASE: Final = 0xC0
 """Added to the cluster version in a record's version. No real record number has a first byte this high."""
 
 ClusterId = Annotated[str, Meta(pattern=r"\A([0-9a-f]{16})?\Z")]
@@ -148,7 +148,7 @@ class Orders(NamedTuple):
         return any(item.covers(mark.database, mark.prefix) and item.version >= mark.version for item in self.flushes)
 
 
-NO_ORDERS = Orders()
+NO_ORDERS: Final = Orders()
 
 
 @dataclass(frozen=True)
@@ -456,8 +456,8 @@ class _Header(Struct, frozen=True):
 
 _read = msgspec.json.Decoder(_RecordText).decode
 _read_header = msgspec.json.Decoder(_Header).decode
-_PLACES = Layout(Place.__struct_fields__, {}, key="id")
-_LAYOUT = Layout(
+_PLACES: Final = Layout(Place.__struct_fields__, {}, key="id")
+_LAYOUT: Final = Layout(
     _RecordText.__struct_fields__,
     {
         "members": _PLACES,

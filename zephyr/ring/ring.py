@@ -44,37 +44,37 @@ from zephyr.errors import ConfigError
 from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
 from zephyr.protocol.model import NodeId
 
-STEP_TOKENS_MAX = 4096
+STEP_TOKENS_MAX: Final = 4096
 """Limit of tokens that one step of a builder makes in several runs. They take about 1.5 ms to hash and sort."""
-RUN_TOKENS_MAX = 8192
+RUN_TOKENS_MAX: Final = 8192
 """Limit of tokens in a run, which one step makes in about 3 ms. A member with more tokens has several runs."""
-NUMBERS_CACHED_MAX = 8
+NUMBERS_CACHED_MAX: Final = 8
 """Limit of cached ranges of token numbers, at most 0.4 MiB each. Members with the same weight share a range."""
-SEGMENT_SLOTS_MAX = 64
+SEGMENT_SLOTS_MAX: Final = 64
 """Limit of slots in a segment. Larger segments save merging, but make the first lookup wait longer."""
-SEGMENT_TOKENS_MAX = 1024
+SEGMENT_TOKENS_MAX: Final = 1024
 """Limit of tokens in a segment, on average. It limits the merge and each walk in the segment. A single slot may have
 more."""
-FILL_SEGMENTS_MAX = 2
+FILL_SEGMENTS_MAX: Final = 2
 """Segments in a slice of `Ring.fill`. A slice takes 0.2 to 1 ms in an ordinary ring, and less than 5 ms with the most
 tokens allowed."""
-FILL_RUNS_MAX = 128
+FILL_RUNS_MAX: Final = 128
 """Limit of runs for slices of this length. In a ring with more runs, a slice is one segment."""
-RUNS_CACHED_MAX = 1024
+RUNS_CACHED_MAX: Final = 1024
 """Limit of runs cached for the next ring: five rings of 200 members at the defaults (8 MiB), or 64 MiB at worst."""
-TABLES_CACHED_MAX = 8
+TABLES_CACHED_MAX: Final = 8
 """Limit of tables kept without a ring, for members that leave and return. A table takes at most 1.5 MB with 3
 replicas."""
 
-VIRTUAL_NODES_MAX = SPECS["virtual_nodes"].high or 0
+VIRTUAL_NODES_MAX: Final = SPECS["virtual_nodes"].high or 0
 """With the largest weight, a member has 40,960 tokens."""
-_TOKEN_BITS = 64
-_CIRCLE = 1 << _TOKEN_BITS
-_SLOT_BITS = 14
-_SLOT_SHIFT = _TOKEN_BITS - _SLOT_BITS
-_RANK_BITS = 8
-_RANK_MASK = (1 << _RANK_BITS) - 1
-_SLOT_STEP = 1 << (_SLOT_SHIFT + _RANK_BITS)
+_TOKEN_BITS: Final = 64
+_CIRCLE: Final = 1 << _TOKEN_BITS
+_SLOT_BITS: Final = 14
+_SLOT_SHIFT: Final = _TOKEN_BITS - _SLOT_BITS
+_RANK_BITS: Final = 8
+_RANK_MASK: Final = (1 << _RANK_BITS) - 1
+_SLOT_STEP: Final = 1 << (_SLOT_SHIFT + _RANK_BITS)
 assert 1 << _SLOT_BITS == SLOTS
 assert 1 << _RANK_BITS >= MEMBERS_MAX
 

@@ -18,12 +18,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from sys import getsizeof
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from zephyr.protocol.keys import DatabaseKey
 
-SMALL_BYTES_MAX = 512
-SLICE_OBJECTS = 1000
+SMALL_BYTES_MAX: Final = 512
+SLICE_OBJECTS: Final = 1000
 """Objects that one slice examines, in 1 to 2 ms."""
 
 Move: TypeAlias = Callable[[Any], Any]

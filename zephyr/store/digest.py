@@ -7,14 +7,16 @@ with the key's database as the seed.
 
 from __future__ import annotations
 
+from typing import Final
+
 import mmh3
 
 from zephyr.protocol.keys import Key
 from zephyr.store.record import FLAG_TOMBSTONE, FLAGS_AT, VERSION_BYTES
 
-DIGEST_BYTES = 8
-_MARKS = (b"\x00", b"\x01")
-_MASK = (1 << 8 * DIGEST_BYTES) - 1
+DIGEST_BYTES: Final = 8
+_MARKS: Final = (b"\x00", b"\x01")
+_MASK: Final = (1 << 8 * DIGEST_BYTES) - 1
 
 
 def entry_digest(key: Key, record: bytes) -> int:

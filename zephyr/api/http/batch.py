@@ -10,7 +10,7 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Collection, Mapping
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -30,35 +30,38 @@ from zephyr.protocol.model import Outcome, ReadRequest, Request, WriteRequest
 from zephyr.store.record import record_content_type, record_type, record_value, record_version
 from zephyr.text import readers
 
-OPERATIONS_MAX = 1000
-BODY_BYTES_MAX = CLIENT_BATCH_BYTES_MAX
+OPERATIONS_MAX: Final = 1000
+BODY_BYTES_MAX: Final = CLIENT_BATCH_BYTES_MAX
 """Limit of the size of a request."""
-FIELDS = {
+FIELDS: Final = {
     "get": {"op", "key", "as"},
     "delete": {"op", "key"},
     "put": {"op", "key", "value", "text", "ttl", "content_type"},
 }
 """The fields that each operation may have. A field that is null counts as absent."""
-FORMS = ("base64", "text")
+FORMS: Final = ("base64", "text")
 """The forms in which a get can ask for its value."""
-TEXT_CONTENT_TYPE = b"text/plain; charset=utf-8"
+TEXT_CONTENT_TYPE: Final = b"text/plain; charset=utf-8"
 """Default content type of a value that is given as `text`."""
-SHORT_BODY_BYTES_MAX = 128 << 10
+SHORT_BODY_BYTES_MAX: Final = 128 << 10
 """Bodies up to this size are parsed in a few ms, whatever JSON they contain. Longer ones are checked first."""
-TOKENS_MAX = 64 * OPERATIONS_MAX
+TOKENS_MAX: Final = 64 * OPERATIONS_MAX
 """Limit of strings and punctuation in a long body. An operation with all its fields has 29. Without the limit, a
 million nested lists would block the loop for 0.1 s, and take a hundred times their size in memory."""
 
-BATCH_TOO_LARGE = Problem("batch-too-large", 413, "The batch is too large")
-BAD_OPERATION = Problem("bad-operation", 400, "The operation cannot be read")
+BATCH_TOO_LARGE: Final = Problem("batch-too-large", 413, "The batch is too large")
+BAD_OPERATION: Final = Problem("bad-operation", 400, "The operation cannot be read")
 
-_SYNONYMS = {"set": "put", "del": "delete"}
+_SYNONYMS: Final = {"set": "put", "del": "delete"}
 
 
-class _Number(msgspec.Struct, gc=False):
+class _Number:
     """A JSON number as it was written, so that a numeric key loses no digit."""
 
-    text: str
+    __slots__ = ("text",)
+
+    def __init__(self, text: str) -> None:
+        self.text = text
 
 
 def check_length(body_bytes: int) -> None:

@@ -15,12 +15,12 @@ from zephyr.text.readers import parse_duration_s
 
 MUST_ASK: Final = b"no-cache"
 """The default: caches must revalidate each time, because the value may change at any moment."""
-SERVED_PATTERN = "^((private, )?(max-age=[0-9]+|no-cache)|no-store)$"
+SERVED_PATTERN: Final = "^((private, )?(max-age=[0-9]+|no-cache)|no-store)$"
 
 _LINE: Final = b"\r\nCache-Control: "
 _MAX_AGE_LINE: Final = _LINE + b"max-age="
 # A quoted argument matches without its closing quote too, so no text is scanned twice.
-_DIRECTIVE = re.compile(r'([a-z-]+)(?:\s*=\s*("(?:[^"\\]|\\.)*"?|[^,;\s]*))?')
+_DIRECTIVE: Final = re.compile(r'([a-z-]+)(?:\s*=\s*("(?:[^"\\]|\\.)*"?|[^,;\s]*))?')
 _LIFETIME_S_MAX: Final = 999_999_999
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import TypeVar
+from typing import Final, TypeVar
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError, shown
@@ -15,7 +15,7 @@ from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.keys import DATABASES
 from zephyr.text import readers
 
-PARAMETERS: dict[str, tuple[str, ...]] = {
+PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
     "GET": ("r", "timeout"),
     "HEAD": ("r", "timeout"),
     "PUT": ("ttl", "w", "sloppy", "timeout"),
@@ -27,10 +27,10 @@ PARAMETERS: dict[str, tuple[str, ...]] = {
     "/kv/": ("prefix", "timeout"),
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
-MAY_BE_EMPTY = ("prefix", "cursor")
-QUERY_BYTES_MAX = 8 << 10
+MAY_BE_EMPTY: Final = ("prefix", "cursor")
+QUERY_BYTES_MAX: Final = 8 << 10
 """Limit of a query for keys, because parsed queries are cached. The longest prefix and cursor fit, fully encoded."""
-UNIX_MS_MAX = 10**15 - 1
+UNIX_MS_MAX: Final = 10**15 - 1
 _Value = TypeVar("_Value")
 
 

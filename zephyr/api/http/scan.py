@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 from base64 import urlsafe_b64decode, urlsafe_b64encode
+from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
@@ -25,8 +26,8 @@ from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanRequest
 from zephyr.ring.slots import key_slot
 
-CURSOR_VERSION = 1
-CURSOR_CHARACTERS_MAX = (3 + KEY_BYTES_MAX) * 4 // 3 + 1
+CURSOR_VERSION: Final = 1
+CURSOR_CHARACTERS_MAX: Final = (3 + KEY_BYTES_MAX) * 4 // 3 + 1
 
 
 def cursor_text(cursor: ScanCursor) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from typing import Final
 
 from zephyr.api.keyspace import Selection, all_keys, count_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
@@ -14,11 +15,11 @@ from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
 
-EXACT_KEYS_MAX = 1000
+EXACT_KEYS_MAX: Final = 1000
 """DBSIZE lists up to this many keys, because a count can miss a write that has not reached all replicas."""
-_WILDCARD = re.compile(rb"[*?[\\]")
-_CURSOR = re.compile(rb"[-+]?[0-9]{1,20}")
-_TYPES = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
+_WILDCARD: Final = re.compile(rb"[*?[\\]")
+_CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
+_TYPES: Final = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
 
 
 def select(session: Session, index: bytes) -> object:

@@ -15,7 +15,7 @@ from zephyr.system.clock import monotonic_s
 
 LABEL_BYTES_MAX: Final = 256
 """Limit of a client's name, and of its library's name and version."""
-_LABEL = re.compile(rb"[!-~]*")
+_LABEL: Final = re.compile(rb"[!-~]*")
 
 
 def auth(session: Session, *credentials: bytes) -> object:

@@ -124,7 +124,7 @@ def _keyspace(_session: Session, store: StoreStatus) -> Fields:
     }
 
 
-_SECTIONS: dict[str, Callable[[Session, StoreStatus], Fields]] = {
+_SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,

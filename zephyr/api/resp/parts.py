@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from zephyr.api.resp.spec import Kind, Spec
 
-PART_COMMANDS_USUAL = 512
+PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
 """A part that has reached either size ends as soon as none of its keys is used again."""
 BYTES_PER_TURN_MAX: Final = 256 << 10

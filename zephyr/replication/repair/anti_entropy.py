@@ -24,6 +24,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Container, Iterable
 from math import inf
+from typing import Final
 
 from msgspec import ValidationError
 
@@ -35,24 +36,24 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, pack_slots, unpack_slots
 
-ROUND_S = 60.0
+ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
-PAUSE_S = 0.25
+PAUSE_S: Final = 0.25
 """Maximum pause between two steps of a round. With `STRETCH_KEYS`, the steps use well under 1 % of a core."""
-PAUSE_MIN_S = 0.05
+PAUSE_MIN_S: Final = 0.05
 """Minimum pause between two steps. It applies to nodes with so many entries that a round would exceed `ROUND_S`, and
 costs a few per cent of a core."""
-TRIES_MAX = 10
+TRIES_MAX: Final = 10
 """Limit of failed calls in an awaited comparison. The connection with a living member may be broken."""
-HURRY_PAUSE_S = 0.005
+HURRY_PAUSE_S: Final = 0.005
 """Pause between two steps with a member that was unreachable."""
-STRETCH_SLOTS = 2048
+STRETCH_SLOTS: Final = 2048
 """Limit of slots in one step."""
-STRETCH_KEYS = 2000
+STRETCH_KEYS: Final = 2000
 """Number of entries that ends a step. They take 1 to 2 ms on either side."""
-LARGE_KEYS = 2000
+LARGE_KEYS: Final = 2000
 
-_SLOT = struct.Struct(">HQ")
+_SLOT: Final = struct.Struct(">HQ")
 
 
 class Comparisons:

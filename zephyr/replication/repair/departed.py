@@ -16,14 +16,15 @@ from __future__ import annotations
 
 from collections import deque
 from math import inf
+from typing import Final
 
 from zephyr.protocol.model import NodeId
 from zephyr.ring.ring import Ring
 from zephyr.store.store import Store
 
-SLICE_KEYS = 500
+SLICE_KEYS: Final = 500
 """Limit of keys that one slice drops. They take well under 5 ms."""
-SLICE_SLOTS = 1024
+SLICE_SLOTS: Final = 1024
 """Limit of slots that one slice examines."""
 
 

@@ -27,7 +27,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Container
 from itertools import islice
 from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls
@@ -43,16 +43,16 @@ from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_version
 
-HINT_OVERHEAD_BYTES = 300
+HINT_OVERHEAD_BYTES: Final = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
-PAUSE_S = 0.002
+PAUSE_S: Final = 0.002
 """Pause between two calls to one target."""
-RETRY_S = 1.0
+RETRY_S: Final = 1.0
 """Pause after a failed call, or after a target refused a hint because its ring differs for now."""
-CALL_TIMEOUT_S = 2.0
-LOOK_PERIOD_S = 1.0
+CALL_TIMEOUT_S: Final = 2.0
+LOOK_PERIOD_S: Final = 1.0
 """Interval at which hints of unreachable targets are checked for expiry."""
-SWEEP_HINTS_MAX = 500
+SWEEP_HINTS_MAX: Final = 500
 """Limit of hints of one target that are checked for expiry at once."""
 assert HINT_PAGE_CALLS_MAX <= SWEEP_HINTS_MAX, "each hint is checked before it is sent"
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Container
 from math import inf
+from typing import Final
 
 from msgspec import ValidationError
 
@@ -26,9 +27,9 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid
 from zephyr.store.uses import UNREPORTED_MAX
 
-PAUSE_PER_MEMBER_S = 0.05
+PAUSE_PER_MEMBER_S: Final = 0.05
 """Time between two batches, for each member of the ring. A larger cluster thus makes no more calls per node."""
-SORTED_MAX = 2000
+SORTED_MAX: Final = 2000
 """Limit of reads that one slice assigns to their owners, in about 1 ms. A full slice does not wait."""
 
 

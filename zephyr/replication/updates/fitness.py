@@ -14,6 +14,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from functools import partial
 from math import inf
+from typing import Final
 
 from zephyr.protocol.events import Note, PeerAnswered
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
@@ -22,20 +23,20 @@ from zephyr.replication.jobs import Context
 from zephyr.replication.updates.codec import encode_update
 from zephyr.ring.slots import key_slot
 
-SLOW_S = 0.25
+SLOW_S: Final = 0.25
 """A forwarded update without an answer raises a doubt after this time."""
-PROBE_S = 0.75
+PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
-PROBE_BYTES = 16 << 10
+PROBE_BYTES: Final = 16 << 10
 """More than a jumbo frame."""
-PROBE_KEYS_MAX = 4096
+PROBE_KEYS_MAX: Final = 4096
 """Limit of keys that are tried to find one whose first owner is a given member."""
-PASSES_MIN = 3
-PASSES_MAX = 24
-RELAPSE_S = 60.0
+PASSES_MIN: Final = 3
+PASSES_MAX: Final = 24
+RELAPSE_S: Final = 60.0
 """An owner that is unfit again within this time has relapsed."""
-_IF_ABSENT = (Condition(is_match=False, versions=()),)
-_PASSED = ("", Failure.PRECONDITION.value)
+_IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
+_PASSED: Final = ("", Failure.PRECONDITION.value)
 
 
 @dataclass(slots=True)

@@ -1,0 +1,28 @@
+"""asyncio's protocols, for compiled classes, which cannot inherit from them. This module is never compiled.
+
+An event loop tells the two kinds of protocol apart by their base class. An adapter has that base, and the bound methods
+of a connection as its attributes. The loop therefore calls the connection directly.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+_CALLBACKS: Final = ("connection_made", "connection_lost", "eof_received", "pause_writing", "resume_writing")
+
+
+class StreamAdapter(asyncio.Protocol):
+    """For a connection that gets its data as `bytes`."""
+
+    def __init__(self, connection: object) -> None:
+        for name in (*_CALLBACKS, "data_received"):
+            setattr(self, name, getattr(connection, name))
+
+
+class BufferedAdapter(asyncio.BufferedProtocol):
+    """For a connection that provides the buffer of each read, and so limits its size."""
+
+    def __init__(self, connection: object) -> None:
+        for name in (*_CALLBACKS, "get_buffer", "buffer_updated"):
+            setattr(self, name, getattr(connection, name))
