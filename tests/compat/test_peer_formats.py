@@ -17,9 +17,9 @@ from zephyr.protocol.model import Outcome, UpdateRequest
 from zephyr.protocol.peer import LENGTH_BYTES, Status, decode_frame, encode_reply, encode_request
 from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
-from zephyr.replication.updates.codec import encode_outcome, encode_update
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, ValueType, pack_record, type_extension
+from zephyr.updates.codec import encode_outcome, encode_update
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
 VERSION = HybridLogicalClock("n2").stamp(1_700_000_000_000)

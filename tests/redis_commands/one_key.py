@@ -1,11 +1,11 @@
 """One key without a cluster. Commands take the same steps as in a node: request, record and replies."""
 
+from zephyr.config import Settings
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.redis.replies import pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
-from zephyr.redis.scripts import Scripts
-from zephyr.replication.updates.apply import Rules, apply_updates
 from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.updates.updater import Updater
 
 KEY = b"key"
 
@@ -14,7 +14,8 @@ class OneKey:
     def __init__(self, value_max=1 << 20):
         self.record = b""
         self.now_unix_ms = 1_700_000_000_000
-        self.rules = Rules(value_max, lambda _key, _record: False, Scripts())
+        self.value_max = value_max
+        self.updater = Updater(Settings(value_max=value_max, redis="127.0.0.1:0"), lambda _key, _record: False)
         self._clock = HybridLogicalClock("n1")
 
     def __call__(self, *words):
@@ -22,14 +23,14 @@ class OneKey:
 
     def block(self, block, watched=None):
         """Return the replies, or the failure of the request."""
-        now, value_max = self.now_unix_ms, self.rules.value_max
+        now, value_max = self.now_unix_ms, self.value_max
         request, version = request_for(KEY, block, value_max, watched), self._clock.stamp(now)
         outcome = Outcome(record=self.record)
         if type(request) is WriteRequest:
             self.record = pack_record(version, request.value, now + request.ttl_ms if request.ttl_ms else 0)
         elif type(request) is not ReadRequest:
-            record, [outcome] = apply_updates(self.record, [request], version, now, self.rules)
-            self.record = record or self.record
+            decision = self.updater.apply(self.record, [request], version, now)
+            self.record, [outcome] = decision.record or self.record, decision.outcomes
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
         if len(block) == 1:
             return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]

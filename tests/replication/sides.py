@@ -18,6 +18,7 @@ from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
 from zephyr.store.store import Store
+from zephyr.updates.updater import Updater
 
 UNIX_MS = 1_700_000_000_000
 SETTINGS = Settings(id="n1", virtual_nodes=64)
@@ -81,9 +82,8 @@ class Driven(Coordinator):
 
     def __init__(self, settings: Settings, calls: Calls):
         self.store, self.clock = empty_store(settings.memory), HybridLogicalClock(settings.id)
-        super().__init__(
-            settings, Replica(settings, ring(), self.store, self.clock, lambda _: True, calls=calls), calls
-        )
+        replica = Replica(settings, ring(), self.store, self.clock, lambda _: True, calls=calls)
+        super().__init__(settings, replica, calls, Updater(settings, self.store.is_too_large))
         self.hints, self.latencies, self.services = self.replica.hints, self.routes.latencies, Services()
         self.offer(self.services)
         self.serve = self.services.serve

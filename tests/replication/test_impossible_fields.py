@@ -8,9 +8,9 @@ from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.protocol.operations import OK, PullPage, call_of
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.transfer import Transfer
-from zephyr.replication.updates.codec import encode_update
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, record_version
+from zephyr.updates.codec import encode_update
 
 
 def test_a_reply_with_a_truncated_mark_does_not_count():

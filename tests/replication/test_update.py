@@ -6,25 +6,32 @@ from hypothesis import strategies as st
 from msgspec import ValidationError
 from sides import at, build, key_owned_by, route, sends
 
+from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
-from zephyr.replication.updates.apply import COUNTER_MAX, COUNTER_MIN, ROUND_WORK_MAX, Rules, apply_updates
-from zephyr.replication.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
 from zephyr.replication.updates.rounds import UPDATES_IN_LINE_MAX
 from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
+from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
+from zephyr.updates.http import COUNTER_MAX, COUNTER_MIN
+from zephyr.updates.updater import ROUND_WORK_MAX, Updater
 
 NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
 OTHER = (6).to_bytes(8, "big") + b"some tag"
 ANY = ()
-RULES = Rules(1 << 20, is_too_large=lambda _key, record: len(record) > 2 << 20)
+UPDATER = Updater(Settings(), is_too_large=lambda _key, record: len(record) > 2 << 20)
+
+
+def apply_updates(record, requests, now_unix_ms=NOW_UNIX_MS):
+    decision = UPDATER.apply(record, requests, OTHER, now_unix_ms)
+    return decision.record, decision.outcomes
 
 
 def decide(request, record, now_unix_ms):
     """Return the entry that one update writes, or its failed outcome."""
-    written, [outcome] = apply_updates(record or b"", [request], OTHER, now_unix_ms, RULES)
+    written, [outcome] = apply_updates(record or b"", [request], now_unix_ms)
     assert bool(written) == (outcome.failure is None)
     return unpack_entry(written) if written else outcome
 
@@ -124,7 +131,7 @@ def test_each_update_of_a_round_sees_the_earlier_changes_and_fails_alone():
         put(Condition(False, ANY)),
         increment(1),
     ]
-    record, outcomes = apply_updates(standing(b"1"), requests, OTHER, NOW_UNIX_MS, RULES)
+    record, outcomes = apply_updates(standing(b"1"), requests)
     failures = [None, Failure.PRECONDITION, Failure.TOO_LARGE, None, None, Failure.NOT_A_NUMBER]
     assert [outcome.failure for outcome in outcomes] == failures
     assert record == pack_record(OTHER, b"new", content_type=b"text/plain")
@@ -134,7 +141,7 @@ def test_each_update_of_a_round_sees_the_earlier_changes_and_fails_alone():
 
 def test_a_round_on_a_large_value_leaves_updates_to_the_next():
     requests = [UpdateRequest(b"key", "expire", ttl_ms=1)] * 1000
-    _, outcomes = apply_updates(standing(bytes(1 << 20)), requests, OTHER, NOW_UNIX_MS, RULES)
+    _, outcomes = apply_updates(standing(bytes(1 << 20)), requests)
     assert len(outcomes) == ROUND_WORK_MAX >> 20
 
 

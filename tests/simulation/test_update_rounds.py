@@ -7,11 +7,12 @@ from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication import writes
 from zephyr.replication.promises import Promises
-from zephyr.replication.updates import apply, dispatch, fitness
+from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.dispatch import Update
 from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
 from zephyr.replication.updates.rounds import Line, Proposal
 from zephyr.store.record import record_value
+from zephyr.updates import updater
 
 KEY = b"counter"
 
@@ -182,7 +183,7 @@ DUEL = test_owners_that_disagree_neither_lose_nor_repeat_an_increment
 SILENT_OWNER = test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while
 MUTANTS = {
     "every change gets the stored ETag": (
-        apply, "unstored_version", lambda version, _: version,
+        updater, "unstored_version", lambda version, _: version,
         test_waiting_updates_share_a_round_and_only_the_last_etag_matches,
     ),
     "a round takes the default quorum": (

@@ -100,8 +100,10 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "replication.survey": ("replication.scan", "replication.explain"),
     "replication.transfer": ("replication.repair.transfer",),
     "replication.updates": (
-        "replication.updates.apply", "replication.updates.rounds", "replication.updates.codec", "protocol.operations",
+        "updates.updater", "updates.http", "replication.updates.rounds", "updates.codec", "protocol.operations",
     ),
+    "replication.updates.apply": ("updates.updater", "updates.http"),
+    "replication.updates.codec": ("updates.codec",),
     "request_counts": ("telemetry.request_counts",),
     "runtime": ("runtime.runtime", "runtime.cluster_keys", "runtime.tuning", "runtime.faults"),
     "signals": ("system.signals",),

@@ -1,10 +1,10 @@
 """Updates: changes that depend on the current record, such as conditional writes, counters and new TTLs.
 
     dispatch     chooses the owner that runs an update: the first one that is reachable and fit
-    forwarding   sends updates to that owner, in the messages of `codec`
+    forwarding   sends updates to that owner
     fitness      finds out which owners are alive but unfit
     rounds       runs all waiting updates of a key with one quorum read and one quorum write
-    apply        computes the new record and the outcomes
 
-The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once.
+The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once. What an update
+does to its key is the subject of `zephyr.updates`.
 """

@@ -20,8 +20,8 @@ from zephyr.protocol.events import Note, PeerAnswered
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
 from zephyr.protocol.operations import Refusal, UpdateOutcome, reply_of
 from zephyr.replication.jobs import Context
-from zephyr.replication.updates.codec import encode_update
 from zephyr.ring.slots import key_slot
+from zephyr.updates.codec import encode_update
 
 SLOW_S: Final = 0.25
 """A forwarded update without an answer raises a doubt after this time."""

@@ -1,0 +1,8 @@
+"""What an update does to one key, whichever protocol it came by. The package is pure, and knows no other node.
+
+    updater   runs the updates of a round on a `Draft`, and returns the new record
+    http      HTTP's four kinds of update; those of Redis are in `zephyr.redis`
+    codec     updates and their outcomes as messages between nodes
+
+`zephyr.replication.updates` decides where and when updates run.
+"""

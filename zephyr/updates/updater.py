@@ -1,0 +1,103 @@
+"""The update function: from a record and a list of updates to at most one new record, and an outcome for each update.
+
+The updates apply in order, and each sees the changes before it. Only the last change is stored, so only it gets the
+record's version as its ETag. Earlier changes get versions that no record ever has. Otherwise an `If-Match` with their
+ETag would overwrite a value that its client has never seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final
+
+from zephyr.config import Settings
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
+from zephyr.redis.blocks import SCRIPTS_OFF, has_script, run_block
+from zephyr.redis.draft import Draft
+from zephyr.store.entry import pack_entry, unpack_entry
+from zephyr.store.record import VERSION_BYTES
+from zephyr.updates.http import run_http
+
+if TYPE_CHECKING:
+    from zephyr.redis.scripts import Scripts
+
+ROUND_WORK_MAX: Final = 16 << 20
+"""Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
+
+
+class Decision:
+    """What the updates of a round come to."""
+
+    def __init__(self) -> None:
+        self.record = b""
+        """The record to write. Empty without a change."""
+        self.outcomes: list[Outcome] = []
+        """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
+        self.work = 0
+        """In the unit of `zephyr.redis.draft.WORK_MAX`."""
+
+
+class Updater:
+    """Runs updates within the limits of one node."""
+
+    def __init__(self, settings: Settings, is_too_large: Callable[[Key, bytes], bool]) -> None:
+        """`is_too_large` returns whether a key and its record can never fit into memory."""
+        self._value_max = settings.value_max
+        self._is_too_large = is_too_large
+        self._scripts: Scripts | None = None
+        if settings.runs_scripts:
+            from zephyr.redis import scripts  # noqa: PLC0415  # other nodes do not even load Lua
+
+            self._scripts = scripts.Scripts()
+
+    def objection(self, request: UpdateRequest) -> str:
+        """Return why this node cannot run an update, or an empty string. Another node may be able to."""
+        return SCRIPTS_OFF.removeprefix("ERR ") if self._scripts is None and has_script(request.commands) else ""
+
+    def apply(self, record: bytes, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
+        """Run updates on a record, which is empty for an absent key. The new record gets this version."""
+        entry, etag = unpack_entry(record), record[:VERSION_BYTES]
+        decision = Decision()
+        outcomes = decision.outcomes
+        last_change: Outcome | None = None
+        for request in requests:
+            if decision.work > ROUND_WORK_MAX:
+                break
+            if request.conditions and not _are_met(request.conditions, None if entry is None else etag):
+                found = "the key has no value" if entry is None else "the key has another value"
+                outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
+                continue
+            draft = Draft(entry, now_unix_ms, self._value_max)
+            if request.kind == "commands":
+                outcome = Outcome()
+                changed, outcome.replies = run_block(draft, request.commands, self._scripts)
+            else:
+                outcome = run_http(draft, request)
+                changed = draft.entry()
+            decision.work += draft.work
+            if changed is not entry or request.kind == "delete":
+                packed = pack_entry(changed, version)
+                decision.work += len(packed)
+                if changed is not None and self._is_too_large(request.key, packed):
+                    outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
+                else:
+                    outcome.existed = entry is not None
+                    outcome.record = packed if request.kind == "increment" else None
+                    etag = outcome.version = unstored_version(version, len(outcomes))
+                    entry, decision.record, last_change = changed, packed, outcome
+            outcomes.append(outcome)
+        if last_change is not None:
+            last_change.version = version
+        return decision
+
+
+def unstored_version(version: Version, position: int) -> Version:
+    """Return a version that no record has: the round's clock value, with a position in place of the writer's tag."""
+    return version[:8] + position.to_bytes(8, "big")
+
+
+def _are_met(conditions: Sequence[Condition], etag: Version | None) -> bool:
+    return all(
+        (etag is not None and (not versions or etag in versions)) == is_match for is_match, versions in conditions
+    )
