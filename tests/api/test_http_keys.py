@@ -14,6 +14,7 @@ from http_served import a_lonely_node, on_both_loops, serving
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.store.record import ValueType, pack_record, type_extension
 
@@ -138,7 +139,8 @@ async def test_all_keys_with_a_prefix_are_removed_as_of_a_deletion_that_owners_a
         [request] = served.node.flushed
         deletion = served.node.asked[-1]
         assert (deletion.key, deletion.value) == (b"a/\0", None)
-        assert (request.prefix, 2 < request.timeout_s <= 60) == (b"a/", True)
+        assert request.prefix == b"a/"
+        assert FLUSH_TIMEOUT_S < request.timeout_s <= 60, "what is left of the 60 s, and not of the default"
         assert (answer.status, json.loads(answer.body)) == (
             200, {"prefix": "a%2F", "flushed": True, "version": request.version.hex()},
         )  # fmt: skip
