@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import json
 
 import pytest
 from stand_in import refused, run
@@ -22,13 +23,19 @@ def deleted(node):
     return [path.removeprefix("/kv/") for method, path, *_ in node.requests if method == "DELETE"]
 
 
-def test_del_takes_the_keys_that_scan_prints(node, capfdbinary):
-    words = scanned(node, capfdbinary, PLAIN_KEYS).decode().split()
-    assert words == ["user:1", "a/b@c+=,", "{zoë}"]
-    for _ in words:
+@pytest.mark.parametrize(("is_terminal", "last"), [(True, "{zoë}"), (False, "%7Bzo%C3%AB%7D")])
+def test_scan_prints_keys_for_people_on_a_terminal_and_for_urls_in_a_pipe(
+    is_terminal, last, node, capfdbinary, monkeypatch
+):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
+    assert scanned(node, capfdbinary, PLAIN_KEYS).decode().split() == ["user:1", "a/b@c+=,", last]
+
+
+def test_del_looks_up_no_key_without_an_escape(node, capfdbinary):
+    for _ in PLAIN_KEYS:
         node.will_answer(204)
-    assert run(capfdbinary, "del", *words) == (0, b"", "")
-    assert deleted(node) == PLAIN_KEYS
+    assert run(capfdbinary, "del", "user:1", "a/b@c+=,", "{zoë}") == (0, b"", "")
+    assert [request[:2] for request in node.requests] == [("DELETE", f"/kv/{key}") for key in PLAIN_KEYS]
 
 
 @pytest.mark.parametrize("way", ["--stdin", "--encoded", "--literal"])
@@ -44,14 +51,26 @@ def test_any_key_gets_from_scan_to_del(way, node, capfdbinary, monkeypatch):
     assert deleted(node) == AWKWARD_KEYS
 
 
-def test_del_deletes_nothing_if_an_argument_is_how_scan_prints_another_stored_key(node, capfdbinary):
-    node.will_answer(200)
-    assert "--encoded" in refused(run(capfdbinary, "del", "plain", "a%20b"), 64)
-    assert [request[:2] for request in node.requests] == [("HEAD", "/kv/a%20b")]
-    node.will_answer(404)
-    node.will_answer(204)
-    assert run(capfdbinary, "del", "a%20b")[0] == 0
-    assert deleted(node) == ["a%2520b"]
+@pytest.mark.parametrize(
+    "case",
+    [
+        ((200, 404), (), ["a%2520b"], ""),
+        ((409, 404), (), ["a%2520b"], ""),
+        ((200, 200), (), ["a%2520b"], "--encoded"),
+        ((404, 200), (), ["a%20b", "a%2520b"], ""),
+        ((404, 404), (), ["a%2520b", "a%20b"], ""),
+        ((503,), (), ["a%2520b", "a%20b"], "failed"),
+        ((404, 200), ("--if-match", "*"), ["a%20b"], ""),
+        ((), ("--literal",), ["a%2520b"], ""),
+    ],
+)
+def test_del_spares_the_other_reading_if_the_key_is_stored_as_typed(case, node, capfdbinary):
+    lookups, options, keys, warning = case
+    for status in (*lookups, *[204] * len(keys)):
+        node.will_answer(status)
+    code, out, err = run(capfdbinary, "del", "a%20b", "-o", "json", *options)
+    assert (code, deleted(node), json.loads(out)["key"]) == (0, keys, keys[0])
+    assert warning in err if warning else not err
 
 
 def test_del_says_how_far_it_got(node, capfdbinary):
@@ -101,4 +120,4 @@ def test_del_refuses_other_formats_on_stdin_with_a_hint(data, hint, node, capfdb
 @pytest.mark.parametrize("command", ["get", "ttl"])
 def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbinary):
     node.will_answer(404)
-    assert "--encoded" in refused(run(capfdbinary, command, "u:a%20b"), 3)
+    assert "--encoded" in refused(run(capfdbinary, command, "u%3Aa"), 3)

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator, Mapping
 import click
 
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes, parse_urls
-from zephyr.cli.keys import prefix_warnings, printed
+from zephyr.cli.keys import prefix_warnings, readable
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_message, print_warnings
@@ -85,7 +85,7 @@ def copy(
             counts[result.outcome] += 1
             counts["bytes"] += result.value_bytes
             if result.reason and counts["failed"] <= FAILURES_SHOWN:
-                print_message(f"could not copy {printed(result.key)}: {result.reason}")
+                print_message(f"could not copy {readable(result.key)}: {result.reason}")
             advance(result.key)
         left_out = databases_left_out(source, os.fsencode(prefix))
     if left_out:

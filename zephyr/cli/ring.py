@@ -5,7 +5,8 @@ from __future__ import annotations
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
-from zephyr.cli.keys import key_argument, reprinted
+from zephyr.cli.key_arguments import key_argument
+from zephyr.cli.keys import reprinted
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import (
     EXIT_USAGE,
@@ -73,7 +74,7 @@ def _size(size_bytes: int | None) -> str | None:
 
 
 @ring.command("owner")
-@key_argument
+@key_argument()
 @client_options
 def ring_owner(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
     """List the owners of one key in order of preference."""

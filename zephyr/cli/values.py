@@ -1,10 +1,11 @@
 """Commands for values: read, write, delete, count, set a deadline, list keys, remove keys, and explain where a key is.
 
-`zephyr.cli.keys` says how keys are typed and printed. In JSON, they are fully percent-encoded.
+`zephyr.cli.keys` says how keys are printed, and `key_arguments` how they are typed. JSON percent-encodes them fully.
 """
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 import sys
@@ -14,16 +15,8 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
-from zephyr.cli.keys import (
-    deletion_warnings,
-    key_argument,
-    key_of,
-    keys_from_stdin,
-    other_key_printed_as,
-    prefix_warnings,
-    printed,
-    reprinted,
-)
+from zephyr.cli.key_arguments import Deletion, Lookup, check_encoding, deletions, encoding_options, key_argument
+from zephyr.cli.keys import deletion_warnings, key_of, keys_from_stdin, prefix_warnings, readable, reprinted
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -99,7 +92,7 @@ def _conditions(if_match: str | None, if_none_match: str | None) -> dict[str, st
 
 
 @click.command()
-@key_argument
+@key_argument()
 @click.option("--r", metavar="COUNT", help="Replicas that must answer the read: 1, quorum, all or a number.")
 @client_options
 def get(*, key: bytes, r: str | None, urls: list[str], timeout_s: float, output: str) -> None:
@@ -129,7 +122,7 @@ def _expires_s(answer: Response) -> int | None:
 
 
 @click.command()
-@key_argument
+@key_argument(creates=True)
 @click.argument("value", required=False)
 @click.option("--ttl", metavar="DURATION", help="Time to live: 30, 500ms, 5m, 2h, 7d. Default: no limit.")
 @click.option("--content-type", metavar="TYPE", help="Content type, stored with the value and returned with it.")
@@ -170,8 +163,7 @@ def _print_change(key: bytes, result: str, answer: Response) -> None:
 @click.option(
     "--stdin", "is_piped", is_flag=True, help="Read the keys from stdin, one per line, as `scan` prints them."
 )
-@click.option("--encoded", "is_encoded", is_flag=True, help="Each KEY is percent-encoded, as `scan` prints it.")
-@click.option("--literal", "is_literal", is_flag=True, help="Each key is exactly its text, even if it looks encoded.")
+@encoding_options
 @_write_options
 @_sloppy_option
 @client_options
@@ -192,46 +184,34 @@ def delete(
     """Delete keys, one after the other. A missing key is not an error."""
     if is_piped == bool(texts):
         raise click.UsageError("Give either at least one KEY or --stdin.")
-    if is_encoded and is_literal:
-        raise click.UsageError("Give either --encoded or --literal.")
-    if not is_encoded and not is_literal:
-        _check_unambiguous(texts, w, urls, timeout_s)
+    check_encoding(is_encoded=is_encoded, is_literal=is_literal)
     if not is_literal:
         print_warnings(deletion_warnings(texts, is_encoded=is_encoded))
-    keys = [key_of(text, is_encoded=is_encoded) for text in texts] or keys_from_stdin(is_encoded=not is_literal)
-    paths = {key: _path(key, w=w, sloppy="true" if sloppy else None) for key in keys}
-    for done, (key, path) in enumerate(paths.items()):
+    if is_piped:
+        found = list(map(Deletion, keys_from_stdin(is_encoded=not is_literal)))
+    elif is_encoded or is_literal:
+        found = [Deletion(key_of(text, is_encoded=is_encoded)) for text in texts]
+    else:
+        found = deletions(texts, Lookup(urls, timeout_s, w))
+    found, headers = list(dict.fromkeys(found)), _conditions(if_match, if_none_match)
+    path_of = functools.partial(_path, w=w, sloppy="true" if sloppy else None)
+    # A condition is about one value, so it spares the other reading.
+    paths = [[path_of(key)] if also is None or headers else [path_of(key), path_of(also)] for key, also in found]
+    for done, (key, _) in enumerate(found):
         try:
-            ask(urls, timeout_s, "DELETE", path, headers=_conditions(if_match, if_none_match))
+            for path in paths[done]:
+                ask(urls, timeout_s, "DELETE", path, headers=headers)
         except CommandError as error:
-            if len(paths) == 1:
+            if len(found) == 1:
                 raise
-            detail = f"{printed(key)}: {error}; stopped after {done} of {len(paths)} keys"
+            detail = f"{readable(key)}: {error}; stopped after {done} of {len(found)} keys"
             raise CommandError(detail, error.exit_code) from None
         if output == "json":
             (print_json if len(texts) == 1 else print_json_line)({"key": quoted(key), "result": "deleted"})
 
 
-def _check_unambiguous(texts: Sequence[str], quorum: str | None, urls: list[str], timeout_s: float) -> None:
-    """Raise CommandError if an argument is how `scan` prints another stored key, as `a%20b` is for `a b`."""
-    for other in filter(None, map(other_key_printed_as, texts)):
-        try:
-            ask(urls, timeout_s, "HEAD", _path(other, r=quorum))
-        except CommandError as error:
-            if error.exit_code == EXIT_NOT_FOUND:
-                continue
-            reason = f"may be the escaped form of another key, and looking that up failed ({error})"
-            exit_code = error.exit_code
-        else:
-            reason, exit_code = "is the escaped form of another stored key", EXIT_USAGE
-        raise CommandError(
-            f"nothing was deleted: {printed(other)} {reason}; add --encoded for keys from `zephyr scan`, or --literal",
-            exit_code,
-        )
-
-
 @click.command("incr", context_settings={"ignore_unknown_options": True})  # Otherwise -5 would be an option.
-@key_argument
+@key_argument(creates=True)
 @click.argument("step", default="1", type=whole_number)  # A misspelt option arrives here too, and is refused.
 @click.option("--ttl", metavar="DURATION", help="Time to live of a new value. An existing value keeps its own.")
 @_write_options
@@ -259,7 +239,7 @@ def increment(
 
 
 @click.command()
-@key_argument
+@key_argument()
 @click.argument("duration", required=False)
 @_write_options
 @client_options
@@ -311,7 +291,8 @@ def scan(
 ) -> None:
     """List keys, one per line. JSON has one page per line. A key can appear more than once.
 
-    Characters that are not safe in a shell or on a terminal are percent-encoded. `zephyr del --stdin` reads this form.
+    Characters that are not safe in a shell are percent-encoded. In a pipe, each key also fits behind /kv/ in a URL.
+    `zephyr del --stdin` reads both forms.
     """
     if is_raw and (is_encoded or output == "json" or sys.stdout.isatty()):
         raise click.UsageError("--null needs a pipe or a file, and excludes --encoded and --output json.")
@@ -339,7 +320,7 @@ def _null_terminated(encoded: str) -> bytes:
     key = key_of(encoded, is_encoded=True)
     if b"\0" in key:
         raise CommandError(
-            f"--null: the key {printed(key)} contains NUL; list the keys without this option", EXIT_ERROR
+            f"--null: the key {readable(key)} contains NUL; list the keys without this option", EXIT_ERROR
         )
     return key + b"\0"
 
@@ -362,7 +343,7 @@ def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str)
 
 
 @click.command()
-@key_argument
+@key_argument()
 @client_options
 def explain(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
     """Show a key's owners and the state of each replica."""
@@ -371,7 +352,7 @@ def explain(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
     if output == "json":
         print_json(document)
         return
-    click.echo(f"{printed(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
+    click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
     rows = [_replica_cells(row) for row in document["replicas"]]
     print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
 

@@ -1,0 +1,135 @@
+"""Which key an argument names.
+
+An argument is the bytes of its text. Some texts are also how `zephyr scan` prints another key, as `a%20b` is for `a b`.
+Then the cache decides: the key as typed if it is stored, and else the other one. `--literal` and `--encoded` choose
+without asking. A command that can create a key never leaves the typed one, because that would replace another's value.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable, Sequence
+from typing import Any, NamedTuple, TypeVar, cast
+
+import click
+
+from zephyr.cli.client import connect, exit_codes, query_of, quoted
+from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
+from zephyr.cli.output import EXIT_NOT_FOUND, CommandError, print_warnings
+from zephyr.config import KEY_BYTES_MAX
+
+Command = TypeVar("Command", bound=Callable[..., Any])
+
+
+class Lookup(NamedTuple):
+    """Asks a cluster whether it has a key."""
+
+    urls: Sequence[str]
+    timeout_s: float
+    quorum: str | None
+
+    def is_stored(self, key: bytes) -> bool:
+        """Raises CommandError if the cluster does not say."""
+        if len(key) > KEY_BYTES_MAX:
+            return False
+        with exit_codes():
+            path = f"/kv/{quoted(key)}?{query_of([('r', self.quorum)])}".removesuffix("?")
+            response = connect(self.urls, self.timeout_s).request("HEAD", path)
+            if response.status not in (404, 409) and (error := response.error()):  # 409: it is a Redis hash.
+                raise error
+        return response.status != 404
+
+
+class Deletion(NamedTuple):
+    """What one argument of `del` removes."""
+
+    key: bytes
+    also: bytes | None = None
+    """The argument's other reading. It may look missing, although one owner has not evicted it."""
+
+
+def encoding_options(command: Command) -> Command:
+    """Add --encoded and --literal to a command."""
+    encoded = click.option("--encoded", "is_encoded", is_flag=True, help="KEY is percent-encoded, as `scan` prints it.")
+    literal = click.option("--literal", "is_literal", is_flag=True, help="KEY is as typed, even if it looks encoded.")
+    return encoded(literal(command))
+
+
+def check_encoding(*, is_encoded: bool, is_literal: bool) -> None:
+    """Raise UsageError if both options are given."""
+    if is_encoded and is_literal:
+        raise click.UsageError("Give either --encoded or --literal.")
+
+
+def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
+    """Add the KEY argument to a command, as bytes, and the options for its encoding."""
+
+    def decorate(command: Command) -> Command:
+        @functools.wraps(command)
+        def with_key(key: str, *, is_encoded: bool, is_literal: bool, **options: Any) -> Any:
+            check_encoding(is_encoded=is_encoded, is_literal=is_literal)
+            if is_encoded or is_literal:
+                return command(key=key_of(key, is_encoded=is_encoded), **options)
+            lookup = Lookup(options["urls"], options["timeout_s"], options.get("r") or options.get("w"))
+            named = _named_key(key, lookup, creates=creates)
+            try:
+                return command(key=named, **options)
+            except CommandError as error:
+                if error.exit_code == EXIT_NOT_FOUND and looks_encoded(named) and not other_key_printed_as(key):
+                    raise CommandError(f"{error}; {ENCODED_HINT}", EXIT_NOT_FOUND) from None
+                raise
+
+        return click.argument("key")(encoding_options(cast("Command", with_key)))
+
+    return decorate
+
+
+def _named_key(text: str, lookup: Lookup, *, creates: bool) -> bytes:
+    typed, other = key_of(text, is_encoded=False), other_key_printed_as(text)
+    if other is None:
+        return typed
+    if len(typed) > KEY_BYTES_MAX and not creates:
+        return other
+    try:
+        if lookup.is_stored(typed) or not lookup.is_stored(other):
+            return typed
+    except CommandError:  # The command itself may need less, and reports its own failure.
+        return typed
+    if creates:
+        print_warnings([f"{text} is taken as typed; for the stored key that `scan` prints like this, add --encoded"])
+        return typed
+    return other
+
+
+def deletions(texts: Sequence[str], lookup: Lookup) -> list[Deletion]:
+    """Return what the arguments of `del` remove. Only a key that is stored as typed spares the other reading.
+
+    With `a b` and `a%20b` stored, `scan` prints `a%20b` and `a%2520b`. The second accounts for the key `a%20b`,
+    so the first means `a b`. The longest text is therefore decided first.
+    """
+    found: dict[str, Deletion] = {}
+    decoded: set[bytes] = set()
+    for text in sorted(dict.fromkeys(texts), key=len, reverse=True):
+        typed, other = key_of(text, is_encoded=False), other_key_printed_as(text)
+        if other is None:
+            found[text] = Deletion(typed)
+        elif typed in decoded or len(typed) > KEY_BYTES_MAX:
+            found[text] = Deletion(other)
+        else:
+            found[text] = _looked_up(text, typed, other, lookup)
+        if found[text].key == other:
+            decoded.add(found[text].key)
+    return [found[text] for text in texts]
+
+
+def _looked_up(text: str, typed: bytes, other: bytes, lookup: Lookup) -> Deletion:
+    try:
+        has_typed, has_other = lookup.is_stored(typed), lookup.is_stored(other)
+    except CommandError as error:
+        print_warnings([f"{text} may name two keys, and looking them up failed: {error}"])
+        return Deletion(typed, also=other)
+    if not has_typed:
+        return Deletion(other, also=typed) if has_other else Deletion(typed, also=other)
+    if has_other:
+        print_warnings([f"{text} is taken as typed; the stored key that `scan` prints like this needs --encoded"])
+    return Deletion(typed)
