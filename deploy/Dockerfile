@@ -11,7 +11,7 @@ RUN python3 -m venv /opt/zephyr
 COPY setup.cfg ./
 RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParser(); c.read('setup.cfg'); print(c['options']['install_requires'])" > requirements.txt \
     && /opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --only-binary :all: --requirement requirements.txt
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml setup.py README.md LICENSE ./
 COPY zephyr zephyr
 RUN /opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps . \
     # The virtual environment's own installer is of no use to a node.
