@@ -11,7 +11,7 @@ from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS
 from zephyr.redis.replies import CommandError, Error, unpack_reply
 from zephyr.redis.requests import request_for, run_without_key, watch_condition
 from zephyr.redis.scripts import SCRIPT_BYTES_MAX, Scripts
-from zephyr.store.record import record_value
+from zephyr.store.record import pack_record, record_value, type_extension
 
 
 def evaluate(key, script):
@@ -144,3 +144,18 @@ def test_a_script_names_at_most_one_key():
     assert "only one key" in OneKey()(b"eval", b"return 1", b"2", KEY, b"other").text
     assert run_without_key([b"eval", b"return 1", b"0"], Scripts(), 0, 100) == 1
     assert run_without_key([b"eval", b"return 1", b"0"], None, 0, 100) == Error(SCRIPTS_OFF)
+
+
+@pytest.mark.parametrize("count", range(7990, 8001))
+def test_a_call_with_about_as_many_arguments_as_lua_allows_gets_a_reply(count):
+    key, script = OneKey(), b"return redis.call('hset', KEYS[1], 'updated', 'now', unpack(ARGV))"
+    reply = key(b"eval", script, b"1", KEY, *[b"%d" % number for number in range(count)])
+    assert key(b"hlen", KEY) == (0 if isinstance(reply, Error) else reply)
+    assert "internal" not in str(reply)
+    assert evaluate(key, "return 7") == 7
+
+
+def test_a_value_of_a_later_release_cannot_be_dumped():
+    key = OneKey()
+    key.record = pack_record(bytes(16), b"v", extensions=type_extension(9))
+    assert key(b"dump", KEY) == Error("ERR the key holds a type of a later release")

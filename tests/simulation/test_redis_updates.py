@@ -5,8 +5,10 @@ from test_update_rounds import KEY, Scene, increment
 
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
+from zephyr.redis import strings
 from zephyr.redis.requests import request_for
 from zephyr.store.record import ValueType, record_type
+from zephyr.updates import http
 
 SCRIPT = [b"eval", b"return redis.call('incr', KEYS[1])", b"1", KEY]
 
@@ -46,3 +48,22 @@ def test_scripts_need_the_listener_and_their_setting(settings):
     outcome = scene.ask(scene.first, block(SCRIPT))
     assert outcome.failure is Failure.UNAVAILABLE
     assert "--redis-scripts" in outcome.detail
+
+
+@pytest.mark.parametrize(
+    ("module", "name", "update"),
+    [(strings, "_count", block([b"del", KEY], [b"incr", KEY])), (strings, "_count", block(SCRIPT)),
+     (http, "_increment", increment())],
+)  # fmt: skip
+def test_an_update_that_meets_a_bug_fails_alone_and_is_logged(module, name, update, monkeypatch):
+    scene = Scene(redis="6379")
+    monkeypatch.setattr(module, name, lambda *_: {}[b"a secret"])
+    append = block([b"append", KEY, b"1"])
+    _, failed, _ = scene.together(scene.first, append, update, append, wait_s=0.5)
+    text = failed.detail or failed.replies.text
+    assert "internal error (KeyError" in text
+    assert "secret" not in text
+    assert scene.value() == 11
+    assert any("update-failed" in line for line in scene.simulation.log)
+    monkeypatch.undo()
+    assert scene.ask(scene.first, block(SCRIPT)).replies == [12]

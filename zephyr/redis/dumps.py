@@ -24,6 +24,8 @@ def dump(key: Draft) -> Reply:
     entry = key.entry()
     if entry is None:
         return None
+    if entry.value_type not in _TAGS:
+        raise CommandError("ERR the key holds a type of a later release")
     key.spend(len(entry.value))
     return _sealed(_TAGS[entry.value_type] + entry.value)
 

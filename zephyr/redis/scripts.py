@@ -11,7 +11,7 @@ from hashlib import sha1
 from importlib.resources import files
 from typing import Any, Final
 
-from lupa.lua51 import LuaMemoryError, LuaRuntime, lua_type
+from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
 
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, Words, run_command
@@ -36,6 +36,7 @@ _TOO_SLOW: Final = (
     f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
 )
 _TOO_LARGE: Final = "ERR the script exceeded its memory limit; nothing was changed"
+_TOO_MANY: Final = "ERR the script passed too many values at once; nothing was changed"
 _HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 
 
@@ -62,6 +63,9 @@ class Scripts:
     """A Lua 5.1 interpreter. Scripts can leave no state in it."""
 
     def __init__(self) -> None:
+        self._start_interpreter()
+
+    def _start_interpreter(self) -> None:
         self._lua: Any = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=0)
         host = self._lua.execute(_HOST, INSTRUCTIONS_MAX, CPU_MAX_S, CHECK_EVERY_INSTRUCTIONS)
         self._host = {name.decode(): function for name, function in host.items()}
@@ -84,6 +88,15 @@ class Scripts:
 
     def run(self, key: Draft, words: Words) -> Reply:
         """Run `EVAL script numkeys [key] [argument ...]`. Raises `LimitError`."""
+        try:
+            return self._run(key, words)
+        except LimitError:
+            raise
+        except Exception:
+            self._start_interpreter()  # Its state is unknown.
+            raise
+
+    def _run(self, key: Draft, words: Words) -> Reply:
         try:
             name, script = script_key(words), self.compile(words[1])
         except CommandError as error:
@@ -125,6 +138,8 @@ class Scripts:
             self._host["resume"]()
         except LuaMemoryError:
             raise LimitError(_TOO_LARGE) from None
+        except LuaError:  # `coroutine.resume` raises in the host if the values that it passes do not fit the stack.
+            raise LimitError(_TOO_MANY) from None
         finally:
             self._lua.set_max_memory(0)
         return self._host["take"]()

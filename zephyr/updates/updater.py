@@ -15,7 +15,7 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
 from zephyr.redis.blocks import SCRIPTS_OFF, has_script, run_block
 from zephyr.redis.draft import Draft
-from zephyr.store.entry import pack_entry, unpack_entry
+from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.record import VERSION_BYTES
 from zephyr.updates.http import run_http
 
@@ -36,6 +36,8 @@ class Decision:
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
         """In the unit of `zephyr.redis.draft.WORK_MAX`."""
+        self.fault = ""
+        """Describes an unexpected exception in one of the updates, which has failed alone."""
 
 
 class Updater:
@@ -69,16 +71,14 @@ class Updater:
                 outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
                 continue
             draft = Draft(entry, now_unix_ms, self._value_max)
-            if request.kind == "commands":
-                outcome = Outcome()
-                changed, outcome.replies = run_block(draft, request.commands, self._scripts)
-            else:
-                outcome = run_http(draft, request)
-                changed = draft.entry()
-            decision.work += draft.work
-            if changed is not entry or request.kind == "delete":
-                packed = pack_entry(changed, version)
-                decision.work += len(packed)
+            try:
+                changed, outcome = self._run(draft, request)
+                packed = pack_entry(changed, version) if changed is not entry or request.kind == "delete" else b""
+            except Exception as error:  # noqa: BLE001  # only the draft has changed
+                changed, outcome, packed = entry, Outcome(Failure.UNAVAILABLE, draft.abandon(error)), b""
+            decision.work += draft.work + len(packed)
+            decision.fault = draft.fault or decision.fault
+            if packed:
                 if changed is not None and self._is_too_large(request.key, packed):
                     outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
                 else:
@@ -90,6 +90,14 @@ class Updater:
         if last_change is not None:
             last_change.version = version
         return decision
+
+    def _run(self, draft: Draft, request: UpdateRequest) -> tuple[Entry | None, Outcome]:
+        if request.kind != "commands":
+            outcome = run_http(draft, request)
+            return draft.entry(), outcome
+        outcome = Outcome()
+        entry, outcome.replies = run_block(draft, request.commands, self._scripts)
+        return entry, outcome
 
 
 def unstored_version(version: Version, position: int) -> Version:
