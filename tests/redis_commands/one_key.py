@@ -5,7 +5,7 @@ from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.redis.replies import pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.updates.updater import Updater
+from zephyr.updates.updater import Base, Updater
 
 KEY = b"key"
 
@@ -29,7 +29,7 @@ class OneKey:
         if type(request) is WriteRequest:
             self.record = pack_record(version, request.value, now + request.ttl_ms if request.ttl_ms else 0)
         elif type(request) is not ReadRequest:
-            decision = self.updater.apply(self.record, [request], version, now)
+            decision = self.updater.apply(Base(self.record), [request], version, now)
             self.record, [outcome] = decision.record or self.record, decision.outcomes
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
         if len(block) == 1:

@@ -15,7 +15,7 @@ from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
 from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
 from zephyr.updates.http import COUNTER_MAX, COUNTER_MIN
-from zephyr.updates.updater import ROUND_WORK_MAX, Updater
+from zephyr.updates.updater import ROUND_WORK_MAX, Base, Updater
 
 NOW_UNIX_MS = 1_700_000_000_000
 VERSION = (5).to_bytes(8, "big") + bytes(8)
@@ -25,15 +25,15 @@ UPDATER = Updater(Settings(), is_too_large=lambda _key, record: len(record) > 2 
 
 
 def apply_updates(record, requests, now_unix_ms=NOW_UNIX_MS):
-    decision = UPDATER.apply(record, requests, OTHER, now_unix_ms)
+    decision = UPDATER.apply(Base(record), requests, OTHER, now_unix_ms)
     return decision.record, decision.outcomes
 
 
 def decide(request, record, now_unix_ms):
     """Return the entry that one update writes, or its failed outcome."""
     written, [outcome] = apply_updates(record or b"", [request], now_unix_ms)
-    assert bool(written) == (outcome.failure is None)
-    return unpack_entry(written) if written else outcome
+    assert bool(written) == (outcome.failure in (None, Failure.ABSENT))  # A PATCH makes a miss final.
+    return outcome if outcome.failure else unpack_entry(written)
 
 
 def standing(value: bytes = b"old", **more: object) -> bytes:

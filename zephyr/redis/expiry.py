@@ -36,10 +36,11 @@ def expire(command: str, scale: Scale, key: Draft, time: bytes, *words: bytes) -
     options = _options(words)
     new, old = scale.read(time, key.now_unix_ms, command, INTEGER_MIN), key.expires_unix_ms
     holds = {b"nx": not old, b"xx": old > 0, b"gt": 0 < old < new, b"lt": not old or new < old}
-    if not key.exists or not all(holds[option] for option in options):
+    existed = key.exists
+    if existed and not all(holds[option] for option in options):
         return 0
     key.expire(new)
-    return 1
+    return int(existed)
 
 
 def _options(words: tuple[bytes, ...]) -> set[bytes]:

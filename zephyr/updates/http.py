@@ -28,6 +28,7 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
     elif request.kind == "delete":
         key.delete()
     elif entry is None:
+        key.expire(expires_unix_ms)
         return Outcome(Failure.ABSENT, "no value is stored under this key")
     else:
         key.put(entry._replace(expires_unix_ms=expires_unix_ms))

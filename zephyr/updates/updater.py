@@ -3,6 +3,9 @@
 The updates apply in order, and each sees the changes before it. Only the last change is stored, so only it gets the
 record's version as its ETag. Earlier changes get versions that no record ever has. Otherwise an `If-Match` with their
 ETag would overwrite a value that its client has never seen.
+
+A key that is absent at a quorum may still have a value at another owner: one that the others have evicted, or one whose
+write has failed. So a command that removes data writes a tombstone even if it finds nothing.
 """
 
 from __future__ import annotations
@@ -24,6 +27,16 @@ if TYPE_CHECKING:
 
 ROUND_WORK_MAX: Final = 16 << 20
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
+
+
+class Base:
+    """What a round has found at a quorum."""
+
+    def __init__(self, record: bytes, *, is_ghost: bool = False) -> None:
+        self.record = record
+        """A value or a tombstone. Empty without either."""
+        self.is_ghost = is_ghost
+        """Whether only a ghost was found. Updates then act on a miss, which a tombstone must make final."""
 
 
 class Decision:
@@ -57,9 +70,9 @@ class Updater:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
         return SCRIPTS_OFF.removeprefix("ERR ") if self._scripts is None and has_script(request.commands) else ""
 
-    def apply(self, record: bytes, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
-        """Run updates on a record, which is empty for an absent key. The new record gets this version."""
-        entry, etag = unpack_entry(record), record[:VERSION_BYTES]
+    def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
+        """Run the updates of a round. The new record gets this version."""
+        entry, etag, must_write = unpack_entry(base.record), base.record[:VERSION_BYTES], base.is_ghost
         decision = Decision()
         outcomes = decision.outcomes
         last_change: Outcome | None = None
@@ -78,6 +91,7 @@ class Updater:
                 changed, outcome, packed = entry, Outcome(Failure.UNAVAILABLE, draft.abandon(error)), b""
             decision.work += draft.work + len(packed)
             decision.fault = draft.fault or decision.fault
+            must_write = must_write or (draft.has_removed and entry is None)
             if packed:
                 if changed is not None and self._is_too_large(request.key, packed):
                     outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
@@ -89,6 +103,8 @@ class Updater:
             outcomes.append(outcome)
         if last_change is not None:
             last_change.version = version
+        elif must_write:
+            decision.record = pack_entry(entry, version)
         return decision
 
     def _run(self, draft: Draft, request: UpdateRequest) -> tuple[Entry | None, Outcome]:
