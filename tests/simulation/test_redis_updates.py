@@ -7,6 +7,7 @@ from zephyr.config import Settings
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis import strings
 from zephyr.redis.requests import request_for
+from zephyr.replication import writes
 from zephyr.store.record import ValueType, record_type
 from zephyr.updates import http
 
@@ -67,3 +68,15 @@ def test_an_update_that_meets_a_bug_fails_alone_and_is_logged(module, name, upda
     assert any("update-failed" in line for line in scene.simulation.log)
     monkeypatch.undo()
     assert scene.ask(scene.first, block(SCRIPT)).replies == [12]
+
+
+def test_a_busy_key_does_not_shorten_the_ttls_of_others():
+    scene = Scene()
+    lock = request_for(b"lock", [[b"set", b"lock", b"mine", b"nx", b"px", b"100"]], 100)
+    assert scene.finish(scene.outsider, lock).replies == ["OK"]
+    scene.wait(0.06)
+    for node_id in scene.simulation.nodes:
+        writes.outbid(scene.node(node_id).coordinator.context, writes.DEFEATS_MAX, scene.simulation.instant())
+    assert scene.finish(scene.outsider, lock).replies == [None]
+    scene.wait(0.04)
+    assert scene.finish(scene.outsider, lock).replies == ["OK"]
