@@ -88,6 +88,20 @@ def test_the_exit_code_shows_scripts_that_a_check_failed(capfd):
     assert main(["doctor", "--etcd", "none", "--memory", "1000GiB", *ports]) == 5
 
 
+@pytest.mark.parametrize(("is_compiled", "result"), [(True, "ok"), (False, "warning")])
+async def test_an_interpreted_node_is_advised_to_compile(is_compiled, result, monkeypatch):
+    monkeypatch.setattr("zephyr.runtime.doctor.IS_COMPILED", is_compiled)
+    [item] = await found("build")
+    assert (item.result, "ZEPHYRCACHE_COMPILED=1" in item.advice) == (result, not is_compiled)
+
+
+async def test_a_missing_lua_matters_only_to_a_node_that_would_run_scripts(monkeypatch):
+    monkeypatch.setattr("zephyr.runtime.doctor.HAS_LUA", False)
+    redis = f"127.0.0.1:{free_port()}"
+    assert ["lupa" in item.advice for item in await found("scripts", redis=redis)] == [True]
+    assert await found("scripts") == await found("scripts", redis=redis, redis_scripts="off") == []
+
+
 def test_in_a_terminal_nothing_is_wider_than_80_characters(capfd):
     _print([Finding("memory", "failed", "what was found " * 20, "what is to be done " * 20)], 80)
     assert max(map(len, capfd.readouterr().out.splitlines())) <= 80

@@ -12,6 +12,7 @@ from waiting import WAIT_MAX_S
 
 from zephyr import __version__
 from zephyr.client.urls import SCHEME_PORTS
+from zephyr.installation import BUILD
 from zephyr.text.address_settings import DEFAULT_PORTS
 
 
@@ -186,7 +187,7 @@ def test_a_path_in_front_of_the_api_is_kept(node, capfdbinary):
 
 
 def test_the_version_is_printed(capfdbinary):
-    assert run(capfdbinary, "--version") == (0, f"zephyr {__version__}\n".encode(), "")
+    assert run(capfdbinary, "--version") == (0, f"zephyr {__version__} ({BUILD})\n".encode(), "")
 
 
 def test_reading_a_value_imports_nothing_a_node_needs(node):

@@ -43,6 +43,13 @@ def test_owners_without_scripts_are_passed_over(runner):
     assert scene.unfit() == []
 
 
+def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
+    monkeypatch.setattr("zephyr.config.HAS_LUA", False)
+    scene = Scene(redis="6379")
+    assert scene.ask(scene.outsider, block(SCRIPT), 2).failure is Failure.UNAVAILABLE
+    assert scene.ask(scene.outsider, block([b"incr", KEY])).replies == [1]
+
+
 @pytest.mark.parametrize("settings", [{}, {"redis": "6379", "redis_scripts": "off"}])
 def test_scripts_need_the_listener_and_their_setting(settings):
     scene = Scene(**settings)

@@ -44,6 +44,7 @@ from zephyr.cli.top import top
 from zephyr.compat.commands import release
 from zephyr.config import SPECS, Settings, format_setting
 from zephyr.errors import ConfigError, ZephyrError
+from zephyr.installation import BUILD
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -98,7 +99,7 @@ def _complain(line: str, exit_code: int) -> int:
 
 
 @click.group(no_args_is_help=False, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
-@click.version_option(__version__, prog_name="zephyr", message="%(prog)s %(version)s")
+@click.version_option(__version__, prog_name="zephyr", message=f"%(prog)s %(version)s ({BUILD})")
 @click.pass_context
 def zephyr(context: click.Context) -> None:
     """ZephyrCache: a self-healing distributed cache."""

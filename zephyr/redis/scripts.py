@@ -11,12 +11,14 @@ from hashlib import sha1
 from importlib.resources import files
 from typing import Any, Final
 
-from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
-
+from zephyr.installation import HAS_LUA
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, Words, run_command
 from zephyr.redis.draft import ITEM_WORK, WORK_MAX, Draft
 from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, one_line, reply_bytes
+
+if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates `Scripts`.
+    from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
 
 SCRIPT_BYTES_MAX: Final = 64 << 10
 COMPILED_BYTES_MAX: Final = 256 << 10

@@ -24,6 +24,7 @@ from zephyr.config import LISTENERS, Settings, parse_address
 from zephyr.errors import ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
+from zephyr.installation import HAS_LUA, IS_COMPILED, LUA_ADVICE
 from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
 from zephyr.runtime.client_security import expiry_text, exposures, is_expired, open_certificate, open_tokens
 from zephyr.runtime.cluster_keys import read_keyring
@@ -233,6 +234,19 @@ def _processor(_settings: Settings) -> Iterator[Finding]:
             yield Finding("processor", "ok", f"this container may use {cores:g} cores")
 
 
+def _installation(settings: Settings) -> Iterator[Finding]:
+    if IS_COMPILED:
+        yield Finding("build", "ok", "this installation is compiled")
+    else:
+        advice = (
+            "install a C compiler and Python's headers (Debian: gcc libc6-dev python3-dev), then install again with "
+            "ZEPHYRCACHE_COMPILED=1; or use the container image"
+        )
+        yield Finding("build", "warning", "this installation is interpreted: a request takes twice the CPU", advice)
+    if settings.redis and settings.redis_scripts == "on" and not HAS_LUA:
+        yield Finding("scripts", "warning", "this installation has no Lua, so it runs no scripts", LUA_ADVICE)
+
+
 async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Finding]:
     """Run all checks in turn: first those of the network, then those of the machine.
 
@@ -242,4 +256,4 @@ async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Fi
     found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
     found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
-    return found + [finding for check in machine for finding in check(settings)]
+    return found + [finding for check in (*machine, _installation) for finding in check(settings)]

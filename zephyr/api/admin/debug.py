@@ -19,6 +19,7 @@ from zephyr import __version__
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
 from zephyr.gossip.certificate import Certificate, Stub
+from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
@@ -46,6 +47,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
     return {
         "id": node.settings.id,
         "version": __version__,
+        "build": BUILD,
         "pid": pid,
         "uptime_s": _age_s(started.monotonic_s, started, now),
         "cluster": node.settings.cluster,
