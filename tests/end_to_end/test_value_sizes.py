@@ -1,5 +1,6 @@
 """Values, batches and pages of keys work with every `--value-max`, on real processes."""
 
+import asyncio
 import base64
 import io
 import json
@@ -34,3 +35,17 @@ async def test_the_largest_value_is_written_and_read_within_the_default_deadline
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/large", io.BytesIO(value)))[0] == 201
     for node in cluster.nodes:
         assert await cluster.request(node, "GET", "/kv/large") == (200, value)
+
+
+@pytest.mark.thorough
+async def test_a_rolling_restart_lowers_the_limit_and_keeps_the_larger_values(start_cluster):
+    cluster = await start_cluster(2, "--value-max", "4MiB")
+    value = random.Random(1).randbytes(2_000_000)
+    assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/large", io.BytesIO(value)))[0] == 201
+    cluster.arguments[-1] = "1MiB"
+    for node in cluster.nodes:
+        await asyncio.to_thread(node.terminate)
+        cluster.start(node)
+        await cluster.wait_ready(node)
+        assert await cluster.request(node, "GET", "/kv/large?r=all") == (200, value)
+        assert (await cluster.request(node, "PATCH", "/kv/large?ttl=1h&w=all"))[0] == 204

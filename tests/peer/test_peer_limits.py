@@ -10,7 +10,7 @@ from transports import VALUE_MAX, VERSION, polled, request
 from waiting import WAIT_MAX_S
 
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, WRITE_HIGH_BYTES
-from zephyr.protocol.limits import frame_bytes_max
+from zephyr.protocol.limits import FRAME_BYTES_MAX, frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
 from zephyr.protocol.peer import Goodbye, Hello, Operation, Reply, Status, encode_hello, encode_reply, encode_request
 from zephyr.system.clock import monotonic_s
@@ -178,7 +178,7 @@ async def test_a_frame_that_is_too_long_cuts_the_connection(world):
     caller = Member("s1", "h:1", "h:1", "h:1", 1)
     raw.writer.write(encode_hello(Hello(PROTOCOL_MIN, PROTOCOL_MAX, "dev", 1 << 20, caller)))
     await raw.frames(1)
-    bound = frame_bytes_max(VALUE_MAX)
+    bound = FRAME_BYTES_MAX
     raw.writer.write(request(1, b"k") + struct.pack(">I", bound + 1))
     assert await raw.rest() == [Goodbye(f"broken frame, length: a frame of {bound + 1} bytes, at most {bound}")]
     assert n1.transport.counters.wire_errors == {"length": 1}
@@ -186,7 +186,8 @@ async def test_a_frame_that_is_too_long_cuts_the_connection(world):
 
 
 async def test_a_request_longer_than_the_peer_reads_costs_that_request_only(world):
-    n1, n2 = await world.node("n1"), await world.node("n2", value_max=1000)
+    n1, n2 = await world.node("n1"), await world.node("n2")
+    n2.transport.frame_bytes_max = frame_bytes_max(1000)  # as releases before 0.3 do
     n1.set_peers(n2.member)
     queued = n1.send("n2", Operation.WRITE, b"k", bytes(700_000))
     reason = f"too large: it reads {frame_bytes_max(1000)} bytes"
@@ -199,7 +200,8 @@ async def test_a_request_longer_than_the_peer_reads_costs_that_request_only(worl
 
 
 async def test_an_answer_longer_than_the_caller_reads_becomes_too_large(world):
-    n1, n2 = await world.node("n1", value_max=1000), await world.node("n2")
+    n1, n2 = await world.node("n1"), await world.node("n2")
+    n1.transport.frame_bytes_max = frame_bytes_max(1000)
     n2.records[b"big"] = bytes(700_000)
     await n1.join(n2)
     status, _ = await n1.call("n2", Operation.READ, b"big")

@@ -169,3 +169,11 @@ def test_an_answer_of_another_form_raises_an_error():
         with pytest.raises((ValueError, TypeError)):
             transfer.take(PeerAnswered(1, Status.OK, payload), at(2))
     assert transfer.take(PeerAnswered(1, Status.OK, page), at(2))
+
+
+def test_a_record_that_can_never_fit_removes_the_older_one():
+    source, receiver = Side("n1"), Side("n2", memory=1 << 20)
+    receiver.take(KEYS[0], source.put(KEYS[0], b"old"))
+    source.put(KEYS[0], bytes(1 << 20), second=1)
+    fetch(receiver, source, SLOT)
+    assert receiver.value(KEYS[0]) is None
