@@ -6,8 +6,8 @@ from one_key import KEY, OneKey
 
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis.arguments import glob
-from zephyr.redis.blocks import SCRIPTS_OFF
-from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS
+from zephyr.redis.blocks import COMMAND_WORK, SCRIPTS_OFF
+from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, WORK_MAX
 from zephyr.redis.replies import CommandError, Error, unpack_reply
 from zephyr.redis.requests import request_for, run_without_key, watch_condition
 from zephyr.redis.scripts import SCRIPT_BYTES_MAX, Scripts
@@ -68,6 +68,24 @@ def test_a_block_or_replies_beyond_one_frame_change_nothing():
     with pytest.raises(CommandError, match="exceed"):
         key.block([[b"set", KEY, largest]] * 2)
     assert key(b"exists", KEY) == 1
+
+
+def test_a_value_from_before_the_limit_was_lowered_is_read_and_taken():
+    before, key, value = OneKey(4 << 20), OneKey(), bytes(2 << 20)
+    before(b"set", KEY, value)
+    key.record = before.record
+    assert key(b"getdel", KEY) == value
+
+
+def test_repeated_reads_are_limited_by_the_size_of_a_reply_alone():
+    key, value = OneKey(), bytes(20_000)
+    key(b"set", KEY, value)
+    assert key.block([[b"mget", KEY], [b"strlen", KEY]] * 800) == [[value], 20_000] * 800
+    assert str(17 << 20) in key.block([[b"mget", KEY]] * 900)[0].text
+    key(b"del", KEY)
+    assert key.block([[b"exists", KEY]] * (WORK_MAX // COMMAND_WORK + 2000))[-1] == 0
+    key(b"hset", KEY, b"f", value)
+    assert key(b"hmget", KEY, *[b"f"] * 800) == [value] * 800
 
 
 def test_an_expiry_beyond_the_record_format_is_clamped():
