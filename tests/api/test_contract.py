@@ -7,7 +7,7 @@ from email.utils import format_datetime
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
-from http_served import FakeNode, now
+from http_served import FakeNode, a_lonely_node, now
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -646,6 +646,7 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     write = answers.write_request("PUT", Target(b"/kv/a", query))
     write.value = bytes(value_bytes)
     commands = Commands(Settings(id="n1", value_max=64 << 20), FakeNode(), now, Metrics(), Pauses())
+    commands.node = a_lonely_node()
     commands.submit(Caller(commands.admission.heavy, commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s
 

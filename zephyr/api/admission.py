@@ -87,6 +87,7 @@ class Caller:
         "gate",
         "is_closed",
         "response_bytes",
+        "timeout_s",
         "token",
     )
 
@@ -100,6 +101,8 @@ class Caller:
         """The gate of the current request."""
         self.arrival_reading_s = 0.0
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
+        self.timeout_s: float | None = None
+        """The deadline of the current request. None for `--request-timeout`."""
         self.response_bytes = 0
         """Size of the records read since the client last took all of its responses."""
         self.is_closed = False

@@ -12,9 +12,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from zephyr.api import errors
-from zephyr.api.access import Role
 from zephyr.api.admission import Caller
-from zephyr.api.backend import ask
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.scan import BEGINNING, ROUNDS_MAX
@@ -100,9 +98,7 @@ def _request(
 async def _page(commands: Commands, caller: Caller, request: ScanRequest) -> ScanPage:
     if caller.is_closed:
         raise RefusedError(errors.DEADLINE_PASSED, "the client has gone")
-    commands.access.require(caller, Role.READ)
-    commands.served_node()
-    page: ScanPage = await ask(commands.backend, request, commands.now())
+    page = await commands.page(caller, request)
     if page.failure is not None:
         raise RefusedError(errors.FAILURES[page.failure], page.detail)
     return page

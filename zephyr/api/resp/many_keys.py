@@ -140,7 +140,8 @@ class Blocks:
                         await self._run_alone(share)
         except RefusedError as refused:
             for share in shares:
-                share.result = share.result or refused.with_traceback(None)
+                if share.result is None or share.result is TOO_LARGE:
+                    share.result = refused.with_traceback(None)
 
     async def _run_wave(self, shares: list[Share]) -> None:
         commands = self._session.commands
@@ -200,7 +201,11 @@ async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
     for reply in replies_for(request, block, succeeded(await commands.outcome(caller, request)), 0, value_max):
         if isinstance(reply, Error):
             return reply
-    deleted = await commands.outcome(caller, UpdateRequest(session.key(old_name), "delete", (watch_condition(record),)))
+    deletion = UpdateRequest(session.key(old_name), "delete", (watch_condition(record),))
+    try:
+        deleted = await commands.outcome(caller, deletion)
+    except RefusedError as refused:
+        deleted = Outcome(Failure.UNAVAILABLE, refused.detail)
     if deleted.failure not in (None, Failure.PRECONDITION):
         raise RefusedError(_UNKNOWN, f"the new key was written, but the old one may remain: {deleted.detail}")
     return OK
