@@ -56,8 +56,8 @@ def tables(results: Iterable[Result]) -> list[Table]:
     for result in results:
         cells.setdefault(replace(result.case, seed=0), []).append(result)
     scenario = next(iter(cells)).scenario
-    if scenario == "claims":
-        return [_claims(cells)]
+    if scenario in ("claims", "mixed"):
+        return [_claims(scenario, cells)]
     found = [_table(scenario, cells)]
     if scenario == "lifeguard":
         found += [_lifeguard_cells(cells), _lifeguard(cells)]
@@ -81,7 +81,7 @@ def _table(title: str, cells: dict[Case, list[Result]]) -> Table:
     return Table(title, tuple(columns), rows)
 
 
-def _claims(cells: dict[Case, list[Result]]) -> Table:
+def _claims(scenario: str, cells: dict[Case, list[Result]]) -> Table:
     """Return a table with one row per check, over all runs that reached their end."""
     runs = [result.values for cell in cells.values() for result in cell if result.values]
     checks = dict.fromkeys(name.removeprefix("judged ") for run in runs for name in run if name.startswith("judged "))
@@ -94,7 +94,7 @@ def _claims(cells: dict[Case, list[Result]]) -> Table:
         texts = (check, len(runs) - red - unknown, red, unknown, round(sum(judged)), round(sum(violations)))
         rows.append(tuple(map(str, texts)))
     operations, served = (round(sum(run[name] for run in runs)) for name in ("operations", "served"))
-    title = f"claims: {len(runs)} runs, {operations} operations, {served} of them served"
+    title = f"{scenario}: {len(runs)} runs, {operations} operations, {served} of them served"
     return Table(title, ("check", "runs green", "red", "unknown", "judged", "violations"), rows)
 
 

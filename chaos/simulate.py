@@ -7,7 +7,8 @@
     python -m zephyr.chaos.simulate --scenario claims --seed 17 --history h.jsonl    one run of it, and its history
 
 The scenario `cluster` has whole nodes and etcd under random faults (`cluster_scenarios`). The scenario `claims` also
-checks the promises of the data plane (`claims_scenarios`).
+checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
+few keys, and judges the values that come back (`mixed_scenarios`).
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.config import GOSSIP_PACES
@@ -49,6 +51,7 @@ class Plan(NamedTuple):
 PLANS = {
     "cluster": Plan(2000, (5,)),
     "claims": Plan(200, ()),
+    "mixed": Plan(500, ()),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -59,6 +62,13 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
+RECORDED: dict[str, type[claims.ClaimsRun | mixed.MixedRun]] = {"claims": claims.ClaimsRun, "mixed": mixed.MixedRun}
+"""The scenarios that have a history."""
+
+
+def node_count(scenario: str, seed: int) -> int:
+    """Return the number of nodes that a seed selects."""
+    return mixed.node_count(seed) if scenario == "mixed" else claims.node_count(seed)
 
 
 def cases(
@@ -66,10 +76,10 @@ def cases(
 ) -> list[Case]:
     """Return all runs of a scenario, cell by cell. `arms` are the variants that the scenario `lifeguard` compares.
 
-    `nodes` may be empty for `claims`. Then each seed selects its number of nodes.
+    `nodes` may be empty for `claims` and `mixed`. Then each seed selects its number of nodes.
     """
-    if scenario == "claims" and not nodes:
-        return [Case(scenario, seed=seed, nodes=claims.node_count(seed)) for seed in range(1, seeds + 1)]
+    if scenario in RECORDED and not nodes:
+        return [Case(scenario, seed=seed, nodes=node_count(scenario, seed)) for seed in range(1, seeds + 1)]
     cells = [Case(scenario, nodes=count, profile=profile) for count in nodes]
     if scenario == "lifeguard":
         cells = [
@@ -87,8 +97,8 @@ def play(case: Case) -> Result:
     if case.scenario == "cluster":
         _, digest, failure = run_seed(case.seed, case.nodes)
         return Result(case, failure=failure, digest=digest)
-    if case.scenario == "claims":
-        played = claims.play_seed(case.seed, case.nodes)
+    if case.scenario in RECORDED:
+        played = claims.play_run(RECORDED[case.scenario](case.seed, case.nodes))
         return Result(case, played.figures(), played.failure, played.log_digest)
     return scenarios.run_case(case)
 
@@ -121,6 +131,8 @@ def replay_command(case: Case) -> str:
         return f"python -m zephyr.chaos.simulate --seed {case.seed} --nodes {case.nodes} --log"
     if case.scenario == "claims":
         return claims.replay_command(case.seed, case.nodes)
+    if case.scenario == "mixed":
+        return mixed.replay_command(case.seed, case.nodes)
     return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
 
 
@@ -140,8 +152,8 @@ def show(table: Table, *, markdown: bool) -> None:
 
 
 def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
-    """Repeat one run of `claims`. Print its verdicts with their violations, and on request its log and its history."""
-    run = claims.ClaimsRun(case.seed, case.nodes)
+    """Repeat a run of `claims` or `mixed`. Print its verdicts and violations, and on request its log and history."""
+    run = RECORDED[case.scenario](case.seed, case.nodes)
     try:
         report = run.run()
     finally:
@@ -161,7 +173,7 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
 
 def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
     """Repeat one run. Print its results and its cost, and on request its event log."""
-    if case.scenario == "claims":
+    if case.scenario in RECORDED:
         return replay_claims(case, log=log, history=history)
     if case.scenario == "cluster":
         run = RandomRun(case.seed, case.nodes)
@@ -197,7 +209,7 @@ def main() -> int:
     parser.add_argument("--replay", help="repeat one run, as a failure names it: SCENARIO,seed=...,nodes=...")
     parser.add_argument("--log", action="store_true", help="print the event log (with --seed or --replay)")
     parser.add_argument(
-        "--history", type=Path, help="write the run's history to a file (with --scenario claims --seed)"
+        "--history", type=Path, help="write the run's history to a file (with --seed, for claims and mixed)"
     )
     parser.add_argument("--markdown", action="store_true", help="print tables as Markdown")
     arguments = parser.parse_args()
@@ -210,7 +222,7 @@ def main() -> int:
     if unknown := [arm for arm in arguments.arms.split(",") if arm not in scenarios.LIFEGUARD_ARMS]:
         parser.error(f"there is no variant {unknown[0]!r}; choose from {arms}")
     if one is None and arguments.seed is not None:
-        count = nodes[0] if nodes else claims.node_count(arguments.seed)
+        count = nodes[0] if nodes else node_count(arguments.scenario, arguments.seed)
         one = Case(arguments.scenario, seed=arguments.seed, nodes=count, profile=arguments.profile)
     if one is not None:
         return replay(one, log=arguments.log, history=arguments.history)

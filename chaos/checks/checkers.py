@@ -43,6 +43,7 @@ from math import inf
 from typing import Literal, NamedTuple, TypeAlias
 
 from zephyr.chaos.checks.atomicity import conflicts
+from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.history import HINT_COUNTS, Death, Fault, History, Holding, Operation
 from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_unix_ms
@@ -67,7 +68,7 @@ class Violation(NamedTuple):
     """A sentence about a broken promise, and the operations that show it."""
 
     text: str
-    operations: tuple[Operation, ...] = ()
+    operations: tuple[Operation | Call, ...] = ()
 
 
 @dataclass(slots=True)
@@ -87,7 +88,7 @@ class Verdict:
     note: str = ""
     """Reason why the verdict is unknown."""
 
-    def add(self, text: str, *operations: Operation) -> None:
+    def add(self, text: str, *operations: Operation | Call) -> None:
         """Record a violation."""
         self.violation_count += 1
         if len(self.violations) < VIOLATIONS_MAX:

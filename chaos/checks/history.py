@@ -5,6 +5,7 @@ JSON record per line. The first record is the run, and the others may come in an
 
     run        what was run: nodes, replicas, bounds; the first line
     operation  one request of a client, from before it was sent until its answer or the driver's time-out
+    call       one request of the mixed workload, with its replies (`calls`)
     fault      something done to nodes, with its beginning and its end
     sample     the state of one node at one moment: its ring, and its counts of hints if it reports them
     death      one node declared another one dead
@@ -27,6 +28,8 @@ from math import inf, isfinite
 from pathlib import Path
 from typing import IO, Any, Literal, NamedTuple, TypeAlias
 
+from zephyr.chaos.checks.calls import CALL_OUTCOMES, CONDITIONS, Call
+from zephyr.chaos.checks.key_model import is_step
 from zephyr.errors import ZephyrError
 from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import VERSION_BYTES
@@ -167,7 +170,7 @@ class Holding(NamedTuple):
     """Time of the survey. One survey covers all keys, and a run can have several."""
 
 
-Record: TypeAlias = Run | Operation | Fault | Sample | Death | Recovered | Holding
+Record: TypeAlias = Run | Operation | Call | Fault | Sample | Death | Recovered | Holding
 
 
 @dataclass(slots=True)
@@ -181,12 +184,15 @@ class History:
     deaths: list[Death] = field(default_factory=list)
     recoveries: list[Recovered] = field(default_factory=list)
     holdings: list[Holding] = field(default_factory=list)
+    calls: list[Call] = field(default_factory=list)
 
     def add(self, record: Record) -> None:
         """Add a record. Call `sort` after the last one."""
         match record:
             case Operation():
                 self.operations.append(record)
+            case Call():
+                self.calls.append(record)
             case Fault():
                 self.faults.append(record)
             case Sample():
@@ -203,6 +209,7 @@ class History:
     def sort(self) -> None:
         """Sort all records by time."""
         self.operations.sort(key=lambda item: item.invoked_s)
+        self.calls.sort(key=lambda item: item.invoked_s)
         for records in (self.faults, self.samples, self.deaths, self.recoveries, self.holdings):
             records.sort(key=lambda item: item.at_s)
 
@@ -234,6 +241,7 @@ def write_history(path: Path, history: History) -> None:
         writer = HistoryWriter(file, history.run)
         for records in (
             history.operations, history.faults, history.samples, history.deaths, history.recoveries, history.holdings,
+            history.calls,
         ):  # fmt: skip
             for record in records:
                 writer.write(record)
@@ -275,11 +283,11 @@ def _document(record: Record) -> dict[str, Any]:
                 "in_sync": record.is_in_sync,
                 "at_s": record.at_s,
             }
-        case Fault() | Death() | Recovered():
+        case Call() | Fault() | Death() | Recovered():
             return {"record": type(record).__name__.lower()} | _named(record)
 
 
-def _named(record: Run | Fault | Sample | Death | Recovered) -> dict[str, Any]:
+def _named(record: Run | Call | Fault | Sample | Death | Recovered) -> dict[str, Any]:
     """Return the fields by name, with null for infinite seconds."""
     return {name: _seconds(value) if type(value) is float else value for name, value in record._asdict().items()}
 
@@ -407,6 +415,26 @@ def _operation(document: dict[str, Any], line: int, shared: dict[str, str]) -> O
     )  # fmt: skip
 
 
+def _call(document: dict[str, Any], _shared: dict[str, str]) -> Call:
+    steps, replies = document["steps"], document["replies"]
+    if type(steps) is not list or not steps:
+        raise ValueError("steps: not a list of steps")
+    steps = tuple(_texts({"steps": step}, "steps") for step in steps)
+    if not all(map(is_step, steps)):
+        raise ValueError("steps: an unknown step, or wrong arguments")
+    if type(replies) is not list or not all(reply is None or type(reply) in (str, int) for reply in replies):
+        raise ValueError("replies: not a list of texts, integers and nulls")
+    invoked_s, completed_s = _moment(document, "invoked_s"), _moment(document, "completed_s")
+    if completed_s < invoked_s:
+        raise ValueError("completed_s is before invoked_s")
+    return Call(
+        _count(document, "number"), _text(document, "protocol"), _text(document, "coordinator"),
+        _text(document, "key", may_be_empty=True), steps, _word(document, "condition", CONDITIONS),
+        _count(document, "tag"), invoked_s, completed_s, _word(document, "outcome", CALL_OUTCOMES),  # type: ignore[arg-type]
+        tuple(replies), _text(document, "detail", may_be_empty=True),
+    )  # fmt: skip
+
+
 def _sample(document: dict[str, Any], shared: dict[str, str]) -> Sample:
     counts = document.get("hints")
     hints: tuple[int, ...] = ()
@@ -452,6 +480,7 @@ _READ: dict[str, Callable[[dict[str, Any], dict[str, str]], Record]] = {
     "death": _death,
     "recovered": _recovered,
     "holding": _holding,
+    "call": _call,
 }
 """Parsers by kind of record. Each raises ValueError or KeyError. Operations have their own, which needs the line."""
 

@@ -36,6 +36,7 @@ from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS
 from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
+from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.update_client import UpdateClient
@@ -281,7 +282,11 @@ class Played(NamedTuple):
 
 def play_seed(seed: int, nodes: int = 0) -> Played:
     """Play one seed. An exception becomes part of the result."""
-    run = ClaimsRun(seed, nodes)
+    return play_run(ClaimsRun(seed, nodes))
+
+
+def play_run(run: ClaimsRun | MixedRun) -> Played:
+    """Play a run that has a history. An exception becomes part of the result."""
     report, failure = None, ""
     try:
         report = run.run()
@@ -289,4 +294,4 @@ def play_seed(seed: int, nodes: int = 0) -> Played:
     except Exception as error:  # noqa: BLE001  # any failure of a run is its result
         place = traceback.extract_tb(error.__traceback__)[-1]
         failure = f"{type(error).__name__}: {error} ({place.name}:{place.lineno})"
-    return Played(seed, len(run.ids), log_digest(run.simulation.log), report, failure)
+    return Played(run.simulation.seed, len(run.ids), log_digest(run.simulation.log), report, failure)

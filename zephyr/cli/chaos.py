@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
+from zephyr.chaos.checks.calls import Call
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
 
 if TYPE_CHECKING:
@@ -31,10 +32,10 @@ def check_history(*, history: Path, output: str) -> int:
 
     The exit code is 1 when one was violated, or when too few operations were served to show anything.
     """
-    from zephyr.chaos.checks.checkers import check  # noqa: PLC0415  # only this command needs it
-    from zephyr.chaos.checks.history import read_history  # noqa: PLC0415
+    from zephyr.chaos.checks.history import read_history  # noqa: PLC0415  # only this command needs it
+    from zephyr.chaos.checks.values import check_all  # noqa: PLC0415
 
-    report = check(read_history(history))
+    report = check_all(read_history(history))
     if output == "json":
         print_json(_document(report))
     else:
@@ -58,11 +59,12 @@ def _row(verdict: Verdict) -> tuple[Any, ...]:
 
 
 def _violations(verdict: Verdict) -> list[str]:
-    """Describe each violation that was kept, with its lines in the history."""
+    """Describe each violation that was kept, with its lines in the history, or with the calls around it."""
     texts = []
     for violation in verdict.violations:
-        lines = ", ".join(str(item.line) for item in violation.operations)
+        lines = ", ".join(str(item.line) for item in violation.operations if not isinstance(item, Call))
         texts.append(f"{verdict.name}: {violation.text}" + (f" (lines {lines})" if lines else ""))
+        texts += [f"    {item.text()}" for item in violation.operations if isinstance(item, Call)]
     left_out = verdict.violation_count - len(verdict.violations)
     return [*texts, f"{verdict.name}: {left_out} more"] if left_out else texts
 
@@ -90,7 +92,9 @@ def _document(report: Report) -> dict[str, Any]:
     }
 
 
-def _operation(operation: Operation) -> dict[str, Any]:
+def _operation(operation: Operation | Call) -> dict[str, Any]:
+    if isinstance(operation, Call):
+        return operation._asdict()
     return {
         "line": operation.line,
         "process": operation.process,

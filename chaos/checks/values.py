@@ -1,0 +1,233 @@
+"""Checks of the mixed workload, which judge as a client would: by values, and not by versions.
+
+- `values`: the calls of each key have an order in which the model of a key gives their replies (`search`).
+- `values-decided`: the search for that order stayed within its budget.
+- `calm`: without a fault, no call fails, and no outcome is unknown.
+
+This module says where docs/guarantees.md allows less than such an order:
+
+    when                                         what may happen
+    the cache is full                            a call finds nothing; after a read that did, the value may be back
+    a flush runs                                 a plain read finds nothing, and a later one the value
+    a plain write overlaps a fault               calls that change nothing see it, then another value, then it again
+    the ring changes, or an outcome is unknown   the same, for any write or update
+    a write overlaps or follows a tag's read     the tag changes, although the value is the same
+    clocks differ                                a TTL ends earlier or later by that much
+    a split brain, or W owners are lost          anything, until the next plain write of the key
+
+A fault lasts until all nodes are in sync again, and `AFTERMATH_S` longer.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from itertools import accumulate
+from math import inf
+
+from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.checks.checkers import SERVED_LEAST, Facts, Report, Verdict, check
+from zephyr.chaos.checks.history import History
+from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
+
+AFTERMATH_S = 3.0
+"""Time in which nodes may still avoid a peer that has recovered, or wait for what they sent it."""
+CLOCKS_AGREE_S = 0.5
+"""A write that begins this long after another one has ended is newer by any clock that the guarantees allow."""
+TICK_S = 0.001
+"""The resolution of an expiry."""
+SHOWN_BEFORE = 8
+"""Number of calls that a violation shows from before the call that has no place."""
+
+
+class _Periods:
+    """Periods of time, which may overlap."""
+
+    def __init__(self, periods: Iterable[tuple[float, float]]) -> None:
+        ordered = sorted(periods)
+        self._from_s = [from_s for from_s, _ in ordered]
+        self._until_s = list(accumulate((until_s for _, until_s in ordered), max))
+
+    def touch(self, from_s: float, until_s: float) -> bool:
+        """Return whether any period has a moment between these two."""
+        at = bisect_right(self._from_s, until_s)
+        return at > 0 and self._until_s[at - 1] >= from_s
+
+
+class _Troubles:
+    """The times at which the cluster was not healthy."""
+
+    def __init__(self, history: History) -> None:
+        facts = Facts(history)
+        recovered_s = [*(item.at_s for item in history.recoveries), inf]
+        self.run = history.run
+        self.faults = _Periods(
+            (item.at_s, recovered_s[bisect_left(recovered_s, item.until_s)] + AFTERMATH_S) for item in history.faults
+        )
+        self.ring_changes = _Periods(facts.unsettled)
+        self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
+        self.breaks = sorted([*facts.divided, *((at_s, at_s) for at_s in facts.eras_s)])
+        """Periods after which a key may hold anything."""
+
+
+class _Key:
+    """The calls of one key, with the flushes of its prefixes."""
+
+    def __init__(self, name: str, calls: list[Call], troubles: _Troubles) -> None:
+        self.name = name
+        self.calls = sorted(calls, key=lambda call: call.invoked_s)
+        self._troubles = troubles
+        self._writes = [call for call in self.calls if call.is_plain_write and call.outcome == "ok"]
+        self._by_number = {call.number: call for call in calls}
+        self._tags = {call.tag for call in calls if call.outcome != "fail"}
+        self._flushes = _Periods(
+            (call.invoked_s, self._over_s(call)) for call in calls if call.is_flush and call.outcome != "fail"
+        )
+        self._changes = [call for call in self.calls if not call.is_read]
+        self._changed_s = list(accumulate(map(self._over_s, self._changes), max))
+
+    def write_after(self, at_s: float) -> Call | None:
+        """Return the first acknowledged plain write that replaces whatever was written until then."""
+        at = bisect_right(self._writes, at_s + CLOCKS_AGREE_S, key=lambda call: call.invoked_s)
+        return self._writes[at] if at < len(self._writes) else None
+
+    def _over_s(self, call: Call) -> float:
+        """Return the end of a call. One with an unknown outcome goes on until it is overwritten."""
+        if call.outcome != "info":
+            return call.completed_s
+        write = self.write_after(call.completed_s)
+        return inf if write is None else write.completed_s
+
+    def between(self, first: Call | None, until_s: float) -> Iterator[Terms]:
+        """Yield the calls from a plain write on, or from the beginning. Those across either end are not judged."""
+        begun_s, written_s = (-inf, -inf) if first is None else (first.invoked_s, first.completed_s)
+        for call in self.calls:
+            if call.invoked_s >= until_s:
+                return
+            is_answered = call.outcome in ("ok", "unmet")
+            if is_answered and (call is first or call.invoked_s > written_s) and call.completed_s < until_s:
+                yield self._terms(call, is_required=True)
+            elif not call.is_read and (
+                call.outcome == "info" or (call.outcome == "ok" and call.completed_s >= begun_s)
+            ):
+                yield self._terms(call, is_required=False)
+
+    def _terms(self, call: Call, *, is_required: bool) -> Terms:
+        troubles, period = self._troubles, (call.invoked_s, call.completed_s)
+        is_troubled = troubles.faults.touch(*period)
+        is_unsure = call.outcome == "info" or troubles.ring_changes.touch(*period)
+        wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
+        return Terms(
+            call,
+            is_required,
+            self._over_s(call),
+            may_miss=troubles.run.evicts or (call.is_read and self._flushes.touch(*period)),
+            shows_early=not call.is_read and (is_unsure or (call.is_plain_write and is_troubled)),
+            sees_early=is_required and is_troubled and not call.is_plain_write and not call.is_flush,
+            may_lose_tag=bool(call.tag) and self._is_disturbed(call),
+            gives_tag=is_required and call.number in self._tags,
+            skew_s=2 * troubles.run.clock_skew_max_ms / 1000 + TICK_S,
+            wrong_clock_s=min(wrong_clocks_s, default=inf),
+        )
+
+    def _is_disturbed(self, call: Call) -> bool:
+        """Return whether another write or update overlapped or followed the call that gave this one its tag."""
+        giver = self._by_number.get(call.tag, call)
+        at = bisect_right(self._changes, call.completed_s, key=lambda other: other.invoked_s)
+        while at > 0 and self._changed_s[at - 1] >= giver.invoked_s:
+            at -= 1
+            other = self._changes[at]
+            if other is not call and other is not giver and self._over_s(other) >= giver.invoked_s:
+                return True
+        return False
+
+    def around(self, call: Call) -> list[Call]:
+        """Return the calls that a reader needs to see why this one has no place."""
+        begun = [other for other in self.calls if other.invoked_s <= call.completed_s and other.outcome != "fail"]
+        before = [other for other in begun if other.completed_s < call.invoked_s]
+        shown = {other.number for other in before[-SHOWN_BEFORE:]} | {call.tag}
+        shown |= {other.number for other in [item for item in before if not item.is_read][-SHOWN_BEFORE // 2 :]}
+        words = {str(reply) for reply in call.replies if len(str(reply)) > SHOWN_BEFORE}
+        return [
+            other
+            for other in begun
+            if other.number in shown
+            or (self._over_s(other) if not other.is_read else other.completed_s) >= call.invoked_s
+            or (not other.is_read and any(not words.isdisjoint(step) for step in other.steps))
+        ]
+
+
+def _keys(history: History, troubles: _Troubles) -> Iterator[_Key]:
+    by_key: dict[str, list[Call]] = defaultdict(list)
+    flushes: list[Call] = []
+    for call in history.calls:
+        (flushes if call.is_flush else by_key[call.key]).append(call)
+    for name, calls in sorted(by_key.items()):
+        yield _Key(name, calls + [flush for flush in flushes if name.startswith(flush.key)], troubles)
+
+
+def _judge(key: _Key, troubles: _Troubles, positions_max: int) -> Iterator[Stuck | int]:
+    """Yield each call that has no place, and the numbers of those that have one. Go on with the next plain write."""
+    first: Call | None = None
+    while True:
+        begun_s = -inf if first is None else first.invoked_s - CLOCKS_AGREE_S
+        from_s, until_s = next((period for period in troubles.breaks if period[1] >= begun_s), (inf, inf))
+        search = Search(key.between(first, from_s), positions_max)
+        stuck = search.run()
+        yield search.placed
+        if stuck is not None:
+            yield stuck
+        first = key.write_after(until_s if stuck is None else stuck.call.completed_s)
+        if first is None:
+            return
+
+
+def _check_calm(history: History, troubles: _Troubles) -> Verdict:
+    verdict = Verdict("calm")
+    for call in history.calls:
+        if troubles.faults.touch(call.invoked_s, call.completed_s):
+            verdict.unknown += 1
+            continue
+        verdict.judged += 1
+        if call.outcome in ("fail", "info"):
+            what = "failed" if call.outcome == "fail" else "has an unknown outcome"
+            verdict.add(f"{call.key}: #{call.number} {what} without a fault: {call.detail}", call)
+    return verdict.close("each call overlapped a fault")
+
+
+def check_values(history: History, positions_max: int = POSITIONS_MAX) -> Report:
+    """Judge the calls of a sorted history."""
+    troubles = _Troubles(history)
+    values, decided = Verdict("values"), Verdict("values-decided")
+    for key in _keys(history, troubles):
+        decided.judged += 1
+        values.unknown += sum(call.outcome in ("ok", "unmet") for call in key.calls)
+        for result in _judge(key, troubles, positions_max):
+            if isinstance(result, int):
+                values.judged += result
+                values.unknown -= result
+                continue
+            call = result.call
+            if result.is_undecided:
+                decided.add(f"{key.name}: the search ran out of budget at #{call.number}", *key.around(call))
+            else:
+                held = " or ".join("nothing" if item is None else item.text() for item in result.held[:3])
+                text = f"{key.name}: no order of the calls explains [{call.text()}]; the key held {held}"
+                values.add(text, *key.around(call))
+    served = sum(call.outcome in ("ok", "unmet") for call in history.calls)
+    values.close()
+    if values.colour == "green" and (decided.violation_count or values.judged < SERVED_LEAST):
+        values.colour, values.note = "unknown", f"only {values.judged} of {len(history.calls)} calls were judged"
+    return Report([values, decided.close(), _check_calm(history, troubles)], len(history.calls), served)
+
+
+def check_all(history: History) -> Report:
+    """Judge a sorted history with the checks for its operations, for its calls, or for both."""
+    if not history.calls:
+        return check(history)
+    report = check_values(history)
+    if not history.operations:
+        return report
+    other = check(history)
+    return Report(other.verdicts + report.verdicts, other.operations + report.operations, other.served + report.served)

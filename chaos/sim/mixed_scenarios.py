@@ -1,0 +1,161 @@
+"""Random runs that send every kind of request to the same few keys (`zephyr.chaos.mixed`). One seed is one run.
+
+    seed modulo 2   the cache               seed // 2 modulo 4   the cluster
+    0               has room                0                    is healthy, with exact clocks
+    1               is full                 1                    is healthy, and its clocks differ a little
+                                            2, 3                 has the faults of `random_faults`
+
+In a full cache, large values make the owners of one slot evict, and then those of another. So a key loses its copies
+one by one. There are so few keys that no node forgets a version. `zephyr.chaos.checks.values` judges the history.
+"""
+
+from __future__ import annotations
+
+import random
+from dataclasses import replace
+
+from zephyr.chaos.checks.checkers import Report
+from zephyr.chaos.checks.history import Run
+from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.mixed.workload import KEYS, Workload
+from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
+from zephyr.chaos.sim.mixed_client import MixedClients
+from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
+from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.protocol.model import WriteRequest
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_version
+
+NODES = (5, 4, 5, 3, 5)
+"""Sizes of the cluster. The seed selects one."""
+WARM_S = 5.0
+"""Start of the clients. All nodes are in the ring by then."""
+HEALTHY_S = 8.0
+FAULTY_S = 16.0
+"""Time for which the clients run."""
+BURSTS = 220
+IN_SYNC_WITHIN_S = 60.0
+SYNC_POLL_S = 0.25
+SMALL_SKEWS_MS = (2, 20, 100)
+MEMORY_FULL_BYTES = 512 << 10
+FILLER = bytes(100_000)
+"""A full node has room for two of these, and for the versions of several hundred keys."""
+FILLED_SLOTS = 12
+FILL_EVERY_S = 0.2
+FILL_TAKES_S = 0.006
+
+
+def node_count(seed: int) -> int:
+    """Return the number of nodes for a seed."""
+    return NODES[seed % len(NODES)]
+
+
+def replay_command(seed: int, node_count: int) -> str:
+    """Return the command that repeats a run and prints its violations."""
+    return f"python -m zephyr.chaos.simulate --scenario mixed --seed {seed} --nodes {node_count}"
+
+
+class MixedRun(RandomFaults):
+    """One seed."""
+
+    def __init__(self, seed: int, nodes: int = 0) -> None:
+        """`nodes` 0 selects `node_count` of the seed."""
+        self._rng = rng = random.Random(f"mixed/{seed}")
+        ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
+        self.is_full, kind = seed % 2 == 1, seed // 2 % 4
+        self.is_faulty = kind >= 2
+        self.evicted = 0
+        """How often a key was evicted by some owners, but not by all."""
+        settings = replace(SETTINGS, redis="6379")
+        if self.is_full:
+            settings = replace(settings, memory=MEMORY_FULL_BYTES, eviction=rng.choice(["slru", "lru", "lru"]))
+        skew_ms = (0, rng.choice(SMALL_SKEWS_MS), SKEW_MAX_MS, SKEW_MAX_MS)[kind]
+        run = Run(
+            "mixed", tuple(ids), settings.replicas, 0, skew_ms, settings.request_timeout, SETTLE_S,
+            evicts=self.is_full, seed=seed, replay=replay_command(seed, len(ids)),
+        )  # fmt: skip
+        self._lasts_s = FAULTY_S if self.is_faulty else HEALTHY_S
+        super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, WARM_S + self._lasts_s)
+        self._workload = Workload(rng, ids, has_scripts=True, flushes_all=True)
+        self._clients = MixedClients(self.simulation)
+
+    def run(self) -> Report:
+        """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
+        simulation, skew_ms = self.simulation, self.simulation.history.run.clock_skew_max_ms
+        simulation.tick_etcd(0.5, self.faults_end_s + 2 * IN_SYNC_WITHIN_S)
+        for node_id in self.ids:
+            simulation.clock_offsets_ms[node_id] = self._rng.randint(-skew_ms, skew_ms) // (1 + self.is_faulty)
+            simulation.start(node_id)
+            simulation.run_until(simulation.now_s + 0.2)
+        simulation.run_until(WARM_S)
+        assert simulation.is_in_sync(self.ids), "the cluster did not start in time"
+        for _ in range(BURSTS):
+            simulation.at(WARM_S + self._rng.uniform(0, self._lasts_s), self._burst)
+        for step in range(int(self._lasts_s / FILL_EVERY_S) if self.is_full else 0):
+            simulation.at(WARM_S + step * FILL_EVERY_S, self._fill)
+        if self.is_faulty:
+            simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
+            self._begin_faults(WARM_S + 1)
+            self._watch_sync()
+        simulation.run_until(self.faults_end_s)
+        if self.is_faulty:
+            self._recover()
+        self._finish_clients()
+        for client in self._workload.read_back():
+            self._clients.start(client)
+        self._finish_clients()
+        assert self.evicted or not self.is_full or self.is_faulty, "no owner evicted a key before the others"
+        simulation.history.sort()
+        return check_values(simulation.history)
+
+    def _burst(self) -> None:
+        for client in self._workload.burst(self.simulation.now_s):
+            self._clients.start(client)
+
+    def _is_partly_evicted(self, key: bytes) -> bool:
+        stores, slot = [item.node.store for item in self.simulation.nodes.values()], key_slot(key)
+        kept = {record_version(record) for store in stores if (record := store.stored(slot, key))}
+        return any(not store.stored(slot, key) and store.ghost(slot, key) in kept for store in stores)
+
+    def _fill(self) -> None:
+        """Write more than the owners of one slot have room for. The second write of a value counts as a use."""
+        simulation, node_id, slot = self.simulation, self._rng.choice(self.ids), self._rng.randrange(FILLED_SLOTS)
+        for number in (1, 1, 2, 2, 3, 3) if simulation.is_running(node_id) else ():
+            request = WriteRequest(b"filler/{%d}/%d" % (slot, number), FILLER)
+            simulation.submit_then(simulation.nodes[node_id], request, lambda _outcome: None)
+        self._after(FILL_TAKES_S, self._visit_evicted)
+
+    def _visit_evicted(self) -> None:
+        for key in KEYS:
+            if self._is_partly_evicted(key.encode()):
+                self.evicted += 1
+                self._clients.start(self._workload.after_eviction(key))
+
+    def _watch_sync(self) -> None:
+        """Let the history show when each fault was over."""
+        self.simulation.is_in_sync(self.ids)
+        self._after(SYNC_POLL_S, self._watch_sync)
+
+    def _step_clock(self, lasts_s: float) -> None:
+        """Change a clock for a while, which is a fault: the node may then be too far from its peers to write."""
+        self._note("clock step", (), lasts_s)
+        super()._step_clock(lasts_s)
+
+    def _delay_watch(self) -> None:
+        self._note("watch", (), WATCH_DELAY_S)
+        super()._delay_watch()
+
+    def _recover(self) -> None:
+        simulation = self.simulation
+        simulation.run_until(self.faults_end_s + 0.01)
+        self._correct_clocks()
+        self._heal()
+        while not simulation.is_in_sync(self.ids):
+            assert simulation.now_s < self.faults_end_s + IN_SYNC_WITHIN_S, "not in sync after the last fault"
+            simulation.run_until(simulation.now_s + SYNC_POLL_S)
+
+    def _finish_clients(self) -> None:
+        simulation, give_up_s = self.simulation, self.simulation.now_s + IN_SYNC_WITHIN_S
+        while self._clients.open_count:
+            assert simulation.now_s < give_up_s, "a request was never answered"
+            simulation.run_until(simulation.now_s + 0.1)
