@@ -16,6 +16,7 @@ from zephyr.store.record import (
     record_extensions,
     record_is_tombstone,
     record_is_valid,
+    record_origin,
     record_type,
     record_value,
     record_version,
@@ -128,3 +129,14 @@ def test_a_digest_differs_by_key_version_and_tombstone_but_not_by_deadline():
         entry_digest(b"key", pack_record(version, b"", tombstone=True)),
     }
     assert len(others | {plain}) == 4
+
+
+@given(st.sampled_from([b"", type_extension(ValueType.HASH), b"\xa8\x01\x01\x02xy\x00", b"\x20\x01z"]), st.booleans())
+def test_an_origin_leaves_all_other_fields_as_they_are(extensions, has_more):
+    version, origin, more = b"v" * 16, b"o" * 16, (5, b"a/b") if has_more else ()
+    plain = pack_record(version, b"value", *more, extensions=extensions)
+    record = pack_record(version, b"value", *more, extensions=extensions, origin=origin)
+    assert record_is_valid(record)
+    assert (record_origin(record), record_origin(plain)) == (origin, version)
+    for read in (unpack_record, record_value, record_type, record_extensions):
+        assert read(record) == read(plain)

@@ -40,8 +40,10 @@ def unpack_entry(record: bytes | None) -> Entry | None:
     return Entry(value, content_type, expires_unix_ms, record_type(record), record_extensions(record))
 
 
-def pack_entry(entry: Entry | None, version: Version) -> bytes:
+def pack_entry(entry: Entry | None, version: Version, origin: Version = b"") -> bytes:
     """Return the record of an entry, or a tombstone."""
     if entry is None:
-        return pack_record(version, b"", tombstone=True)
-    return pack_record(version, entry.value, entry.expires_unix_ms, entry.content_type, extensions=entry.extensions)
+        return pack_record(version, b"", tombstone=True, origin=origin)
+    return pack_record(
+        version, entry.value, entry.expires_unix_ms, entry.content_type, extensions=entry.extensions, origin=origin
+    )
