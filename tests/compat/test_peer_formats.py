@@ -87,7 +87,18 @@ VERSION_2 = {
     ),
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
-VERSION_3 = {}
+BALLOT = HybridLogicalClock("n3").stamp_update(NOW_MS)
+VERSION_3 = {
+    "write with an origin": (
+        op.WriteRecord(KEY, pack_record(BALLOT, b"\x80", extensions=type_extension(ValueType.HASH), origin=VERSION)),
+        op.Written(applied=True, existed=True, newest=BALLOT, unix_ms=NOW_MS),
+    ),
+    "contested write": (
+        encode_update(UpdateRequest(KEY, "put", value=b"v", sent_version=VERSION), 1.5),
+        encode_outcome(Outcome(version=VERSION)),
+    ),
+    "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
+}
 BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
 CASES = VERSION_1 | VERSION_2 | VERSION_3
 GOLDEN = {

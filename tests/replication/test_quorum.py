@@ -7,9 +7,10 @@ from sides import RING_ONE, RING_TWO, UNIX_MS, at, build, sends
 
 from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.plain_writes import RESTAMPS_MAX, PlainWrite
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
-from zephyr.replication.writes import RESTAMPS_MAX, Write
+from zephyr.replication.writes import Write
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
 
 OWNERS = ("a", "b", "c")
@@ -39,7 +40,8 @@ class Played:
     def __init__(self, kind, request, first=OWNERS, second=None, **fields):
         self.coordinator, self.now, self.open = build(), at(0), {}
         self.coordinator.use(Owners(first), RING_ONE, second and Owners(second))
-        self.job = kind(self.coordinator.context, request, 0, DEADLINE_S, **fields)
+        part = self.coordinator.updates if kind is PlainWrite else self.coordinator.context
+        self.job = kind(part, request, 0, DEADLINE_S, **fields)
         self.job.start(self.now)
         self.first_calls = self._note(self.coordinator.end_turn(self.now))
 
@@ -88,7 +90,7 @@ def read_of(need: int) -> Played:
 
 
 def write_to(need: int, *groups, **fields) -> Played:
-    return Played(Write, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
+    return Played(Write if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
 
 
 def test_a_read_asks_as_many_owners_as_it_needs_and_no_more():
@@ -211,19 +213,19 @@ def test_owners_that_missed_a_write_get_a_hint_unless_they_can_never_take_it(sta
 
 
 def test_an_update_that_an_owner_refuses_waits_for_no_other_owner():
-    write = write_to(2, record=record(5), is_update=True)
+    write = write_to(2, record=record(5))
     assert write.answer("b", Status.OK, False, True, version(9), UNIX_MS) == []
     assert (write.outcome.failure, write.job.may_be_applied) == (Failure.CONFLICT, True)
 
 
 def test_an_update_is_not_sent_again_by_another_ring():
-    write = write_to(2, record=record(5), is_update=True)
+    write = write_to(2, record=record(5))
     assert write.change_ring(("a", "b", "d"), told_by="c") == []
     assert (write.outcome.failure, write.job.awaits_ring) == (Failure.CONFLICT, True)
 
 
 def test_an_update_succeeds_if_the_refusal_comes_late_and_that_owner_gets_a_hint():
-    write = write_to(2, record=record(5), is_update=True)
+    write = write_to(2, record=record(5))
     write.applied("a")
     write.applied("c")
     write.answer("b", Status.OK, False, True, version(9), UNIX_MS)

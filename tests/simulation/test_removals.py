@@ -22,6 +22,13 @@ def scene():
     return Scene(redis="6379")
 
 
+def leave_one_copy(scene):
+    record = pack_record(scene.ask(scene.outsider, WriteRequest(KEY, b"old", quorum="all")).version, b"old")
+    for owner in (scene.first, scene.second):
+        scene.node(owner).store._expire(key_slot(KEY), KEY, record)
+    return record
+
+
 def is_gone_after(scene, update):
     """Run an update while the third owner does not answer, and then read from all owners."""
     scene.simulation.tcp_stalled[scene.third] = True
@@ -33,9 +40,7 @@ def is_gone_after(scene, update):
 
 @pytest.mark.parametrize("update", REMOVALS + OTHERS)
 def test_an_update_that_finds_only_ghosts_makes_the_miss_final(scene, update):
-    version = scene.ask(scene.outsider, WriteRequest(KEY, b"old", quorum="all")).version
-    for owner in (scene.first, scene.second):
-        scene.node(owner).store._expire(key_slot(KEY), KEY, pack_record(version, b"old"))
+    leave_one_copy(scene)
     assert is_gone_after(scene, update)
 
 
@@ -52,3 +57,14 @@ def test_an_update_that_changes_nothing_writes_nothing_otherwise():
     scene = Scene()
     assert scene.ask(scene.outsider, OTHERS[0]).replies == [None]
     assert not any(scene.node(owner).store.tombstones for owner in scene.owners(KEY))
+
+
+def test_a_read_that_finds_ghosts_gets_the_last_copy_unless_its_owner_is_silent(scene):
+    for node_id in scene.simulation.nodes:
+        record = leave_one_copy(scene)
+        assert scene.ask(node_id, ReadRequest(KEY), 0.02).record == record
+    leave_one_copy(scene)
+    scene.simulation.tcp_stalled[scene.third] = True
+    outcome = scene.ask(scene.first, ReadRequest(KEY), 0.2)
+    scene.simulation.tcp_stalled.clear()
+    assert (outcome.failure, outcome.record) == (None, None)

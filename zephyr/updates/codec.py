@@ -35,6 +35,7 @@ def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
         request.step,
         request.quorum,
         max(1, int(left_s * 1000)),
+        request.sent_version,
     )
 
 
@@ -50,6 +51,7 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
         message.step,
         message.quorum,
         message.left_ms / 1000,
+        sent_version=message.sent_version,
     )
     if request.kind == "commands":
         request.commands, request.value = _decode_block(message.value), b""

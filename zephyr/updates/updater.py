@@ -27,16 +27,21 @@ if TYPE_CHECKING:
 
 ROUND_WORK_MAX: Final = 16 << 20
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
+SLOW_SCRIPTS_MAX: Final = 64
 
 
 class Base:
     """What a round has found at a quorum."""
 
-    def __init__(self, record: bytes, *, is_ghost: bool = False) -> None:
+    def __init__(self, record: bytes, origin: Version = b"", *, is_ghost: bool = False) -> None:
         self.record = record
         """A value or a tombstone. Empty without either."""
+        self.origin = origin
+        """The origin of the new record (`zephyr.store.record`). Empty before cluster version 3."""
         self.is_ghost = is_ghost
         """Whether only a ghost was found. Updates then act on a miss, which a tombstone must make final."""
+        self.applied: tuple[Version, ...] = ()
+        """The contested plain writes that have taken effect before the record. They succeed if it is written again."""
 
 
 class Decision:
@@ -60,6 +65,8 @@ class Updater:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
         self._is_too_large = is_too_large
+        self._slow_scripts: set[int] = set()
+        """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
         if settings.runs_scripts:
             from zephyr.redis import scripts  # noqa: PLC0415  # other nodes do not even load Lua
@@ -70,6 +77,10 @@ class Updater:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
         return SCRIPTS_OFF.removeprefix("ERR ") if self._scripts is None and has_script(request.commands) else ""
 
+    def is_slow(self, request: UpdateRequest) -> bool:
+        """Return whether an update calls a script that has been slow."""
+        return bool(self._slow_scripts) and not self._slow_scripts.isdisjoint(_script_hashes(request))
+
     def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
         """Run the updates of a round. The new record gets this version."""
         entry, etag, must_write = unpack_entry(base.record), base.record[:VERSION_BYTES], base.is_ghost
@@ -79,6 +90,10 @@ class Updater:
         for request in requests:
             if decision.work > ROUND_WORK_MAX:
                 break
+            if request.sent_version in base.applied and request.sent_version != etag:
+                outcomes.append(Outcome(version=request.sent_version))
+                must_write = True
+                continue
             if request.conditions and not _are_met(request.conditions, None if entry is None else etag):
                 found = "the key has no value" if entry is None else "the key has another value"
                 outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
@@ -86,7 +101,8 @@ class Updater:
             draft = Draft(entry, now_unix_ms, self._value_max)
             try:
                 changed, outcome = self._run(draft, request)
-                packed = pack_entry(changed, version) if changed is not entry or request.kind == "delete" else b""
+                is_change = changed is not entry or request.kind == "delete"
+                packed = pack_entry(changed, version, base.origin) if is_change else b""
             except Exception as error:  # noqa: BLE001  # only the draft has changed
                 changed, outcome, packed = entry, Outcome(Failure.UNAVAILABLE, draft.abandon(error)), b""
             decision.work += draft.work + len(packed)
@@ -104,7 +120,7 @@ class Updater:
         if last_change is not None:
             last_change.version = version
         elif must_write:
-            decision.record = pack_entry(entry, version)
+            decision.record = pack_entry(entry, version, base.origin)
         return decision
 
     def _run(self, draft: Draft, request: UpdateRequest) -> tuple[Entry | None, Outcome]:
@@ -113,12 +129,20 @@ class Updater:
             return draft.entry(), outcome
         outcome = Outcome()
         entry, outcome.replies = run_block(draft, request.commands, self._scripts)
+        if draft.work > ROUND_WORK_MAX:
+            if len(self._slow_scripts) >= SLOW_SCRIPTS_MAX:
+                self._slow_scripts.clear()
+            self._slow_scripts.update(_script_hashes(request)[:SLOW_SCRIPTS_MAX])
         return entry, outcome
 
 
 def unstored_version(version: Version, position: int) -> Version:
     """Return a version that no record has: the round's clock value, with a position in place of the writer's tag."""
     return version[:8] + position.to_bytes(8, "big")
+
+
+def _script_hashes(request: UpdateRequest) -> list[int]:
+    return [hash(words[1]) for words in request.commands if len(words) > 1 and has_script([words])]
 
 
 def _are_met(conditions: Sequence[Condition], etag: Version | None) -> bool:

@@ -4,6 +4,8 @@
     forwarding   sends updates to that owner
     fitness      finds out which owners are alive but unfit
     rounds       runs all waiting updates of a key with one quorum read and one quorum write
+    lineage      finds out whether a contested plain write has been applied
+    budget       bounds the work and the bytes of all rounds together
 
 The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once. What an update
 does to its key is the subject of `zephyr.updates`.

@@ -1,0 +1,155 @@
+"""A plain write takes effect once, whatever competes with it, and a flush removes what updates have kept alive."""
+
+from collections import Counter
+from itertools import groupby
+
+import pytest
+from test_redis_updates import block
+from test_replication import IDS
+from test_update_rounds import KEY, Scene, increment
+
+from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
+from zephyr.replication import reads
+from zephyr.replication.history import GENERATION_VERSIONS_MAX, History, RecentVersions
+from zephyr.replication.plain_writes import PlainWrite
+from zephyr.replication.updates import lineage, rounds
+from zephyr.store import flush_marks
+from zephyr.store.record import record_value, record_version
+
+TAKE = block([b"getdel", KEY])
+
+
+def race(scene, requests_of, count, spread_s=0.003, period_s=0.004):
+    """Send groups of requests through random nodes, each group at about one moment. Return (request, outcome)."""
+    simulation, results = scene.simulation, []
+
+    def send(request):
+        results.append((request, scene.begin(simulation.rng.choice(sorted(simulation.nodes)), request)))
+
+    for number in range(count):
+        for request in requests_of(number):
+            at_s = simulation.now_s + number * period_s + simulation.rng.uniform(0, spread_s)
+            simulation.at(at_s, lambda request=request: send(request))
+    scene.wait(count * period_s + 2.1)
+    return [(request, scene.ended(result)) for request, result in results]
+
+
+def take_tokens(scene):
+    ended = race(scene, lambda number: [*(WriteRequest(KEY, b"%d%c" % (number, c)) for c in b"ab"), TAKE, TAKE], 200)
+    taken = Counter(outcome.replies[0] for request, outcome in ended if request is TAKE and outcome.failure is None)
+    del taken[None]
+    assert len(taken) > 50
+    assert max(taken.values()) == 1
+    assert [outcome for _, outcome in ended if outcome.failure] == []
+
+
+def test_a_token_is_taken_once_and_no_request_fails():
+    take_tokens(Scene())
+
+
+def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
+    scene = Scene()
+    scene.simulation.clock_offsets_ms.update({node_id: 2 * number for number, node_id in enumerate(IDS)})
+    scene.simulation.etcd_up = False  # The dead owner is not replaced.
+    scene.simulation.break_watches()
+    scene.simulation.crash(scene.third)
+    scene.wait(1.5)
+    take_tokens(scene)
+
+
+def test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it():
+    scene = Scene()
+    for number in range(1, 100):
+        ended = race_once(scene, [WriteRequest(KEY, b"%d" % (1000 * number)), increment(), increment()])
+        counted = [int(record_value(outcome.record)) for outcome in ended[1:]]
+        expected = 1000 * number + sum(value > 1000 * number for value in counted)
+        assert int(record_value(scene.finish(scene.outsider, ReadRequest(KEY)).record)) == expected
+
+
+def race_once(scene, requests):
+    results = []
+    for request in scene.simulation.rng.sample(requests, len(requests)):
+        results.append((requests.index(request), scene.begin(scene.simulation.rng.choice(IDS), request)))
+        scene.wait(scene.simulation.rng.uniform(0, 0.002))
+    scene.wait(0.1)
+    return [scene.ended(result) for _, result in sorted(results, key=lambda item: item[0])]
+
+
+def test_a_reader_never_sees_a_write_again_after_another_value():
+    scene, seen = Scene(), []
+    scene.simulation.clock_offsets_ms.update({node_id: number for number, node_id in enumerate(IDS)})
+    for number in range(1500):
+        request = increment() if number % 3 == 0 else WriteRequest(KEY, b"%d" % (1000 * number))
+        node_id, at_s = scene.simulation.rng.choice(IDS), scene.simulation.now_s + number * 0.0007
+        scene.simulation.at(at_s, lambda node_id=node_id, request=request: scene.begin(node_id, request))
+    end_s = scene.simulation.now_s + 1.05
+    scene.wait(0.02)
+    while scene.simulation.now_s < end_s:
+        outcome = scene.finish(scene.simulation.rng.choice(scene.owners(KEY)), ReadRequest(KEY))
+        seen.append(record_value(outcome.record))
+    values = [value for value, _ in groupby(seen)]
+    assert len(values) == len({*values}) > 50
+
+
+def test_an_uncontested_write_needs_no_round():
+    scene = Scene()
+    for node_id in IDS * 4:
+        assert scene.finish(node_id, increment()).failure is None
+        assert scene.finish(node_id, WriteRequest(KEY, b"1")).failure is None
+    assert sum(scene.updates(node_id).rounds.update_count for node_id in IDS) == 20
+
+
+@pytest.mark.parametrize("prefix", [KEY, b"other"])
+def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix):
+    scene, results = Scene(), []
+    for node_id in IDS * 2:
+        scene.finish(node_id, WriteRequest(KEY, b"1000000"))
+        results.clear()
+        for number in range(100):
+            at_s, sender = scene.simulation.now_s + number * 0.001, IDS[number % 5]
+            scene.simulation.at(at_s, lambda sender=sender: results.append(scene.begin(sender, increment())))
+        scene.wait(0.01)
+        version = scene.node(node_id).clock.stamp(scene.simulation.instant().unix_ms)
+        assert scene.finish(node_id, FlushRequest(prefix, version, 5.0)).failure is None
+        scene.wait(0.4)
+        assert [outcome for outcome in map(scene.ended, results) if outcome.failure] == []
+        counted = [int(record_value(scene.ended(result).record)) for result in results]
+        assert len({*counted}) == 100
+        assert scene.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
+
+
+def test_recent_versions_are_bounded_and_say_what_they_have_forgotten():
+    versions, table = [number.to_bytes(16) for number in range(3 * GENERATION_VERSIONS_MAX)], RecentVersions()
+    for version in versions:
+        table.add(version)
+    assert [version for version in versions if table.has(version)] == versions[-GENERATION_VERSIONS_MAX:]
+    assert table.forgotten == versions[-GENERATION_VERSIONS_MAX - 1]
+
+
+# --- mutants ------------------------------------------------------------------------------------------
+
+TOKEN, LOST = (
+    test_a_token_is_taken_once_and_no_request_fails,
+    test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
+)
+READER, FLUSH = (
+    test_a_reader_never_sees_a_write_again_after_another_value,
+    test_a_flush_amid_updates_fails_none_and_removes_just_its_keys,
+)
+MUTANTS = {
+    "a contested write is repeated": (PlainWrite, "_hand_over", lambda write, now, **_: write._restamp(now), TOKEN),
+    "a contested write counts as applied": (rounds, "is_applied", lambda *_: True, LOST),
+    "owners forget what rounds built on": (History, "note_use", lambda *_: None, TOKEN),
+    "a read overrides promises at once": (reads, "ATTEMPTS_MAX", 0, READER),
+    "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY)),
+    "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY)),
+}  # fmt: skip
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_scenario_fails_without_its_rule(name, monkeypatch):
+    *change, scenario = MUTANTS[name]
+    monkeypatch.setattr(*change)
+    with pytest.raises(AssertionError):
+        scenario()

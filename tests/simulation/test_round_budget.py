@@ -1,0 +1,52 @@
+"""Rounds share one budget of work and bytes, and wait for it."""
+
+from itertools import pairwise
+
+import pytest
+from test_update_rounds import Scene
+
+from zephyr.protocol.limits import memory_shares
+from zephyr.protocol.model import UpdateRequest, WriteRequest
+from zephyr.redis.draft import WORK_MAX
+from zephyr.redis.scripts import Scripts
+from zephyr.replication.updates.budget import REST_S
+
+
+def keys_of(scene, owner, count):
+    keys = (b"key-%d" % number for number in range(100 * count))
+    return [key for key in keys if scene.owners(key)[0] == owner][:count]
+
+
+def script(key, text):
+    return UpdateRequest(key, "commands", commands=[[b"eval", text, b"1", key]])
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replicas, monkeypatch):
+    scene, runs = Scene.__new__(Scene), []
+    super(Scene, scene).__init__(redis="6379", replicas=replicas)
+
+    def run(_scripts, key, words):
+        runs.append((words[1], scene.simulation.now_s))
+        key.work += WORK_MAX // 2 if words[1] == b"slow" else 0
+
+    monkeypatch.setattr(Scripts, "run", run)
+    *slow, quick = keys_of(scene, "n1", 21)
+    outcomes = scene.together("n1", *[script(key, b"slow") for key in slow], script(quick, b"quick"), wait_s=1)
+    assert [outcome.failure for outcome in outcomes] == [None] * 21
+    assert [text for text, _ in runs].index(b"quick") <= 2
+    moments = [at_s for text, at_s in runs if text == b"slow"]
+    assert min(later - earlier for earlier, later in pairwise(moments)) >= REST_S
+
+
+def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
+    scene = Scene(memory=256 << 20)
+    keys, rounds, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds, []
+    for key in keys:
+        assert scene.ask(scene.first, WriteRequest(key, bytes(1_000_000)), 0.05).failure is None
+    release = rounds.release
+    monkeypatch.setattr(rounds, "release", lambda size: (peaks.append(rounds.budget.sent_bytes), release(size)))
+    outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
+    assert [outcome.failure for outcome in outcomes] == [None] * 30
+    assert 2_000_000 < max(peaks) < memory_shares(scene.node(scene.first).settings).peer_queue / 2
+    assert rounds.budget.sent_bytes == 0

@@ -1,0 +1,60 @@
+"""What a replica remembers of recent plain writes after their records are gone.
+
+A plain write that competes with others must find out whether anyone has seen it (`zephyr.replication.plain_writes`).
+The store cannot tell, because it keeps only the newest record. Versions are unique, so no key is needed.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.model import Version
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, record_origin, version_after, version_is_of_update
+
+GENERATION_VERSIONS_MAX: Final = 8192
+"""A table holds between one and two generations. Both tables together take at most 4 MB."""
+
+
+class RecentVersions:
+    """A set of versions that forgets those that were added first."""
+
+    def __init__(self) -> None:
+        self.forgotten: Version = b""
+        """The highest version that was forgotten."""
+        self._young: set[Version] = set()
+        self._old: set[Version] = set()
+
+    def has(self, version: Version) -> bool:
+        """Return whether a version is remembered."""
+        return version in self._young or version in self._old
+
+    def add(self, version: Version) -> None:
+        """Remember a version."""
+        self._young.add(version)
+        if len(self._young) >= GENERATION_VERSIONS_MAX:
+            self.forgotten = max(self.forgotten, max(self._old, default=b""))
+            self._old, self._young = self._young, set()
+
+
+class History:
+    """The plain writes that one replica has accepted, and those that rounds have built on."""
+
+    def __init__(self) -> None:
+        self.accepted = RecentVersions()
+        self.origins = RecentVersions()
+        self._began: Version = b""
+
+    @property
+    def horizon(self) -> Version:
+        """The version up to which this replica may not know of a round, because it has forgotten or was no owner."""
+        return max(self._began, self.origins.forgotten)
+
+    def begin(self, unix_ms: int) -> None:
+        """Note that the owners have changed. Earlier rounds have versions from clocks that may be ahead."""
+        self._began = version_after(unix_ms + CLOCK_DRIFT_MAX_MS)
+
+    def note_use(self, record: bytes) -> None:
+        """Note that a round has found a record, or has made it."""
+        origin = record_origin(record)
+        if not version_is_of_update(origin):
+            self.origins.add(origin)
