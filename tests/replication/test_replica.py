@@ -75,3 +75,15 @@ def test_a_replica_answers_an_older_write_with_the_newer_version():
     status, payload = coordinator.serve(Operation.WRITE, (b"key", older), RING_ONE, at(1))
     assert (status, payload) == (Status.OK, (False, True, record_version(newer), at(1).unix_ms))
     assert coordinator.serve(Operation.WRITE, (b"key", newer), RING_ONE, at(1))[0] == Status.OK, "idempotent"
+
+
+def test_a_replica_that_can_never_hold_a_record_that_others_have_accepted_gives_up_the_older_one():
+    coordinator = build("n1", "n2", "n3")
+    coordinator.serve(Operation.WRITE, (b"key", record_at(1)), RING_ONE, at(1))
+    large = record_at(2, bytes(coordinator.store.bytes_max))
+    coordinator.serve(Operation.WRITE, (b"key", large), RING_ONE, at(2))
+    assert coordinator.store.items == 1, "all owners may refuse the write"
+    coordinator.serve(Operation.REPAIR, (b"key", large), RING_ONE, at(2))
+    entry, _, mark = coordinator.serve(Operation.READ, (b"key",), RING_ONE, at(2))[1]
+    assert entry is None
+    assert mark > record_version(record_at(1))
