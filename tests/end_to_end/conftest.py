@@ -17,7 +17,7 @@ from waiting import WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.drivers.processes import START_MAX_S, Cluster, NodeProcess, namespaced, on_loopback
-from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd, free_port
 
 CLUSTER = f"test-{os.getpid()}"
 """Clusters of other test processes run on this machine, and ports are used again: gossip must not mix them up."""
@@ -141,6 +141,7 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             endpoints: str = "",
             network: Network | None = None,
             program: tuple[str, ...] = (),
+            redis: bool = False,
         ) -> Cluster:
             session = await stack.enter_async_context(aiohttp.ClientSession())
             embedded = etcd if isinstance(etcd, EmbeddedEtcd) else None
@@ -162,6 +163,7 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
             clusters.append(cluster)
             for node in nodes:
                 node.program = program or node.program
+                node.redis = f"127.0.0.1:{free_port()}" if redis else ""
                 cluster.start(node)
             if wait:
                 await cluster.wait_ready()

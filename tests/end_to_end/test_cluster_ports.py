@@ -174,7 +174,7 @@ async def test_a_serving_cluster_is_locked_and_rotates_each_secret_without_a_fai
 
 
 async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_ports(start_cluster, keyring, new_node):
-    cluster = await start_cluster(3, "--gossip-keyring", str(keyring), etcd=False, program=old_program())
+    cluster = await start_cluster(3, "--gossip-keyring", str(keyring), etcd=False, program=old_program(1))
     first = cluster.nodes[0]
     async with Upgrade(cluster, keys=500) as upgrade:
         # The hardest start: with neither etcd nor seeds, only gossip shows that the others know no TLS.
@@ -193,7 +193,7 @@ async def test_finishing_the_upgrade_of_a_cluster_with_a_keyring_locks_its_peer_
         await wait_notice(cluster, "plaintext", is_present=False)
 
         late = new_node(3)
-        late.program = old_program()
+        late.program = old_program(1)
         cluster.start(late)
         try:
             await until(lambda: "accepts only TLS" in late.log.read_text(), "an old node with the key is refused")

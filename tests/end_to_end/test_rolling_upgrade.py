@@ -1,4 +1,6 @@
-"""The upgrade from the previous release, on real processes under load."""
+"""The upgrades from releases 0.1 and 0.2, on real processes under load."""
+
+import base64
 
 import pytest
 from full_nodes import FullNodes
@@ -7,40 +9,61 @@ from waiting import WAIT_MAX_S, until
 
 pytestmark = pytest.mark.thorough
 
+FENCED = {1: "run the same release", 2: "upgrade this node"}
+
 
 async def identities(cluster):
     pages = [await cluster.json(node, "/cluster/upgrade") for node in cluster.nodes if node.process]
     return {(page["cluster_version"], page["cluster_id"]) for page in pages}
 
 
-async def start_fenced(cluster, node):
-    """Start the previous release, which must exit and leave the ring as it was."""
+async def start_fenced(cluster, node, version):
+    """Start an earlier release, which must exit and leave the ring as it was."""
     before = (await cluster.json(cluster.nodes[0], "/cluster/health"))["ring"]
-    node.program = old_program()
+    node.program = old_program(version)
     cluster.start(node)
     try:
         await until(lambda: node.ended, f"the old {node.id} exits")
         assert node.process.returncode != 0
     finally:
         node.kill()
-    assert "run the same release" in node.log.read_text()
+    assert FENCED[version] in node.log.read_text()
     assert (await cluster.json(cluster.nodes[0], "/cluster/health"))["ring"] == before
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("etcd", [True, False], ids=["etcd", "no-etcd"])
-async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(start_cluster, new_node, figure, etcd):
-    old = old_program()
-    cluster = await start_cluster(3, "--evict-after", "1s", etcd=etcd, program=old)
+@pytest.mark.parametrize(
+    ("version", "etcd", "is_locked"),
+    [
+        pytest.param(2, True, True, id="0.2-etcd-keyring"),
+        pytest.param(1, False, False, id="0.1-no-etcd"),
+        pytest.param(2, False, False, id="0.2-no-etcd", marks=pytest.mark.chaos),
+        pytest.param(1, True, False, id="0.1-etcd", marks=pytest.mark.chaos),
+    ],
+)
+async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
+    start_cluster, new_node, figure, tmp_path, *, version, etcd, is_locked
+):
+    old, keyring = old_program(version), tmp_path / "keyring"
+    keyring.write_bytes(base64.b64encode(bytes(range(32))))
+    keyring.chmod(0o600)
+    flags = ["--gossip-keyring", str(keyring)] if is_locked else []
+    cluster = await start_cluster(3, "--evict-after", "1s", *flags, etcd=etcd, program=old, redis=version > 1)
     first, second, third = cluster.nodes
     async with Upgrade(cluster) as upgrade:
         await upgrade.roll(NEW, first)
+        if version == 1:  # All three releases at once.
+            await upgrade.roll(old_program(2), second)
         refused = await upgrade.command("finish")
         assert refused.returncode != 0
-        assert third.id in refused.stdout + refused.stderr
+        assert f"{second.id} knows only version 2" in refused.stderr
+        assert f"{third.id} knows only version {version}" in refused.stderr
+        await upgrade.data.flush(first, "kept-47")
+        await upgrade.data.flush(third, "kept-48")
         await upgrade.roll(NEW, second, third)
         status = await upgrade.status()
-        assert (status["cluster_version"], status["state"]) == (1, "ready")
+        assert (status["cluster_version"], status["state"]) == (version, "ready")
+        [(_, former_id)] = await identities(cluster)
 
         # In each direction, one node is killed instead of stopped. The survivors are an old node and a new one.
         for program in (old, NEW):
@@ -50,16 +73,17 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(st
             await upgrade.roll(program, third)
 
         await upgrade.finish()
-        [(version, cluster_id)] = await identities(cluster)
-        assert version == 3
-        assert cluster_id
+        [(finished, cluster_id)] = await identities(cluster)
+        assert finished == 3
+        assert cluster_id == former_id if version > 1 else cluster_id
+        await upgrade.data.flush(second, "kept-49")
 
-        # Too late for the previous release: first as a rollback, then as an additional node.
+        # Too late for the earlier releases: first as a rollback, then as an additional node.
         await upgrade.stop(third)
         await cluster.wait_rings([first.id, second.id], WAIT_MAX_S)
-        await start_fenced(cluster, third)
+        await start_fenced(cluster, third, version)
         await upgrade.start(third, NEW)
-        await start_fenced(cluster, new_node(3))
+        await start_fenced(cluster, new_node(3), 3 - version)
         await upgrade.wait_healthy()
         assert await identities(cluster) == {(3, cluster_id)}
     traffic = upgrade.traffic
@@ -68,8 +92,9 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(st
 
 
 @pytest.mark.timeout(600)
-async def test_a_full_cluster_keeps_the_keys_in_use_through_the_upgrade(start_cluster):
-    cluster = await start_cluster(3, "--memory", "16MiB", program=old_program())
+@pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.chaos)])
+async def test_a_full_cluster_keeps_the_keys_in_use_through_the_upgrade(start_cluster, version):
+    cluster = await start_cluster(3, "--memory", "16MiB", program=old_program(version))
     cache = FullNodes(cluster.session, [f"http://{node.http}" for node in cluster.nodes])
     await cache.write_unread()
     async with Upgrade(cluster, keys=1000, value_bytes=2000) as upgrade:

@@ -1,6 +1,6 @@
-"""A cluster of the previous release whose nodes are replaced under load. It needs the git history.
+"""A cluster of an earlier release whose nodes are replaced under load. It needs the git history.
 
-cluster = await start_cluster(3, *flags, program=old_program())
+cluster = await start_cluster(3, *flags, program=old_program(2), redis=True)
 async with Upgrade(cluster) as upgrade:    # writes the data set and starts the load
     await upgrade.roll(NEW)
     await upgrade.finish()                 # leaving the block checks all data
@@ -16,6 +16,7 @@ from collections import Counter
 
 import aiohttp
 from forks import PROGRAM, run_zephyr
+from resp.resp_wire import connected
 from waiting import WAIT_MAX_S, until
 
 from tools import releases
@@ -28,7 +29,8 @@ LOAD_KEYS, LOAD_COUNTERS, LOAD_PAUSE_S = 40, 4, 0.06
 PATIENT = f"timeout={WAIT_MAX_S / 2:.0f}s"
 
 
-def old_program(version=1):
+def old_program(version):
+    """Return the release whose highest cluster version this is."""
     return releases.program(releases.BY_CLUSTER_VERSION[version])
 
 
@@ -77,6 +79,17 @@ class DataSet:
         self.expected = await self.read(node)
         assert [key for key, entry in self.expected.items() if entry is None] == self.deleted
 
+    async def flush(self, node, prefix):
+        """Update the keys with a prefix, which gives them newer versions, and then flush them."""
+        keys = [key for key in self.keys if key.startswith(prefix) and self.expected[key]]
+        assert keys
+        for key in keys:
+            assert (await self.cluster.request(node, "PATCH", f"/kv/{key}?ttl=2h&{PATIENT}"))[0] == 204
+        status, body = await self.cluster.request(node, "DELETE", f"/kv/?prefix={prefix}&{PATIENT}")
+        assert status == 200, body
+        self.expected |= dict.fromkeys(keys)
+        self.expiring = [key for key in self.expiring if key not in keys]
+
     async def check(self, node):
         found = await self.read(node)
         wrong = [(key, found[key], entry) for key, entry in self.expected.items() if found[key] != entry]
@@ -88,6 +101,53 @@ class DataSet:
             async with self.cluster.send(node, "HEAD", f"/kv/{key}?{PATIENT}") as response:
                 age_s = TTL_S - int(response.headers["X-Zephyr-Ttl"])
             assert asked_s - self.written_s[1] - 1 <= age_s <= time.time() - self.written_s[0] + 2, key
+
+
+class RedisData:
+    """What came with cluster version 2: hashes and other databases. The same names hold other values in each."""
+
+    DATABASES, FLUSHED, KEYS = (0, 1, 15), 2, 20
+
+    def __init__(self):
+        self.changes = 0
+
+    @staticmethod
+    async def ask(node, database, *commands):
+        async with connected(int(node.redis.rpartition(":")[2])) as wire:
+            selected, *replies = await wire(f"SELECT {database}", *commands)
+        assert selected == "+OK"
+        return replies
+
+    async def ask_each(self, node, database, *commands):
+        """Run the commands once for each key, with its number in place of #, and return the replies by key."""
+        numbered = [command.replace("#", str(number)) for number in range(self.KEYS) for command in commands]
+        replies = await self.ask(node, database, *numbered)
+        return [replies[first : first + len(commands)] for first in range(0, len(replies), len(commands))]
+
+    async def write(self, node):
+        for database in (*self.DATABASES, self.FLUSHED):
+            replies = await self.ask_each(
+                node, database, f"HSET hash-# db {database} gone 1 changes 0", "HDEL hash-# gone",
+                f"EXPIRE hash-# {TTL_S}", f"SET text-# {database}:", "HSET gone-# a 1", "DEL gone-#",
+            )  # fmt: skip
+            assert replies == [[3, 1, 1, "+OK", 1, 1]] * self.KEYS
+        assert await self.ask(node, self.FLUSHED, "FLUSHDB") == ["+OK"]
+
+    async def change(self, node):
+        """Update each value, so that every release builds on what the others wrote."""
+        self.changes += 1
+        for database in self.DATABASES:
+            replies = await self.ask_each(node, database, "HINCRBY hash-# changes 1", "APPEND text-# +")
+            assert replies == [[self.changes, len(f"{database}:") + self.changes]] * self.KEYS
+
+    async def check(self, node):
+        for database in self.DATABASES:
+            reads = ("HGETALL hash-#", "TTL hash-#", "GET text-#", "EXISTS gone-#")
+            for fields, ttl_s, text, revived in await self.ask_each(node, database, *reads):
+                assert fields == [b"db", b"%d" % database, b"changes", b"%d" % self.changes]
+                assert (text, revived) == (b"%d:" % database + b"+" * self.changes, 0)
+                assert 0 < ttl_s <= TTL_S
+        assert await self.ask(node, self.FLUSHED, "KEYS *") == [[]]
 
 
 class Traffic:
@@ -158,12 +218,15 @@ class Upgrade:
     def __init__(self, cluster, *, keys=5000, value_bytes=100):
         self.cluster = cluster
         self.data = DataSet(cluster, keys, value_bytes)
+        self.redis_data = RedisData() if cluster.nodes[0].redis else None
         self.traffic = Traffic(cluster)
         self._tasks = asyncio.TaskGroup()
 
     async def __aenter__(self):
         await self.wait_healthy()
         await self.data.write(self.cluster.nodes[0])
+        if self.redis_data:
+            await self.redis_data.write(self.cluster.nodes[0])
         await self._tasks.__aenter__()
         self._tasks.create_task(self.traffic.run())
         return self
@@ -173,8 +236,14 @@ class Upgrade:
         await self._tasks.__aexit__(kind, error, traceback)
         if error is None:
             for node in self.traffic.nodes:
-                await self.data.check(node)
+                await self.check(node)
             await self.data.check_ttls(self.traffic.nodes[0])
+
+    async def check(self, node):
+        await self.data.check(node)
+        if self.redis_data:
+            await self.redis_data.change(node)
+            await self.redis_data.check(node)
 
     async def wait_healthy(self):
         """Wait until every running node reports a healthy cluster of exactly those nodes."""
@@ -211,7 +280,7 @@ class Upgrade:
         await self.cluster.wait_ready(node)
         self.traffic.nodes.append(node)
         await self.wait_healthy()
-        await self.data.check(node)
+        await self.check(node)
         await self.traffic.make_progress()
 
     async def roll(self, program, *nodes):
@@ -232,4 +301,5 @@ class Upgrade:
         done = await self.command("finish")
         assert done.returncode == 0, done.stdout + done.stderr
         await self.wait_healthy()
+        await self.check(self.traffic.nodes[0])
         await self.traffic.make_progress()
