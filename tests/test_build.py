@@ -13,6 +13,7 @@ import pytest
 ROOT = Path(__file__).parents[1]
 NO_COMPILER = {"CC": "/nonexistent/cc"}
 CONSTANTS = """COMPILED_PACKAGES = ("zephyr/core",)
+COMPILED_MODULES = ()
 INTERPRETED_MODULES = {"zephyr/core/wire.py": "an example"}
 """
 

@@ -4,6 +4,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.protocol.frames import encode_reply
 from zephyr.protocol.limits import (
     BUFFERS,
     BUFFERS_EXCESS_MAX,
@@ -14,7 +15,7 @@ from zephyr.protocol.limits import (
     memory_shares,
 )
 from zephyr.protocol.model import Instant
-from zephyr.protocol.peer import Status, encode_reply
+from zephyr.protocol.peer import Status
 from zephyr.ring.record import ClusterShape, Place, decode_record, first_record
 
 NOW = Instant(1000.0, 1_700_000_000_000)

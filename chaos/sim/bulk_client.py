@@ -116,7 +116,7 @@ class BulkClient:
     def _scan(self) -> Steps:
         """List all keys, each page through another node."""
         listed: set[bytes] = set()
-        cursor = ScanCursor(FIRST_SLOT, b"")
+        cursor: ScanCursor | None = ScanCursor(FIRST_SLOT, b"")
         while cursor is not None:
             page = yield from self._ask(self._pick(), ScanRequest(PREFIX, PAGE_KEYS, cursor))
             if page.failure is not None:

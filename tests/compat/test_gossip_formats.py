@@ -14,6 +14,7 @@ from msgspec.structs import astuple, replace
 
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
+from zephyr.protocol.frames import decode_frame, encode_hello
 from zephyr.protocol.gossip import (
     COUNT_MAX,
     PAYLOAD_BYTES_MAX,
@@ -33,7 +34,7 @@ from zephyr.protocol.identity import CLUSTER_IDS_MAX, Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import EXTENSION_BYTES_MAX, EXTENSIONS_MAX, checked_member
 from zephyr.protocol.model import Member
-from zephyr.protocol.peer import Hello, decode_frame, encode_hello
+from zephyr.protocol.peer import Hello
 
 ID = "0123456789abcdef"
 KEYRING = Keyring((bytes(range(32)),))

@@ -12,9 +12,10 @@ import pytest
 from zephyr.protocol import operations as op
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import Outcome, UpdateRequest
-from zephyr.protocol.peer import LENGTH_BYTES, Status, decode_frame, encode_reply, encode_request
+from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.ring.ring import RingMember, build_ring

@@ -16,10 +16,11 @@ from zephyr.config import parse_address
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
 from zephyr.local.etcd import free_port
+from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.gossip import Sync
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
-from zephyr.protocol.peer import Hello, encode_hello
+from zephyr.protocol.peer import Hello
 
 pytestmark = pytest.mark.thorough
 

@@ -6,16 +6,10 @@ import time
 import pytest
 from waiting import WAIT_MAX_S
 
+from zephyr.protocol.frames import FrameDecoder, encode_hello, encode_request
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, RING_VERSION_BYTES, Member
-from zephyr.protocol.peer import (
-    FrameDecoder,
-    Hello,
-    Operation,
-    Status,
-    encode_hello,
-    encode_request,
-)
+from zephyr.protocol.peer import Hello, Operation, Status
 from zephyr.store.record import HybridLogicalClock, pack_record
 
 VALUE_MAX = 1 << 20

@@ -17,6 +17,7 @@ from contextlib import suppress
 from types import SimpleNamespace
 from typing import NamedTuple
 
+import msgpack
 from api.http_served import FakeNode
 from fuzz_http import HTTP_SEEDS, http
 from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
@@ -31,6 +32,7 @@ from zephyr.api.http.guard import Guard
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
+from zephyr.api.resp.encoding import encode
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.client.urls import parse_url, split_urls
 from zephyr.errors import ConfigError, WireError
@@ -38,17 +40,20 @@ from zephyr.etcd.registration import VALUE_BYTES_MAX, decode_registration, encod
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import STREAM_BYTES_MAX, Envelope
 from zephyr.peer.tls import PeerKeys, Session
+from zephyr.protocol import frames
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
-from zephyr.protocol.model import RING_VERSION_BYTES, Member
-from zephyr.protocol.operations import OPERATIONS
+from zephyr.protocol.model import RING_VERSION_BYTES, Member, UpdateRequest
+from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
 from zephyr.protocol.tokens import parse_tokens
+from zephyr.redis.replies import Error, pack_reply
 from zephyr.ring.record import decode_record
 from zephyr.text import readers
 from zephyr.text.redact import redact
+from zephyr.updates.codec import decode_outcome, decode_update
 
 REQUESTS = Requests(config.Settings(id="n1"))
 RESPONSES = Responses(config.Settings(id="n1"))
@@ -208,12 +213,12 @@ def gossip_seeds() -> list[bytes]:
     return [bytes([mode]) + body for mode, body in bodies.items()]
 
 
-HELLO = peer_wire.encode_hello(peer_wire.Hello(1, 1, "dev", 1 << 20, MEMBER))
+HELLO = frames.encode_hello(peer_wire.Hello(1, 1, "dev", 1 << 20, MEMBER))
 FRAMES = [
     HELLO,
-    peer_wire.encode_request(1, peer_wire.Operation.MANY, RING_VERSION, 100, ((1, (b"key",)), (2, (b"k", bytes(17))))),
-    peer_wire.encode_reply(1, 0, (None, True, 1.5, {"a": -1})),
-    peer_wire.encode_goodbye("leaving"),
+    frames.encode_request(1, peer_wire.Operation.MANY, RING_VERSION, 100, ((1, (b"key",)), (2, (b"k", bytes(17))))),
+    frames.encode_reply(1, 0, (None, True, 1.5, {"a": -1})),
+    frames.encode_goodbye("leaving"),
 ]
 
 
@@ -238,7 +243,7 @@ def client_hellos() -> list[bytes]:
 
 
 def frames_of(*pieces: bytes) -> list[type] | None:
-    decoder = peer_wire.FrameDecoder(1 << 20)
+    decoder = frames.FrameDecoder(1 << 20)
     try:
         return [type(frame) for piece in pieces for frame in decoder.feed(piece)]
     except WireError:
@@ -247,20 +252,43 @@ def frames_of(*pieces: bytes) -> list[type] | None:
 
 def peer(data: bytes) -> bool:
     """Read the input as a whole connection, and as the body of one frame, whose length is then always right."""
-    frames = frames_of(data)
-    assert frames == frames_of(data[:3], data[3:][: len(data) // 2], data[3:][len(data) // 2 :])
+    kinds = frames_of(data)
+    assert kinds == frames_of(data[:3], data[3:][: len(data) // 2], data[3:][len(data) // 2 :])
     try:
-        frame = peer_wire.decode_frame(data)
+        frame = frames.decode_frame(data)
     except WireError:
-        return bool(frames)
+        return bool(kinds)
     if isinstance(frame, peer_wire.Hello):
-        assert peer_wire.decode_frame(peer_wire.encode_hello(frame)[peer_wire.LENGTH_BYTES :]) == frame
+        assert frames.decode_frame(frames.encode_hello(frame)[peer_wire.LENGTH_BYTES :]) == frame
     elif not isinstance(frame, peer_wire.Goodbye):
         fields = frame.arguments if isinstance(frame, peer_wire.Request) else frame.payload
         for kind in {kind for spec in OPERATIONS.values() for kind in (spec.request, spec.reply)}:
             with suppress(ValidationError):
                 kind.decode(fields).encode()
     return True
+
+
+def forwarded_block(data: bytes) -> bool:
+    """The Redis commands in a forwarded update."""
+    try:
+        request = decode_update(ForwardUpdate(b"k", "commands", (), data, b"", None, 0, None, 1000))
+    except ValidationError:
+        return False
+    assert all(words and {*map(type, words)} == {bytes} for words in request.commands)
+    return True
+
+
+def forwarded_replies(data: bytes) -> bool:
+    """An owner's replies to one command, after two single values of any type."""
+    request = UpdateRequest(b"k", "commands", commands=[[b"get", b"k"]])
+    for replies in (data[:1], b"\xcb" + data[:8], data):  # 0xcb begins a float.
+        outcome = decode_outcome(UpdateOutcome("", "", None, b"", False, 1, 1, (), replies), request)
+        assert outcome is None or encode(outcome.replies, 3).endswith(b"\r\n")
+    return outcome is not None
+
+
+BLOCK_SEEDS = [msgpack.packb([[b"set", b"k", b"1"], [b"incr", b"k"]])]
+REPLY_SEEDS = [pack_reply(reply) for reply in (Error("ERR no"), [[b"a", -1, None, "OK", {b"f": b"v"}, Error("ERR")]])]
 
 
 def ring_record(data: bytes) -> bool:
@@ -331,6 +359,8 @@ TARGETS = {
     "credentials": FuzzTarget(credentials, CREDENTIAL_SEEDS, 32_000),
     "gossip": FuzzTarget(gossip, gossip_seeds(), STREAM_BYTES_MAX - 64),
     "peer": FuzzTarget(peer, [b"".join(FRAMES), *(frame[peer_wire.LENGTH_BYTES :] for frame in FRAMES)], 256 << 10),
+    "peer-block": FuzzTarget(forwarded_block, BLOCK_SEEDS, 64 << 10),
+    "peer-replies": FuzzTarget(forwarded_replies, REPLY_SEEDS, 64 << 10),
     "peer-tls": FuzzTarget(peer_tls, client_hellos(), 64 << 10),
     "redis-commands": FuzzTarget(redis_commands, COMMAND_SEEDS, 64 << 10),
     "resp": FuzzTarget(resp, RESP_SEEDS, 60_000),

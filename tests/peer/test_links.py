@@ -14,8 +14,9 @@ from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.peer.link import LINK_IDLE_S, LINK_STABLE_S, QUICK_ATTEMPTS, reconnect_delay_s
 from zephyr.peer.tcp import LINKS_KEPT, PeerTransport
+from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member, NodeId
-from zephyr.protocol.peer import Goodbye, Hello, Operation, Status, encode_hello
+from zephyr.protocol.peer import Goodbye, Hello, Operation, Status
 from zephyr.system.clock import monotonic_s
 
 # --- refused connections ------------------------------------------------------------------------------

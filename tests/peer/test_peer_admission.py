@@ -13,10 +13,11 @@ from transports import VALUE_MAX, polled, request
 from zephyr.errors import WireError
 from zephyr.peer.authority import derive_credentials
 from zephyr.peer.tls import PeerKeys, Session
+from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
 from zephyr.protocol.model import Member
-from zephyr.protocol.peer import Hello, Operation, Status, encode_hello
+from zephyr.protocol.peer import Hello, Operation, Status
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
 LOCKED = Keyring((OLD,))

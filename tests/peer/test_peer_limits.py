@@ -10,9 +10,10 @@ from transports import VALUE_MAX, VERSION, polled, request
 from waiting import WAIT_MAX_S
 
 from zephyr.peer.connection import WRITE_CHUNK_BYTES, WRITE_HIGH_BYTES
+from zephyr.protocol.frames import encode_hello, encode_reply, encode_request
 from zephyr.protocol.limits import FRAME_BYTES_MAX, frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
-from zephyr.protocol.peer import Goodbye, Hello, Operation, Reply, Status, encode_hello, encode_reply, encode_request
+from zephyr.protocol.peer import Goodbye, Hello, Operation, Reply, Status
 from zephyr.system.clock import monotonic_s
 
 # --- bounds and slow peers ----------------------------------------------------------------------------

@@ -11,6 +11,14 @@ from hypothesis import strategies as st
 from msgspec.structs import astuple, replace
 
 from zephyr.errors import WireError
+from zephyr.protocol.frames import (
+    FrameDecoder,
+    decode_frame,
+    encode_goodbye,
+    encode_hello,
+    encode_reply,
+    encode_request,
+)
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX, FRAME_BYTES_MAX_HIGH, HELLO_BYTES_MAX, frame_bytes_max
 from zephyr.protocol.member import EPOCH_MAX, MEMBER_CHARACTERS_MAX
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Member
@@ -21,19 +29,13 @@ from zephyr.protocol.peer import (
     REASON_BYTES_MAX,
     STATUS_MAX,
     Frame,
-    FrameDecoder,
     Goodbye,
     Hello,
     Operation,
     Reply,
     Request,
     Status,
-    decode_frame,
     decode_member,
-    encode_goodbye,
-    encode_hello,
-    encode_reply,
-    encode_request,
 )
 
 BOUND = frame_bytes_max(1 << 20)

@@ -18,21 +18,12 @@ from zephyr.peer.host import PeerHost
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
+from zephyr.protocol.frames import FrameDecoder, encode_hello, encode_reply, encode_request
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
 from zephyr.protocol.operations import Relay
-from zephyr.protocol.peer import (
-    Frame,
-    FrameDecoder,
-    Hello,
-    Operation,
-    Request,
-    Status,
-    encode_hello,
-    encode_reply,
-    encode_request,
-)
+from zephyr.protocol.peer import Frame, Hello, Operation, Request, Status
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 

@@ -5,10 +5,11 @@ from sides import RING_ONE, acknowledged, at, build, sends
 
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol.events import CompleteRequest, SendPeer
+from zephyr.protocol.frames import encode_reply, encode_request
 from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ListKeys
-from zephyr.protocol.peer import Operation, Status, encode_reply, encode_request
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.scan import serve_list
 

@@ -6,6 +6,7 @@ the batch, and those on different keys at the same time. The module is pure: `ze
 
 from __future__ import annotations
 
+import sys
 from collections import defaultdict
 from itertools import islice
 from math import inf
@@ -48,7 +49,7 @@ class Batch:
         self._value_sizes: dict[int, int] = {}
         """Place -> size, for the values that are kept."""
         self._values_bytes = 0
-        self._too_large_from = inf
+        self._too_large_from = sys.maxsize
         """The place of the first read whose value does not fit."""
 
     def add(self, request: Request) -> None:

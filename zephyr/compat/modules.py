@@ -9,7 +9,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from importlib import import_module
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import EXTENSION_SUFFIXES, ExtensionFileLoader, ModuleSpec, PathFinder
 from importlib.util import find_spec
 from types import CodeType, ModuleType
 from typing import Any
@@ -79,9 +79,10 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "node": ("node.node", "node.timeline", "node.expiry", "node.shutdown"),
     "pauses": ("system.pauses",),
     "peer.connection": ("peer.host", "peer.served"),
-    "peer.wire": ("protocol.peer",),
+    "peer.wire": ("protocol.peer", "protocol.frames"),
     "policy": ("membership.policy",),
     "process": ("local.process",),
+    "protocol.peer": ("protocol.frames",),
     "readers": ("text.readers",),
     "readiness": ("node.readiness",),
     "redact": ("text.redact",),
@@ -129,6 +130,10 @@ def _forward_missing_names(module: ModuleType, successors: Sequence[str]) -> Non
     vars(module)["__getattr__"] = find
 
 
+def _is_compiled(module: ModuleType) -> bool:
+    return str(vars(module).get("__file__")).endswith(tuple(EXTENSION_SUFFIXES))
+
+
 class _MovedLoader:
     """Loads the successor of a module that is gone."""
 
@@ -150,7 +155,7 @@ class _MovedLoader:
 
 
 class _SplitLoader:
-    """Loads a module that still exists, but has lost names to others."""
+    """Loads a module that still exists, but has lost names to others, or that is compiled and may import such a one."""
 
     def __init__(self, loader: Any, successors: Sequence[str]) -> None:
         self._loader = loader
@@ -161,15 +166,23 @@ class _SplitLoader:
 
     def exec_module(self, module: ModuleType) -> None:
         self._loader.exec_module(module)
-        _forward_missing_names(module, self._successors)
+        if self._successors:
+            _forward_missing_names(module, self._successors)
+        # Compiled modules import each other without asking any finder.
+        for name, successors in SUCCESSORS.items():
+            other = sys.modules.get(PREFIX + name)
+            if other is not None and other.__name__ == PREFIX + name and _is_compiled(other):
+                _forward_missing_names(other, successors)
 
 
 class _Finder:
     def find_spec(self, name: str, path: Sequence[str] | None, _target: object = None) -> ModuleSpec | None:
-        successors = SUCCESSORS.get(name.removeprefix(PREFIX)) if name.startswith(PREFIX) else None
-        if successors is None:
+        if not name.startswith(PREFIX):
             return None
+        successors = SUCCESSORS.get(name.removeprefix(PREFIX), ())
         spec = PathFinder.find_spec(name, path) or ModuleSpec(name, None, origin=name)
+        if not successors and not isinstance(spec.loader, ExtensionFileLoader):
+            return None
         loader: Any = _MovedLoader(successors) if spec.loader is None else _SplitLoader(spec.loader, successors)
         spec.loader = loader
         return spec

@@ -7,7 +7,6 @@ saves a hop and lists the nodes to fail over to: any node answers for any key, a
 from __future__ import annotations
 
 import asyncio
-from functools import cached_property
 from hashlib import sha1
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -54,14 +53,19 @@ class SlotMap:
         """The number of slots without a live owner."""
         self.own = shards[own_id]
         self.shards = [shard for shard in shards.values() if shard.ranges or shard is self.own]
+        self._slots: Encoded | None = None
 
     def is_current(self, node: Node) -> bool:
         """Return whether owners and addresses are unchanged."""
         return (self._generation, self._addresses) == (node.placement_generation, _addresses(node))
 
-    @cached_property
     def slots(self) -> Encoded:
-        """The reply to CLUSTER SLOTS, which has thousands of ranges."""
+        """Return the reply to CLUSTER SLOTS, which has thousands of ranges."""
+        if self._slots is None:
+            self._slots = self._encode_slots()
+        return self._slots
+
+    def _encode_slots(self) -> Encoded:
         rows = []
         for shard in self.shards:
             primary = encode([shard.host.encode(), shard.port, shard.id.encode()], 2)
@@ -105,7 +109,7 @@ async def _settled_map(session: Session) -> SlotMap:
 
 async def slots(session: Session) -> object:
     """CLUSTER SLOTS."""
-    return (await _settled_map(session)).slots
+    return (await _settled_map(session)).slots()
 
 
 async def shards(session: Session) -> object:

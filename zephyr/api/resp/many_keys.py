@@ -34,7 +34,7 @@ _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 class Partial(NamedTuple):
     """A reply with failures inside, and the status under which metrics count it."""
 
-    reply: object
+    reply: Any
     status: int
 
 

@@ -8,7 +8,6 @@ same part, so they are still one atomic block.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from typing import Final, NamedTuple
 
 from zephyr.api.resp.spec import Kind, Spec
@@ -38,17 +37,20 @@ async def split(commands: list[Queued]) -> list[list[Queued]]:
     if len(commands) <= PART_COMMANDS_USUAL and part_bytes(commands) <= PART_BYTES_USUAL:
         return [commands]
     last_uses: dict[bytes, int] = {}
-    async for place, command in _in_turns(commands):
+    turn_bytes = 0
+    for place, command in enumerate(commands):
         last_uses.update(dict.fromkeys(command.names(), place))
+        turn_bytes = await _take_turns(turn_bytes + command.size_bytes)
     parts: list[list[Queued]] = [[]]
     reach = size_bytes = 0
-    async for place, command in _in_turns(commands):
+    for place, command in enumerate(commands):
         if place > reach and (len(parts[-1]) >= PART_COMMANDS_USUAL or size_bytes >= PART_BYTES_USUAL):
             parts.append([])
             size_bytes = 0
         parts[-1].append(command)
         size_bytes += command.size_bytes
         reach = max([reach, *map(last_uses.__getitem__, command.names())])
+        turn_bytes = await _take_turns(turn_bytes + command.size_bytes)
     return parts
 
 
@@ -57,11 +59,9 @@ def part_bytes(part: list[Queued]) -> int:
     return sum([command.size_bytes for command in part])
 
 
-async def _in_turns(commands: list[Queued]) -> AsyncIterator[tuple[int, Queued]]:
-    size_bytes = 0
-    for place, command in enumerate(commands):
-        yield place, command
-        size_bytes += command.size_bytes
-        if size_bytes > BYTES_PER_TURN_MAX:
-            size_bytes = 0
-            await asyncio.sleep(0)
+async def _take_turns(turn_bytes: int) -> int:
+    """Let the event loop turn if this turn has handled enough. Return the bytes that the current turn has handled."""
+    if turn_bytes <= BYTES_PER_TURN_MAX:
+        return turn_bytes
+    await asyncio.sleep(0)
+    return 0

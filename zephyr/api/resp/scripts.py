@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable
-from functools import cached_property
 from typing import Final
 
 from zephyr.api.resp.session import Session
@@ -30,6 +29,7 @@ class ScriptCache:
     def __init__(self) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
         self._size_bytes = 0
+        self._interpreter: Scripts | None = None
         self.share: Callable[[bytes | None], None] = lambda _text: None
 
     def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
@@ -49,10 +49,12 @@ class ScriptCache:
             self._keep(sha, message.text)
         return Done()
 
-    @cached_property
+    @property
     def interpreter(self) -> Scripts:
         """Checks new scripts, and runs those without a key."""
-        return Scripts()
+        if self._interpreter is None:
+            self._interpreter = Scripts()
+        return self._interpreter
 
     def add(self, text: bytes) -> bytes:
         """Keep a script, and return its SHA. Raises `CommandError` if it does not compile."""

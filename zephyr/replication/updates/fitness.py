@@ -84,10 +84,11 @@ class Fitness:
     def _key_of(self, node_id: NodeId) -> bytes | None:
         if node_id in self._context.routes.unreachable or node_id not in self._context.replica.member_ids():
             return None
-        keys = (b"\0zephyr-probe-%d" % number for number in range(PROBE_KEYS_MAX))
-        return next(
-            (key for key in keys if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,)), None
-        )
+        for number in range(PROBE_KEYS_MAX):
+            key = b"\0zephyr-probe-%d" % number
+            if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,):
+                return key
+        return None
 
     def _on_answered(self, node_id: NodeId, probe: _Probe, event: PeerAnswered, now: Instant) -> None:
         if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
