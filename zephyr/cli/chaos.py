@@ -11,10 +11,10 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from zephyr.chaos.checks.calls import Call
 from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_table
 
 if TYPE_CHECKING:
+    from zephyr.chaos.checks.calls import Call
     from zephyr.chaos.checks.checkers import Report, Verdict
     from zephyr.chaos.checks.history import Operation
 
@@ -37,19 +37,24 @@ def check_history(*, history: Path, output: str) -> int:
 
     report = check_all(read_history(history))
     if output == "json":
-        print_json(_document(report))
+        print_json(report_document(report))
     else:
-        columns = ("check", "verdict", "judged", "unknown", "violations", "note")
-        print_table(columns, [_row(verdict) for verdict in report.verdicts])
-        for verdict in report.red:
-            for text in _violations(verdict):
-                click.echo(text, err=True)
+        print_report(report)
     if not report.is_served:
         click.echo(
             f"zephyr: {report.served} of {report.operations} operations were served: too few to show anything",
             err=True,
         )
     return EXIT_ERROR if report.red or not report.is_served else 0
+
+
+def print_report(report: Report) -> None:
+    """Print a table of the verdicts, and their violations on stderr."""
+    columns = ("check", "verdict", "judged", "unknown", "violations", "note")
+    print_table(columns, [_row(verdict) for verdict in report.verdicts])
+    for verdict in report.red:
+        for text in _violations(verdict):
+            click.echo(text, err=True)
 
 
 def _row(verdict: Verdict) -> tuple[Any, ...]:
@@ -60,6 +65,8 @@ def _row(verdict: Verdict) -> tuple[Any, ...]:
 
 def _violations(verdict: Verdict) -> list[str]:
     """Describe each violation that was kept, with its lines in the history, or with the calls around it."""
+    from zephyr.chaos.checks.calls import Call  # noqa: PLC0415  # the package may be missing
+
     texts = []
     for violation in verdict.violations:
         lines = ", ".join(str(item.line) for item in violation.operations if not isinstance(item, Call))
@@ -69,7 +76,8 @@ def _violations(verdict: Verdict) -> list[str]:
     return [*texts, f"{verdict.name}: {left_out} more"] if left_out else texts
 
 
-def _document(report: Report) -> dict[str, Any]:
+def report_document(report: Report) -> dict[str, Any]:
+    """Return the verdicts as values for JSON."""
     return {
         "operations": report.operations,
         "served": report.served,
@@ -93,6 +101,8 @@ def _document(report: Report) -> dict[str, Any]:
 
 
 def _operation(operation: Operation | Call) -> dict[str, Any]:
+    from zephyr.chaos.checks.calls import Call  # noqa: PLC0415
+
     if isinstance(operation, Call):
         return operation._asdict()
     return {
