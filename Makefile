@@ -1,27 +1,46 @@
 # Each target installs what it needs into $(VENV). A fresh machine needs only make and Python >= 3.11 with its venv module.
 PYTHONS := $(if $(PYTHON),"$(PYTHON)",python3 python3.14 python3.13 python3.12 python3.11)
 VENV ?= .venv
+SCENARIO ?= cluster
+
+# With COMPILED=1, a target runs in this folder. Its environment has the compiled wheel, and it has links to all of the
+# checkout that a run reads, except for zephyr/: in its working directory, any Python process would import the source.
+COMPILED_DIR := build/compiled
+LINKED := bench deploy docs examples tests tools README.md setup.cfg
+WHEEL_MADE := build/wheel-made
+WHEEL = $$(cat $(WHEEL_MADE))
+ifneq ($(filter bench,$(MAKECMDGOALS)),)
+COMPILED ?= 1
+endif
+ifneq ($(filter-out 1 yes true on 0 no false off,$(COMPILED)),)
+$(error COMPILED is '$(COMPILED)'. Use 1 for the compiled wheel, or 0 for the source)
+endif
+ON_WHEEL := $(filter 1 yes true on,$(COMPILED))
+ifdef ON_WHEEL
+override VENV := $(COMPILED_DIR)/.venv
+endif
 BIN := $(VENV)/bin
 INSTALLED := $(VENV)/.installed
-SCENARIO ?= cluster
+RUN := $(if $(ON_WHEEL),cd $(COMPILED_DIR) && .venv/bin,$(BIN))
+PYTEST := $(RUN)/python -m pytest $(if $(ON_WHEEL),--compiled)
 
 # uv installs the same packages as pip, in a tenth of the time. Where uv fails, pip installs them: a mirror may be
 # configured for pip alone.
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check
 UV := $(BIN)/uv pip install --quiet --system-certs --python $(BIN)/python
-install = $(PIP) uv && $(UV) --editable '.$(if $(1),[$(1)])' || $(PIP) --editable '.$(if $(1),[$(1)])'
-
-# `setup.py` compiles the core to C, which halves the time of simulations. The event logs are the same, byte for byte.
-COMPILED_DIR := build/compiled
+package = $(if $(ON_WHEEL),"$(WHEEL),--editable ".)$(if $(1),[$(1)])"
+install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help etcd demo test thorough fuzz browser redis-clients redis-suites monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-suites monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
 	@echo "make test         run the quick tests"
+	@echo "make wheel        build the compiled wheel in dist/ (needs a C compiler and Python's headers, and some minutes)"
+	@echo "                  COMPILED=1 makes demo, test, thorough, simulate, images and the other runs use it"
 	@echo "make thorough     run the long tests that make test leaves out"
 	@echo "make fuzz         fuzz each parser: SECONDS_EACH=60, ONLY=<targets> for some of them"
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
@@ -35,23 +54,46 @@ help:
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
 	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims"
-	@echo "                  COMPILED=1 makes it twice as fast, and needs a C compiler"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
 	@echo "make etcd-faults  measure the effect of each fault of etcd"
 	@echo "make convergence  measure how soon all views agree after each fault:"
 	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
 	@echo "make containers   test a Compose cluster whose containers are killed, stopped and scaled (needs Docker and Compose)"
 	@echo "make images       build the container images of deploy/, or local stand-ins if no registry can be reached"
-	@echo "make bench        measure the headline rows in seven minutes (needs wrk): ONLY=all, or ONLY=http-get,batch for some rows"
-	@echo "                  COMPILED=1 measures the compiled core"
+	@echo "make bench        measure the compiled build in six minutes (needs wrk and Redis): ONLY=all, or ONLY=http-get,batch for some rows"
+	@echo "                  COMPILED=0 measures the source instead"
 	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
 	@echo "                  for silent failures"
 	@echo "make soak         run full nodes under a memory limit, with a kill each minute: MINUTES=20 (needs Docker and Compose)"
 	@echo "make clean        remove all files that the targets made"
 
-$(INSTALLED)-runtime: setup.cfg pyproject.toml
+# This file changes only with the content of the sources. Their times change far more often, and a build takes minutes.
+build/wheel-sources: always
+	@mkdir -p build
+	@sum="$$MYPYC_OPT_LEVEL $$(find zephyr chaos setup.py setup.cfg pyproject.toml -name __pycache__ -prune -o -type f \
+		-exec cksum {} + | LC_ALL=C sort | cksum)"; \
+		[ "$$sum" = "$$(cat $@ 2>/dev/null)" ] && [ -e "$$(cat $(WHEEL_MADE) 2>/dev/null)" ] || echo "$$sum" > $@
+
+# uv builds the wheel from the source archive, so both must be complete. The target holds the path of the wheel.
+$(WHEEL_MADE): export ZEPHYRCACHE_COMPILED = 1
+$(WHEEL_MADE): build/wheel-sources
+	@deploy/create-venv.sh $(VENV) $(PYTHONS)
+	@echo "Compiling ZephyrCache, which takes some minutes. The log is build/wheel.log ..." >&2
+	@rm -f $@ dist/zephyrcache-*
+	@{ $(PIP) uv && $(BIN)/uv build --system-certs --python $(BIN)/python --out-dir dist || \
+		$(BIN)/python -m pip wheel --no-deps --wheel-dir dist .; } > build/wheel.log 2>&1 || { tail -n 40 build/wheel.log; exit 1; }
+	@ls dist/zephyrcache-*.whl > $@
+
+wheel: $(WHEEL_MADE)
+	@cat $<
+
+$(INSTALLED)-runtime: setup.cfg pyproject.toml $(if $(ON_WHEEL),$(WHEEL_MADE))
 	@deploy/create-venv.sh $(VENV) $(PYTHONS)
 	@echo "Installing ZephyrCache into $(VENV) ..." >&2
+ifdef ON_WHEEL
+	@$(PIP) --force-reinstall --no-deps "$(WHEEL)"
+	@for name in $(LINKED); do ln -sfn "../../$$name" "$(COMPILED_DIR)/$$name"; done
+endif
 	@$(call install)
 	@touch $@
 
@@ -78,23 +120,23 @@ test thorough browser redis-clients redis-suites chaos etcd-faults convergence b
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
 
 demo: $(INSTALLED)-runtime $(if $(filter --no-etcd,$(ARGS)),,etcd)
-	$(BIN)/zephyr demo $(ARGS)
+	$(RUN)/zephyr demo $(ARGS)
 
 test: $(INSTALLED)
-	$(BIN)/python -m pytest --numprocesses 4 --dist worksteal $(ARGS)
+	$(PYTEST) --numprocesses 4 --dist worksteal $(ARGS)
 
 thorough: $(INSTALLED)
-	$(BIN)/python -m pytest -m "thorough and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
+	$(PYTEST) -m "thorough and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
 
 browser: $(INSTALLED)-browser
-	$(BIN)/python -m pytest -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
+	$(PYTEST) -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
 
 redis-clients: $(INSTALLED)-redis
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
-	$(BIN)/python -m pytest -m clients $(ARGS) tests/redis_clients
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients
 
 redis-suites: $(INSTALLED)-redis
-	$(BIN)/python -m tools.redis_suites
+	$(RUN)/python -m tools.redis_suites
 
 fuzz: $(INSTALLED)-fuzz
 	$(BIN)/python tests/fuzz/run.py --seconds $(or $(SECONDS_EACH),60) $(ONLY)
@@ -120,37 +162,30 @@ check: $(INSTALLED)
 	$(BIN)/shellcheck --external-sources chaos/*.sh
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 
-simulate: $(INSTALLED) $(if $(COMPILED),$(COMPILED_DIR)/.made)
-	$(if $(COMPILED),cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m zephyr.chaos.simulate --scenario $(SCENARIO) \
-		$(if $(SEEDS),--seeds $(SEEDS)) $(if $(NODES),--nodes $(NODES)) $(ARGS)
-
-$(COMPILED_DIR)/.made: $(INSTALLED) $(shell find zephyr chaos -name '*.py') setup.py setup.cfg Makefile
-	rm -rf $(COMPILED_DIR)
-	mkdir -p $(COMPILED_DIR)
-	cp -R zephyr chaos setup.py setup.cfg README.md $(COMPILED_DIR)
-	cd $(COMPILED_DIR) && ZEPHYRCACHE_COMPILED=1 "$(abspath $(BIN))/python" setup.py --quiet build_ext --inplace \
-		> build.log 2>&1 || { tail build.log; exit 1; }
-	@touch $@
+simulate: $(INSTALLED)
+	$(RUN)/python -m zephyr.chaos.simulate --scenario $(SCENARIO) $(if $(SEEDS),--seeds $(SEEDS)) \
+		$(if $(NODES),--nodes $(NODES)) $(ARGS)
 
 chaos: $(INSTALLED) containers
-	$(BIN)/python -m pytest -m chaos $(ARGS)
+	$(PYTEST) -m chaos $(ARGS)
 
 etcd-faults: $(INSTALLED)
-	$(BIN)/python -m pytest -m "chaos or not chaos" $(ARGS) tests/end_to_end/test_etcd_matrix.py
+	$(PYTEST) -m "chaos or not chaos" $(ARGS) tests/end_to_end/test_etcd_matrix.py
 
+convergence: export ZEPHYRCACHE_REPETITIONS = $(or $(REPETITIONS),10)
 convergence: $(INSTALLED) images
-	ZEPHYRCACHE_REPETITIONS=$(or $(REPETITIONS),10) $(BIN)/python -m pytest -m "chaos or not chaos" -k "not short" $(ARGS) \
-		tests/end_to_end/test_convergence.py tests/containers/test_container_convergence.py
+	$(PYTEST) -m "chaos or not chaos" -k "not short" $(ARGS) tests/end_to_end/test_convergence.py
+	$(BIN)/python -m pytest -m containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
 
+# These tests need the checkout. The containers are compiled in any case.
 containers: $(INSTALLED) images
 	$(BIN)/python -m pytest -m containers $(ARGS) tests/containers
 
-images:
-	deploy/images.sh
+images: $(if $(ON_WHEEL),$(WHEEL_MADE))
+	WHEEL="$(if $(ON_WHEEL),$(WHEEL))" deploy/images.sh
 
-bench: $(INSTALLED)-redis $(if $(COMPILED),$(COMPILED_DIR)/.made)
-	$(if $(COMPILED),cp -R bench tools $(COMPILED_DIR) && cd $(COMPILED_DIR) &&) "$(abspath $(BIN))/python" -m bench \
-		$(if $(COMPILED),--no-document) $(if $(ONLY),--only "$(ONLY)") $(ARGS)
+bench: $(INSTALLED)-redis
+	$(RUN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
 soak: $(INSTALLED)-pictures images
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)

@@ -1,4 +1,4 @@
-# One node. The first stage has pip and the package index; what runs has neither a compiler nor a writable file.
+# One compiled node. The first stage has pip and a compiler; what runs has neither a compiler nor a writable file.
 #
 # No BuildKit syntax: it builds with `docker build`, `docker compose` and the docker-compose 1.29 of Debian 12 alike.
 ARG PYTHON_IMAGE=python:3.13-slim
@@ -11,11 +11,24 @@ RUN python3 -m venv /opt/zephyr
 COPY setup.cfg ./
 RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParser(); c.read('setup.cfg'); print(c['options']['install_requires'])" > requirements.txt \
     && /opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --only-binary :all: --requirement requirements.txt
-COPY pyproject.toml setup.py README.md LICENSE ./
+# The path of a wheel that `make wheel` has built. It saves compiling if it fits this image's Python. COPY cannot take an
+# empty name, so it gets the licence twice without one.
+ARG WHEEL=""
+COPY pyproject.toml setup.py README.md LICENSE ${WHEEL:-LICENSE} ./
 COPY zephyr zephyr
-RUN /opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps . \
+COPY chaos chaos
+RUN set -eu; \
+    install="/opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps"; \
+    if [ -z "$WHEEL" ] || ! $install ./*.whl; then \
+        # The official images have Python's headers. Debian's Python has them in a package.
+        headers="$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h"; \
+        apt-get update -qq; \
+        apt-get install -y -qq --no-install-recommends gcc libc6-dev $([ -e "$headers" ] || echo python3-dev); \
+        ZEPHYRCACHE_COMPILED=1 $install .; \
+    fi; \
+    /opt/zephyr/bin/python -I -c 'import zephyr.runtime.runtime, zephyr.installation as this; assert this.IS_COMPILED'; \
     # The virtual environment's own installer is of no use to a node.
-    && /opt/zephyr/bin/pip uninstall --yes --quiet pip
+    /opt/zephyr/bin/pip uninstall --yes --quiet pip
 
 FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="ZephyrCache" \

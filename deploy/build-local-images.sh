@@ -5,6 +5,7 @@
 #     deploy/build-local-images.sh             # keep existing images, but rebuild the node's image from the code
 #     deploy/build-local-images.sh --fresh     # rebuild all images
 #
+# Compiling the node takes some minutes, unless the variable WHEEL names a wheel in dist/.
 # The requirements are those of deploy/build-base-image.sh. Do not publish these images, for the same reason.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -29,6 +30,7 @@ build() {
     local image="$1" file="$2" name
     local -a arguments=(--network host --build-arg "PYTHON_IMAGE=$PYTHON_IMAGE")
     shift 2
+    arguments+=("$@")
     for name in HTTP_PROXY HTTPS_PROXY NO_PROXY http_proxy https_proxy no_proxy; do
         [ -z "${!name:-}" ] || arguments+=(--build-arg "$name=${!name}")
     done
@@ -38,7 +40,7 @@ build() {
 
 deploy/build-base-image.sh ${fresh:+--fresh}
 if [ -n "$fresh" ] || ! exists "$ETCD_IMAGE"; then build "$ETCD_IMAGE" deploy/Dockerfile.etcd; fi
-build "$ZEPHYRCACHE_IMAGE" deploy/Dockerfile
+build "$ZEPHYRCACHE_IMAGE" deploy/Dockerfile --build-arg "WHEEL=${WHEEL:-}"
 # Each new image leaves the old one without a name. This removes old ones, except for layers that are still used.
 docker image prune --force --filter "label=org.opencontainers.image.title=ZephyrCache" --filter until=24h >/dev/null
 

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Rebuilds the images of deploy/docker-compose.yml from the current code. They are based on the public images. If their
 # registries cannot be reached, deploy/build-local-images.sh builds local stand-ins, and creates deploy/.env.
+# The variable WHEEL may name a compiled wheel in dist/, which saves compiling again.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -26,7 +27,7 @@ etcd="$(sed -n 's/.*ETCD_IMAGE:-\(.*\)}$/\1/p' deploy/docker-compose.yml)"
 if [ -f deploy/.env ]; then
     exec deploy/build-local-images.sh
 elif has "$etcd" && has "$python"; then
-    "${compose[@]}" build node
+    "${compose[@]}" build --build-arg "WHEEL=${WHEEL:-}" node
 else
     say "cannot pull the public images; building stand-ins"
     exec deploy/build-local-images.sh

@@ -11,6 +11,7 @@ from typing import Any
 
 import hypothesis
 import pytest
+from builds import pytest_addoption, pytest_ignore_collect, pytest_report_header, pytest_sessionstart  # noqa: F401
 from forks import launch_fork
 from real_etcd import guard_embedded_etcd
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 SCRIPTS = Path(__file__).parents[1] / ".ci"
-TOOLS = ("bash", "cat", "dirname", "mkdir", "mktemp", "rm", "sed", "setsid", "sleep", "tail", "tar", "touch")
+TOOLS = "bash cat dirname grep mkdir mktemp rm sed setsid sleep tail tar touch tr".split()  # noqa: SIM905
 """The only programs of this machine that the scripts can use."""
 ANSWERS = "exit 0"
 FAILS = "exit 1"
@@ -123,8 +123,10 @@ def test_packages_that_only_root_can_install_are_named(run):
 def test_bare_runs_both_commands_in_containers_as_an_ordinary_user_and_as_root(run):
     done = run(script="bare", docker=RUNS_COMMANDS)
     assert done.returncode == 0, done.stderr
-    *ordinary, root, demo, some_tests = done.stdout.splitlines()
-    assert ordinary == ["somebody", demo, "make test"]
+    *ordinary, user_tests, root, demo, some_tests = done.stdout.splitlines()
+    assert ordinary == ["somebody", demo]
+    assert user_tests.startswith("make test ARGS=")
+    assert "tests/api/test_proxies.py" in user_tests, "the tests that look for a program must be skipped there"
     assert root == "root"
     assert "make demo" in demo
     assert some_tests.startswith("make test ARGS=")

@@ -66,7 +66,16 @@ def install(revision: str) -> Path:
 
 def python(revision: str) -> tuple[str, ...]:
     """Return the command of an interpreter in which `import zephyr` finds a release, whatever its working directory."""
-    return ("env", f"PYTHONPATH={install(revision)}", "PYTHONSAFEPATH=1", sys.executable)
+    return _python_with(install(revision))
+
+
+def _python_with(folder: Path) -> tuple[str, ...]:
+    return ("env", f"PYTHONPATH={folder}", "PYTHONSAFEPATH=1", sys.executable)
+
+
+def source_program() -> tuple[str, ...]:
+    """Return the `zephyr` command of the working tree, interpreted even if this environment has the compiled wheel."""
+    return (*_python_with(ROOT), "-m", "zephyr")
 
 
 def program(revision: str) -> tuple[str, ...]:
