@@ -1,6 +1,7 @@
 """`python -m bench` measures the rows, prints their table, and writes the results to files.
 
-Without `--only`, it measures the headline rows. A run updates the rows that it measured in docs/performance.md.
+Without `--only`, it measures the headline rows. A run on the compiled build updates the rows of docs/performance.md
+that it measured. That page has neither goals nor rows against a commit.
 
 The exit code is 0 even when a goal is missed, because a measurement is not a test. It is 1 when a row could not be
 measured.
@@ -20,17 +21,34 @@ from pathlib import Path
 import click
 from rich.console import Console
 
-from bench import detection, eviction, failover, http, idle, memory, others, overload, replication, resp, ring, store
+from bench import (
+    commits,
+    detection,
+    eviction,
+    failover,
+    http,
+    idle,
+    memory,
+    others,
+    overload,
+    replication,
+    resp,
+    ring,
+    store,
+)  # fmt: skip
+from bench.builds import program_of
 from bench.compare import Comparison
 from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import OPTIONS, RELEASE, NotMeasurableError, Row, selected
+from bench.rows import DOCUMENT, OPTIONS, RELEASE, NotMeasurableError, Row, selected
 from bench.servers import stop_servers
+from zephyr.installation import IS_COMPILED
 
-DOCUMENT = Path("docs/performance.md")
 GROUPS = [
     module.__name__.rpartition(".")[2]
-    for module in (http, replication, resp, failover, others, overload, ring, store, memory, eviction, detection, idle)
-]
+    for module in (
+        resp, http, commits, replication, failover, others, overload, ring, store, memory, eviction, detection, idle,
+    )
+]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
 QUICK_ROUNDS = 3
 NEEDS_NETWORK = {"detection"}
@@ -67,10 +85,10 @@ def _measure(row: Row, console: Console) -> Finding:
 
 
 @click.command()
-@click.option("--only", "names", multiple=True, help=f"A row, a group ({', '.join(GROUPS)}), headline or all.")
+@click.option("--only", "names", multiple=True, help=f"A row, a group ({', '.join(GROUPS)}), headline, page or all.")
 @click.option("--json", "json_path", default="bench/results.json", show_default=True, type=click.Path(path_type=Path))
 @click.option("--document/--no-document", default=True, help="Update the measured rows in docs/performance.md.")
-@click.option("--against", default=RELEASE, show_default=True, help="Baseline commit. Others imply --no-document.")
+@click.option("--against", default=RELEASE, show_default=True, help="A commit or a wheel; implies --no-document.")
 @click.option("--quick", is_flag=True, help="Use fewer rounds and processes, for tuning. Implies --no-document.")
 @click.option("--rounds", type=click.IntRange(1), help=f"Rounds of each request row. Default: {OPTIONS.rounds}.")
 def main(
@@ -87,6 +105,11 @@ def main(
     rows = [replace(row, baseline=against) if row.baseline == RELEASE else row for row in rows]
     # SIGTERM becomes an exception, so that the servers of the rows are stopped.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(128 + signal.SIGTERM))
+    if against != RELEASE:
+        try:
+            program_of("against")  # Compiling it needs the network.
+        except NotMeasurableError as error:
+            raise click.ClickException(str(error)) from None
     if not any(row.group in NEEDS_NETWORK for row in rows):
         _leave_network()
     console = Console(width=None if sys.stdout.isatty() else 200)
@@ -98,7 +121,7 @@ def main(
     if only:
         json_path = json_path.with_name("results-part.json") if json_path == Path("bench/results.json") else json_path
     write_json(findings, json_path)
-    if document and not quick and against == RELEASE:
+    if document and IS_COMPILED and not quick and against == RELEASE:
         update_document(findings, DOCUMENT)
     sys.exit(1 if any(finding.measured is None for finding in findings) else 0)
 

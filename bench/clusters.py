@@ -52,7 +52,8 @@ VIEWS_PERIOD_S = 0.02
 VIEWS_TIMEOUT_S = 1.0
 OUR_CLUSTER = f"bench-{os.getpid()}"
 """Name of ZephyrCache's cluster. It keeps clusters on this machine apart."""
-ROOT = Path(__file__).resolve().parent.parent
+ROOT = Path(__file__).parent.parent
+"""Not resolved: on the compiled wheel, this is a folder with links that leave out the source."""
 BASELINES = ROOT / ".venv-bench"
 """Virtual environment of the baselines that are Python packages. It keeps their dependencies apart from ours."""
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from bench.builds import Code
 from bench.load import Http, Resp, on_load_core
 from bench.rows import OPTIONS, RELEASE, ROWS, Goal, Measured, NotMeasurableError, Row, median, rounded
 from bench.servers import Nodes, Server, System, cpu_s, running, stop_servers
@@ -14,7 +15,6 @@ FAILED_SHARE_MAX = 0.01
 INSTANCES = 3
 """Processes that take turns as a single node. The same program is up to 15 % faster or slower in another process,
 depending on where its pages fall in the CPU's caches. A cluster averages that out by itself."""
-SINGLE_NODES = (Nodes(), Nodes(is_release=True), Nodes(has_tokens=True))
 
 
 class Round(NamedTuple):
@@ -37,14 +37,14 @@ class Side:
     entries: int | None = None
     """Number of nodes that clients connect to. Default: all."""
 
-    def released(self) -> Side:
-        """Return the same side with the nodes of the earlier release."""
+    def running(self, code: Code, label: str) -> Side:
+        """Return the same side with nodes that run other code."""
         assert isinstance(self.system, Nodes)
-        return replace(self, label=RELEASE, system=replace(self.system, is_release=True))
+        return replace(self, label=label, system=replace(self.system, code=code))
 
     def prepare(self) -> list[list[Server]]:
         """Start and fill the system. Return the servers of each instance."""
-        takes_turns = self.system in SINGLE_NODES and not OPTIONS.is_quick
+        takes_turns = isinstance(self.system, Nodes) and self.system.is_single and not OPTIONS.is_quick
         instances = [running(self.system, number) for number in range(INSTANCES if takes_turns else 1)]
         for servers in instances:
             self.traffic.prepare(servers)
@@ -76,18 +76,12 @@ class Comparison:
 
     ours: Side
     baseline: Side
-    beside: Side | None
     by_cpu: bool
 
     def __call__(self) -> Measured:
         """Load the sides in turn, and return the median of the ratios of all rounds."""
-        stop_servers(keep=[side.system for side in (self.ours, self.baseline, self.beside) if side])
-        instances, note = {side: side.prepare() for side in (self.ours, self.baseline)}, ""
-        if self.beside and not OPTIONS.is_quick:
-            try:
-                instances[self.beside] = self.beside.prepare()
-            except NotMeasurableError as error:
-                note = f"; {error}"
+        stop_servers(keep=[self.ours.system, self.baseline.system])
+        instances = {side: side.prepare() for side in (self.ours, self.baseline)}
         rounds: dict[Side, list[Round]] = {side: [] for side in instances}
         for number in range(OPTIONS.rounds):
             for side in reversed(instances) if number % 2 else instances:
@@ -97,11 +91,9 @@ class Comparison:
             mine.cpu_us / theirs.cpu_us if self.by_cpu else mine.per_s / theirs.per_s
             for mine, theirs in zip(ours, baseline, strict=True)
         ]
-        if self.beside in rounds:
-            note = f"; {self.beside.label}: {_rate(rounds[self.beside])}, {_cpu_us(rounds[self.beside]):.0f} µs"
         details = {side.label: [item._asdict() for item in items] for side, items in rounds.items()}
         return Measured(
-            median(ratios), _rate(ours), _rate(baseline) + note, (_cpu_us(ours), _cpu_us(baseline)),
+            median(ratios), _rate(ours), _rate(baseline), (_cpu_us(ours), _cpu_us(baseline)),
             {"ratios": rounded(ratios), "rounds": details},
         )  # fmt: skip
 
@@ -112,16 +104,15 @@ def compare(
     ours: Side,
     baseline: Side | None = None,
     *,
-    beside: Side | None = None,
     by_cpu: bool = False,
     goal: float | None = None,
     is_headline: bool = False,
 ) -> None:
-    """Register a row. The default baseline is the earlier release, and `beside` is only shown.
+    """Register a row. The default baseline is the earlier release.
 
     `goal` is the lowest ratio of the rates or, with `by_cpu`, the highest ratio of the CPU times per request.
     """
-    baseline = baseline or ours.released()
+    baseline = baseline or ours.running("against", RELEASE)
     unit, bounds = ("x CPU", Goal(high=goal)) if by_cpu else ("x rate", Goal(low=goal))
-    measure = Comparison(ours, baseline, beside, by_cpu)
+    measure = Comparison(ours, baseline, by_cpu)
     ROWS.append(Row(name, group, ours.label, baseline.label, unit, bounds, measure, is_headline))

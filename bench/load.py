@@ -204,7 +204,7 @@ class Batches(Http):
 
 @dataclass(frozen=True)
 class Resp:
-    """GET or SET by redis-benchmark. It knows only uniform keys and one value size, so it uses the mean size."""
+    """GET, SET or INCR by redis-benchmark. It knows only uniform keys and one value size, so it uses the mean size."""
 
     command: str
     data: Data = STANDARD

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
-from bench.compare import compare
+from bench.compare import Side, compare
 from bench.http import GO, METHODS, ONE_NODE
-from bench.replication import QUORUM, REDIS
+from bench.load import Resp
+from bench.replication import QUORUM
+from bench.servers import Redis
+
+REDIS = {"GET": Side("redis-server", Redis(), Resp("GET")), "PUT": Side("redis-server", Redis(), Resp("SET"))}
 
 for method, goal in (("GET", 0.11), ("PUT", 0.08)):
     compare("others", f"redis-{method.lower()}", QUORUM[method], REDIS[method], goal=goal)

@@ -12,7 +12,8 @@ from pathlib import Path
 from rich.console import Console
 from rich.table import Table
 
-from bench.rows import ROWS, Measured, Row
+from bench.rows import Measured, Row, selected
+from zephyr.installation import BUILD
 
 _COLUMNS = ("row", "what", "ours", "baseline", "value", "goal", "verdict", "CPU us", "command")
 
@@ -37,7 +38,7 @@ class Finding:
         what = f"{row.title}, against {row.baseline}" if row.baseline else row.title
         if measured is None:
             return (row.name, what, "-", "-", "-", row.goal.text(row.unit), self.problem, "-", row.command)
-        cpu = "-" if measured.cpu_us is None else f"{measured.cpu_us[0]:.0f} / {measured.cpu_us[1]:.0f}"
+        cpu = "-" if measured.cpu_us is None else f"{measured.cpu_us[0]:.1f} / {measured.cpu_us[1]:.1f}"
         return (
             row.name, what, measured.ours, measured.baseline, f"{measured.value:.3g}{row.unit}",
             row.goal.text(row.unit), self.verdict, cpu, row.command,
@@ -46,7 +47,7 @@ class Finding:
 
 def print_table(findings: list[Finding], console: Console) -> None:
     """Print the table for the user. The command of a row is its name after `make bench ONLY=`."""
-    table = Table(title="make bench", caption="to run a single row: make bench ONLY=<row>; CPU us: ours / baseline's")
+    table = Table(title=f"make bench, {BUILD}", caption="one row: make bench ONLY=<row>; CPU us: ours / baseline's")
     for name in _COLUMNS[:-1]:
         table.add_column(name, overflow="fold")
     colours = {"met": "green", "missed": "red", "not run": "yellow"}
@@ -65,6 +66,7 @@ def machine() -> dict[str, str]:
     return {
         "cpu": model,
         "kernel": platform.release(),
+        "build": BUILD,
         "python": platform.python_version(),
         "time": time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime()),
     }
@@ -96,11 +98,10 @@ def update_document(findings: list[Finding], path: Path) -> None:
     lines = path.read_text(encoding="utf-8").split("\n")
     for number, line in enumerate(lines):
         if finding := measured.get(line.partition(" |")[0]):
-            name, what, ours, baseline, value, goal, verdict, cpu, _command = finding.cells()
-            goal = goal.removesuffix(finding.row.unit) + (", missed" if verdict == "missed" else "")
-            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {value} | {goal} |"
+            name, what, ours, baseline, value, _goal, _verdict, cpu, _command = finding.cells()
+            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {value} |"
     text = "\n".join(lines)
-    if all(f"| `{row.name}`" in measured for row in ROWS if row.is_headline):
+    if all(f"| `{row.name}`" in measured for row in selected(["page"]) if row.is_headline):
         where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
         text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
     path.write_text(text, encoding="utf-8")

@@ -7,6 +7,7 @@ or a lag), the figure of the baseline is shown beside it.
 
 from __future__ import annotations
 
+import re
 import statistics
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -16,7 +17,8 @@ from tools import releases
 
 ROUNDS = 5
 """Interleaved rounds of a ratio. The median of five is right even if two rounds are disturbed."""
-RELEASE = releases.BY_CLUSTER_VERSION[1]
+RELEASE = releases.PREVIOUS
+DOCUMENT = releases.ROOT / "docs/performance.md"
 SUCCESSORS = {
     "http-get-routed": "go-get", "http-put-routed": "go-put", "http-get-client": "http-get",
     "http-put-client": "http-put", "http-get-remote": "eight-get", "http-lag": "overload-healthz",
@@ -90,6 +92,7 @@ class Row:
     goal: Goal
     measure: Callable[[], Measured]
     is_headline: bool = False
+    """Whether it is in the table that a plain `make bench` prints."""
 
     @property
     def command(self) -> str:
@@ -119,6 +122,9 @@ def row(
 
 
 def _named(name: str) -> list[Row]:
+    if name == "page":
+        shown = re.findall(r"^\| `([\w.-]+)` \|", DOCUMENT.read_text(encoding="utf-8"), flags=re.MULTILINE)
+        return [item for item in ROWS if item.name in shown]
     if name == "headline":
         return [item for item in ROWS if item.is_headline]
     if name == "all":
@@ -128,7 +134,7 @@ def _named(name: str) -> list[Row]:
 
 
 def selected(only: Iterable[str]) -> list[Row]:
-    """Return the rows for `headline`, `all`, groups, names or prefixes of names. Raises LookupError."""
+    """Return the rows for `headline`, `page`, `all`, groups, names or prefixes of names. Raises LookupError."""
     found = {name: _named(name) for name in only}
     if unknown := [name for name, rows in found.items() if not rows]:
         raise LookupError(f"there is no row or group called {' or '.join(unknown)}")

@@ -11,7 +11,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Collection, Sequence
@@ -19,8 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Any
 
+from bench.builds import Code, program_of
 from bench.clusters import process_cpu_s
-from bench.rows import OPTIONS, NotMeasurableError
+from bench.rows import NotMeasurableError
 from tools import releases
 from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
@@ -124,8 +124,7 @@ class Nodes:
     replicas: int = 3
     departed: int = 0
     """Further nodes that join and leave before the measurement."""
-    is_release: bool = False
-    """Whether it runs the commit of `--against` instead of the working tree."""
+    code: Code = "installed"
     etcd: str = "none"
     memory: str = "256MiB"
     has_keyring: bool = False
@@ -133,12 +132,14 @@ class Nodes:
     arguments: tuple[str, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
 
+    @property
+    def is_single(self) -> bool:
+        """Whether this is one node, small enough to run several times over."""
+        return self.count == 1 and self.memory == Nodes.memory
+
     def start(self, servers: list[Server]) -> None:
         """Add the nodes to `servers`, and wait until the cluster is healthy."""
-        try:
-            program = releases.program(OPTIONS.against) if self.is_release else (sys.executable, "-m", "zephyr")
-        except releases.ReleaseError as error:
-            raise NotMeasurableError(str(error)) from None
+        program = program_of(self.code)
         seeds = [f"127.0.0.1:{free_port()}" for _ in range(self.count + self.departed)]
         locks = ["--gossip-keyring", _file_with(_SECRET).name] if self.has_keyring else []
         locks += ["--tokens", _file_with(f"bench write {_SECRET}").name] if self.has_tokens else []

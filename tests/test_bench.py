@@ -5,38 +5,37 @@ import re
 import shutil
 import threading
 from collections import Counter
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
-from bench.__main__ import DOCUMENT
+import bench.__main__  # noqa: F401  # registers the rows
 from bench.load import STANDARD, Http
 from bench.report import Finding, update_document
-from bench.rows import SUCCESSORS, Measured, selected
+from bench.rows import DOCUMENT, RELEASE, SUCCESSORS, Measured, selected
 from bench.soak.results import Usage, leaks
 
-PAGE = (Path(__file__).parent.parent / DOCUMENT).read_text()
+PAGE = DOCUMENT.read_text()
 
 
 def names(*only):
     return [row.name for row in selected(only)]
 
 
-def test_the_page_shows_all_headline_rows_and_only_rows_that_exist():
+def test_the_page_shows_only_rows_that_exist_and_none_against_a_commit():
     shown = set(re.findall(r"^\| `([\w.-]+)` \|", PAGE, flags=re.MULTILINE))
-    assert set(names("headline")) <= shown <= set(names("all"))
+    assert {row.name for row in selected(["headline"]) if row.baseline != RELEASE} <= shown <= set(names("all"))
+    assert shown == set(names("page"))
+    assert [row.name for row in selected(["page"]) if row.baseline == RELEASE] == []
 
 
 def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
     page = tmp_path / "page.md"
     page.write_text(PAGE)
-    get, put = selected(["http-get", "http-put"])
+    get, put = selected(["resp-get", "resp-set"])
     update_document([Finding(get, Measured(0.5, "1/s", "2/s", (4, 3))), Finding(put, None, "wrk is missing")], page)
     changed = [new for old, new in zip(PAGE.split("\n"), page.read_text().split("\n"), strict=True) if old != new]
-    assert changed == [
-        "| `http-get` | GET, one node, against 7668eaa | 1/s | 2/s | 4 / 3 | 0.5x rate | >= 1.8, missed |"
-    ]
+    assert changed == ["| `resp-get` | GET, one node, against redis-server | 1/s | 2/s | 4.0 / 3.0 | 0.5x CPU |"]
 
 
 def test_rows_are_selected_by_name_prefix_or_former_name_and_a_typo_is_an_error():

@@ -75,12 +75,17 @@ def _python_with(folder: Path) -> tuple[str, ...]:
 
 def source_program() -> tuple[str, ...]:
     """Return the `zephyr` command of the working tree, interpreted even if this environment has the compiled wheel."""
-    return (*_python_with(ROOT), "-m", "zephyr")
+    return program_in(ROOT)
+
+
+def program_in(folder: Path) -> tuple[str, ...]:
+    """Return the `zephyr` command of the package in a folder."""
+    return (*_python_with(folder), "-m", "zephyr")
 
 
 def program(revision: str) -> tuple[str, ...]:
     """Return the `zephyr` command of a release, as `NodeProcess.program` takes it."""
-    return (*python(revision), "-m", "zephyr")
+    return program_in(install(revision))
 
 
 if __name__ == "__main__":
