@@ -5,7 +5,7 @@ A request passes them in this order, and may wait at each (`zephyr.api.queues`):
     gate        once its size and kind are known, before its body is read
     bodies      if its body is larger than `SMALL_BYTES`
     gate        again, if it had to wait for its body; and for each wave of a batch
-    responses   when the values that it has read exceed `SMALL_BYTES`
+    responses   when the values and replies for it exceed `SMALL_BYTES`
 
 There are two gates, so that heavy requests cannot starve light ones, nor the reverse. A light request has one key and a
 small body. Probes and admin endpoints pass neither gate.
@@ -27,6 +27,8 @@ from zephyr.system.clock import monotonic_s
 
 SMALL_BYTES: Final = 16 << 10
 """Size of a body or a response that each connection may hold without drawing on a budget."""
+TINY_BYTES: Final = SMALL_BYTES // 32
+"""Size of a reply that never waits, because a run of them is still small."""
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
 """Operations that wait for peers. More would only queue up there, ahead of the light ones."""
@@ -60,6 +62,26 @@ class Admission:
         ):
             return True
         return self.are_peers_behind()
+
+    def take_room(self, caller: Caller, size_bytes: int) -> bool:
+        """Count a part of a response. Return False if the caller has to wait until the budget has room for it."""
+        caller.response_bytes += size_bytes
+        return caller.response_bytes <= SMALL_BYTES or caller.is_closed or self.responses.take(caller, size_bytes)
+
+    def settle_room(self, caller: Caller, reserved_bytes: int, size_bytes: int) -> None:
+        """Replace the room that was reserved for a reply, if any, with its real size."""
+        if caller.is_closed:
+            return
+        caller.response_bytes += size_bytes - reserved_bytes
+        if size_bytes < reserved_bytes:
+            self.responses.give_back(caller, reserved_bytes - size_bytes)
+        elif caller.response_bytes > SMALL_BYTES:
+            self.responses.charge(caller, size_bytes - reserved_bytes)
+
+    def unreserved_room_bytes(self) -> int:
+        """Return the size of the replies that an update may have without a reservation."""
+        responses = self.responses
+        return SMALL_BYTES if responses.shared_bytes + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
 
     def are_responses_short(self) -> bool:
         """Return whether unread responses keep other requests waiting."""
@@ -104,7 +126,7 @@ class Caller:
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
         self.response_bytes = 0
-        """Size of the records read since the client last took all of its responses."""
+        """Size of the records and replies since the client last took all of its responses."""
         self.is_closed = False
         self._is_reset = is_reset
 

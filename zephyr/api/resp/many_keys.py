@@ -7,7 +7,8 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NoReturn
 
 from zephyr.api import errors
-from zephyr.api.batch import AT_ONCE_MAX, TOO_LARGE, VALUES_BYTES_MAX, Batch
+from zephyr.api.admission import TINY_BYTES
+from zephyr.api.batch import AT_ONCE_MAX, REPLY_DROPPED, TOO_LARGE, VALUES_BYTES_MAX, Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.queues import Stage
@@ -92,6 +93,8 @@ class Blocks:
         checked_key(max(words[1::step], key=len))
         if step > 1:
             check_value_length(self._value_max, max(map(len, words[2::step])))
+            last_values = dict(zip(words[1::2], words[2::2], strict=True))
+            words = [words[0], *[word for pair in last_values.items() for word in pair]]
         pending = Pending(spec, [], [])
         for at in range(1, len(words), step):
             self._append(pending, words[at], [words[0], *words[at : at + step]])
@@ -145,10 +148,10 @@ class Blocks:
 
     async def _run_wave(self, shares: list[Share]) -> None:
         commands = self._session.commands
-        batch = Batch(None, commands.settings.request_timeout)
+        batch = Batch(None, commands.settings.request_timeout, self._room_bytes)
         for share in shares:
             try:
-                batch.add(request_for(share.key, share.block, self._value_max, share.watched))
+                batch.add(self._request(share))
             except CommandError as error:
                 share.result = error.with_traceback(None)
         ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
@@ -158,22 +161,44 @@ class Blocks:
             raise end
         started = [share for share in shares if share.result is None]
         for share, request, result in zip(started, batch.requests, batch.results, strict=True):
-            share.result = result if isinstance(result, RefusedError) else self._result(share, request, result)
+            share.result = result if isinstance(result, RefusedError) else await self._result(share, request, result)
 
     async def _run_alone(self, share: Share) -> None:
         if self._room_bytes < 0:
             share.result = [self.too_large()] * len(share.block)
         else:
             request = ReadRequest(share.key)
-            share.result = self._result(
+            share.result = await self._result(
                 share, request, await self._session.commands.outcome(self._session.caller, request)
             )
 
-    def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
+    def _request(self, share: Share) -> Request:
+        """Return the request of a share. One that only reads needs no owner to check its WATCH."""
+        request = request_for(share.key, share.block, self._value_max)
+        if share.watched is None or type(request) is ReadRequest:
+            return request
+        return request_for(share.key, share.block, self._value_max, share.watched)
+
+    async def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
+        commands, caller, is_read = self._session.commands, self._session.caller, type(request) is ReadRequest
         if outcome.failure is not None:
             return refusal_of(outcome)
-        replies = replies_for(request, share.block, outcome, self._session.commands.now().unix_ms, self._value_max)
-        return replies if self.keeps(reply_bytes(replies)) else [self.too_large()] * len(replies)
+        if outcome is REPLY_DROPPED:
+            return [self.too_large()] * len(share.block)
+        if is_read and share.watched is not None and watch_condition(outcome.record) != share.watched:
+            return RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
+        replies = replies_for(request, share.block, outcome, commands.now().unix_ms, self._value_max)
+        size_bytes = reply_bytes(replies)
+        if not self.keeps(size_bytes):
+            return [self.too_large()] * len(replies)
+        # The read has room for its record. Replies that repeat the value take more, once they are encoded.
+        more_bytes = size_bytes - len(outcome.record or b"")
+        if is_read and more_bytes > TINY_BYTES and not commands.admission.take_room(caller, more_bytes):
+            try:
+                await commands.room(caller, more_bytes)
+            except RefusedError as refused:
+                return refused.with_traceback(None)
+        return replies
 
 
 async def run(session: Session, spec: Spec, words: list[bytes]) -> Reply:

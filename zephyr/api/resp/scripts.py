@@ -10,17 +10,25 @@ from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from zephyr.api.admission import TINY_BYTES
 from zephyr.api.resp.session import Session
 from zephyr.node import Node
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis.blocks import SCRIPTS_OFF
-from zephyr.redis.replies import OK, CommandError
+from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
 from zephyr.redis.requests import run_without_key
 from zephyr.redis.scripts import Scripts, script_key, script_sha
 
 CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256
+
+
+class NoRoom:
+    """Stands for a reply that was dropped."""
+
+    def __init__(self, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
 
 
 class ScriptCache:
@@ -111,7 +119,20 @@ def evalsha(session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
 
 
 def run_here(session: Session, words: list[bytes]) -> object:
-    """Run an EVAL that has no key."""
+    """Run an EVAL that has no key. Return its reply, or `NoRoom` if that has to wait for the budget."""
+    reply = _run(session, words)
+    size_bytes = reply_bytes(reply)
+    is_kept = size_bytes <= TINY_BYTES or session.commands.admission.take_room(session.caller, size_bytes)
+    return reply if is_kept else NoRoom(size_bytes)
+
+
+async def run_with_room(session: Session, words: list[bytes], dropped: NoRoom) -> object:
+    """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
+    await session.commands.room(session.caller, dropped.size_bytes)
+    return _run(session, words)
+
+
+def _run(session: Session, words: list[bytes]) -> Reply:
     commands = session.commands
     return run_without_key(words, _cache(session).interpreter, commands.now().unix_ms, commands.settings.value_max)
 

@@ -219,8 +219,10 @@ class _Execution:
                 return await self._blocks.add(spec, words)
             case Kind.SCRIPT:
                 words, self._has_scripts = spec.call(session, words), True
-                name = script_key(words)
-                return scripts.run_here(session, words) if name is None else self._blocks.add_one(spec, name, words)
+                if (name := script_key(words)) is not None:
+                    return self._blocks.add_one(spec, name, words)
+                reply = scripts.run_here(session, words)
+                return await scripts.run_with_room(session, words, reply) if type(reply) is scripts.NoRoom else reply
             case Kind.LOCAL:
                 return spec.call(session, words)
             case Kind.TASK:
