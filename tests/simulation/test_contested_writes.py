@@ -1,7 +1,6 @@
 """A plain write takes effect once, whatever competes with it, and a flush removes what updates have kept alive."""
 
 from collections import Counter
-from itertools import groupby
 
 import pytest
 from test_redis_updates import block
@@ -9,9 +8,11 @@ from test_replication import IDS
 from test_update_rounds import KEY, Scene, increment
 
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
+from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
+from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.updates import lineage, rounds
 from zephyr.store import flush_marks
 from zephyr.store.record import record_value, record_version
@@ -75,20 +76,87 @@ def race_once(scene, requests):
     return [scene.ended(result) for _, result in sorted(results, key=lambda item: item[0])]
 
 
-def test_a_reader_never_sees_a_write_again_after_another_value():
-    scene, seen = Scene(), []
-    scene.simulation.clock_offsets_ms.update({node_id: number for number, node_id in enumerate(IDS)})
-    for number in range(1500):
-        request = increment() if number % 3 == 0 else WriteRequest(KEY, b"%d" % (1000 * number))
-        node_id, at_s = scene.simulation.rng.choice(IDS), scene.simulation.now_s + number * 0.0007
-        scene.simulation.at(at_s, lambda node_id=node_id, request=request: scene.begin(node_id, request))
-    end_s = scene.simulation.now_s + 1.05
+class SlowWrite(Scene):
+    """A scene in which the test decides when the outsider's write reaches each owner."""
+
+    def send(self, value):
+        self.held_back, arrive = {}, self.simulation._arrive
+
+        def hold(caller, call, version):
+            if (
+                caller.host == self.outsider
+                and call.operation == Operation.WRITE
+                and call.node_id not in self.held_back
+            ):
+                self.held_back[call.node_id] = lambda: arrive(caller, call, version)
+            else:
+                arrive(caller, call, version)
+
+        self.simulation._arrive = hold
+        self.result = self.begin(self.outsider, WriteRequest(KEY, value))
+        self.wait(0.01)
+
+    def deliver(self, *owners):
+        for owner in owners:
+            self.held_back[owner]()
+        self.wait(0.01)
+
+    def read(self, node_id):
+        return record_value(self.finish(node_id, ReadRequest(KEY)).record)
+
+    def succeeds(self):
+        self.until(lambda: self.result in self.simulation.outcomes)
+        return self.ended(self.result).failure is None
+
+
+@pytest.mark.parametrize("has_died", [False, True])
+def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
+    scene = SlowWrite()
+    scene.send(b"slow")
+    scene.deliver(scene.first)
+    assert scene.finish(scene.first, TAKE).replies == [b"slow"]
+    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
+    if has_died:
+        scene.simulation.crash(scene.first)
+        scene.wait(1)
+    scene.deliver(scene.second, scene.third)
+    assert scene.succeeds()
+    assert scene.read(scene.second) == b"later"
+
+
+def test_a_write_that_was_read_and_overwritten_is_not_repeated():
+    scene = SlowWrite()
+    scene.send(b"slow")
+    scene.deliver(scene.first)
+    assert scene.read(scene.first) == b"slow"
+    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
+    scene.deliver(scene.second, scene.third)
+    assert scene.succeeds()
+    assert scene.read(scene.second) == b"later"
+
+
+def test_a_read_does_not_return_a_write_that_promises_keep_out():
+    scene = SlowWrite()
+    scene.send(b"slow")
+    assert scene.finish(scene.first, block([b"set", KEY, b"never", b"xx"])).replies == [None]
+    [free] = [owner for owner in scene.owners(KEY) if not scene.node(owner).coordinator.replica._promises.count]
+    scene.deliver(free)
+    read = scene.begin(free, ReadRequest(KEY))
     scene.wait(0.02)
-    while scene.simulation.now_s < end_s:
-        outcome = scene.finish(scene.simulation.rng.choice(scene.owners(KEY)), ReadRequest(KEY))
-        seen.append(record_value(outcome.record))
-    values = [value for value, _ in groupby(seen)]
-    assert len(values) == len({*values}) > 50
+    scene.ask(scene.first, WriteRequest(KEY, b"other"), 0.1)
+    scene.deliver(*{*scene.owners(KEY)} - {free})
+    assert scene.succeeds()
+    assert (record_value(scene.ended(read).record), scene.read(free)) == (b"other", b"slow")
+
+
+def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_shares():
+    scene = SlowWrite()
+    scene.simulation.clock_offsets_ms[scene.outsider] = -100
+    scene.simulation.tcp_stalled[scene.third] = True
+    assert scene.finish(scene.first, WriteRequest(KEY, b"earlier")).failure is None
+    scene.simulation.tcp_stalled = {scene.first: True}
+    assert scene.finish(scene.outsider, WriteRequest(KEY, b"later")).failure is None
+    assert scene.read(scene.second) == b"later"
 
 
 def test_an_uncontested_write_needs_no_round():
@@ -128,19 +196,28 @@ def test_recent_versions_are_bounded_and_say_what_they_have_forgotten():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-TOKEN, LOST = (
-    test_a_token_is_taken_once_and_no_request_fails,
-    test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
-)
-READER, FLUSH = (
-    test_a_reader_never_sees_a_write_again_after_another_value,
-    test_a_flush_amid_updates_fails_none_and_removes_just_its_keys,
-)
+FLUSH = test_a_flush_amid_updates_fails_none_and_removes_just_its_keys
 MUTANTS = {
-    "a contested write is repeated": (PlainWrite, "_hand_over", lambda write, now, **_: write._restamp(now), TOKEN),
-    "a contested write counts as applied": (rounds, "is_applied", lambda *_: True, LOST),
-    "owners forget what rounds built on": (History, "note_use", lambda *_: None, TOKEN),
-    "a read overrides promises at once": (reads, "ATTEMPTS_MAX", 0, READER),
+    "a contested write is repeated": (
+        PlainWrite, "_hand_over", lambda write, now, **_: write._restamp(now),
+        test_a_token_is_taken_once_and_no_request_fails,
+    ),
+    "a contested write counts as applied": (
+        rounds, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
+    ),
+    "owners forget what rounds built on": (
+        History, "note_use", lambda *_: None,
+        lambda: test_a_write_that_was_taken_and_overwritten_is_not_repeated(False),
+    ),
+    "owners forget what they accepted": (
+        RecentVersions, "has", lambda *_: False, test_a_write_that_was_read_and_overwritten_is_not_repeated,
+    ),
+    "a read overrides promises at once": (
+        reads, "ATTEMPTS_MAX", 0, test_a_read_does_not_return_a_write_that_promises_keep_out,
+    ),
+    "a use report copies a new write": (
+        TransferContext, "is_too_new", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
+    ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY)),
     "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY)),
 }  # fmt: skip

@@ -87,8 +87,11 @@ def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     assert scene.value() == 4
 
 
-def test_a_patch_succeeds_amid_puts():
+@pytest.mark.parametrize("cluster_version", [2, 3])
+def test_a_patch_succeeds_amid_puts(cluster_version):
     scene = Scene()
+    for node_id in IDS:
+        scene.node(node_id).calls.cluster_version = lambda: cluster_version
     scene.keep_sending(IDS, WriteRequest(KEY, b"1"), 0.002)
     scene.wait(0.05)
     patch = UpdateRequest(KEY, "expire", ttl_ms=60_000)
@@ -194,7 +197,9 @@ MUTANTS = {
     "a frozen round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
     "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
     "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
-    "a newer put is a conflict": (writes, "version_is_of_update", lambda _: True, test_a_patch_succeeds_amid_puts),
+    "a newer put is a conflict": (
+        writes, "version_is_of_update", lambda _: True, lambda: test_a_patch_succeeds_amid_puts(2),
+    ),
     "a put gives in to updates": (writes, "version_is_of_update", lambda _: False, test_a_put_outlasts_many_rounds),
     "an unknown update is offered again": (
         dispatch, "DECLINED", (Failure.UNKNOWN,), test_an_update_whose_answer_is_lost_is_not_offered_again,

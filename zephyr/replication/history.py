@@ -9,10 +9,17 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.model import Version
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS, record_origin, version_after, version_is_of_update
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, record_origin, version_after, version_is_of_update, version_unix_ms
 
 GENERATION_VERSIONS_MAX: Final = 8192
 """A table holds between one and two generations. Both tables together take at most 4 MB."""
+CONTESTED_MS: Final = 1000
+"""The coordinator of an older write has decided its fate, or has failed."""
+
+
+def may_be_contested(version: Version, unix_ms: int) -> bool:
+    """Return whether a version is that of a plain write which its coordinator may still repeat."""
+    return not version_is_of_update(version) and unix_ms - version_unix_ms(version) < CONTESTED_MS
 
 
 class RecentVersions:
