@@ -23,15 +23,24 @@ async def test_a_seed_without_seeds_of_its_own_founds_a_ring_and_rejoins(start_c
     cluster = await start_cluster(3, etcd=False, program=old_program(version) if version < 3 else NEW)
     seed, *others = cluster.nodes
     await cluster.request(seed, "PUT", "/kv/key?w=all", b"value")
+    await cluster.request(seed, "PUT", "/kv/updated?w=all", b"1")
     seed.terminate()
     for node in others:
         node.signal(signal.SIGSTOP)
     seed.program = NEW
     seed.start(*cluster.arguments, "--join", "none")
     await cluster.wait_ready(seed)
+    await cluster.request(seed, "PUT", "/kv/updated", b"10")
+    assert await cluster.request(seed, "POST", "/kv/updated?incr=1") == (200, b"11")
     for node in others:
         node.signal(signal.SIGCONT)
     await wait_rejoined(cluster, seed, version)
+    for node in (*others, seed):  # The seed wrote this record in the format of its own cluster version.
+
+        async def has_the_update(node=node):
+            return await cluster.request(node, "GET", "/kv/updated?r=all") == (200, b"11")
+
+        await until(has_the_update, f"{node.id} reads what the seed has updated")
 
 
 @pytest.mark.parametrize("is_late", [False, True])

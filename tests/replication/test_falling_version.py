@@ -1,4 +1,4 @@
-"""A node that joins an older cluster returns to cluster version 1, with work that it queued at version 2."""
+"""A node that joins an older cluster returns to cluster version 1, with work that it queued at a later one."""
 
 import pytest
 from sides import RING_ONE, Side, at, build, key_owned_by, ring, sends
@@ -6,7 +6,7 @@ from sides import RING_ONE, Side, at, build, key_owned_by, ring, sends
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
-from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull
+from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull, ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.transfer import pack_slots
 from zephyr.replication.repair.use_reports import UseReports
@@ -76,3 +76,29 @@ def test_hints_hold_only_entries_that_the_cluster_version_has(version, sent):
     [call] = coordinator.hints.poll(ring("n1", "n2"), {"n2"}, at(1))
     assert [key for _, (key, _) in call.arguments] == sent
     coordinator.check_invariants()
+
+
+@pytest.mark.parametrize("version", [1, 2, 3])
+@pytest.mark.parametrize("way", ["page", "hint", "read"])
+@pytest.mark.parametrize(
+    "fields", [{"value": b"v", "expires_unix_ms": 1 << 42, "content_type": b"t"}, {"value": b"", "tombstone": True}]
+)
+def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(version, way, fields):
+    """Discarding it would bring back the value that it replaced in the older cluster."""
+    key, updated = b"key", HybridLogicalClock("n1").stamp_update(at(1).unix_ms)
+    record = pack_record(updated, **fields, origin=VERSION)
+    if way == "page":
+        source = Side("n1")
+        source.take(key, record)
+        source.transfers.calls.cluster_version = lambda: version
+        [(_, sent)] = source.transfers.serve_fetch(Fetch((key,))).pairs
+    else:
+        coordinator = build("n1", "n2", cluster_version=version)
+        if way == "hint":
+            coordinator.hints.keep("n2", key, record, 0)
+            [call] = coordinator.hints.poll(ring("n1", "n2"), {"n2"}, at(1))
+            [(_, (_, sent))] = call.arguments
+        else:
+            coordinator.replica.repair(key, record, at(1))
+            sent, *_ = coordinator.replica.serve_read(ReadRecord(key), RING_ONE, at(1)).encode()
+    assert sent == (pack_record(updated, **fields) if version == 1 else record)

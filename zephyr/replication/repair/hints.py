@@ -41,7 +41,7 @@ from zephyr.protocol.operations import Batch, RepairRecord, call_of
 from zephyr.protocol.peer import Status
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_version
+from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_to_send, record_version
 
 HINT_OVERHEAD_BYTES: Final = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
@@ -212,7 +212,8 @@ class Hints:
                 break
             page.append((key, hint))
         due_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(sum(len(hint.record) for _, hint in page))
-        batch = Batch(tuple(call_of(RepairRecord(key, hint.record)) for key, hint in page))
+        version = self._calls.cluster_version()
+        batch = Batch(tuple(call_of(RepairRecord(key, record_to_send(hint.record, version))) for key, hint in page))
         call = self._calls.open(node_id, batch, due_s, lambda event, later: self.on_answered(event, ring, later))
         target.call_id, target.sent, target.due_s = call.call_id, tuple(page), due_s
         return call
