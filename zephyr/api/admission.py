@@ -13,8 +13,10 @@ small body. Probes and admin endpoints pass neither gate.
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from zephyr.api import errors
@@ -35,6 +37,8 @@ HEAVY_OPERATIONS_MAX: Final = 512
 LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
 """Queueing adds a third to the cost of a small request, so a few hundred of them start without it."""
 HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
+RUNNING_PATIENCE: Final = 5
+"""A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
 
@@ -45,6 +49,7 @@ class Admission:
     def __init__(self, settings: Settings, shed: Counter[str]) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
         self._shed = shed
+        self._timeout_s = settings.request_timeout
         shares = memory_shares(settings)
         window_bytes = int(shares.peer_queue * WINDOW_SHARE)
         self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
@@ -67,6 +72,32 @@ class Admission:
         """Count a part of a response. Return False if the caller has to wait until the budget has room for it."""
         caller.response_bytes += size_bytes
         return caller.response_bytes <= SMALL_BYTES or caller.is_closed or self.responses.take(caller, size_bytes)
+
+    def wait_for_room(
+        self,
+        caller: Caller,
+        size_bytes: int,
+        timeout_s: float | None,
+        resume: Callable[[], None],
+        refuse: Callable[[RefusedError], None],
+    ) -> None:
+        """Queue for the room that `take_room` did not give."""
+        stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
+        waiter = caller.waiter(resume, refuse, self.patience_s(stage, timeout_s), size_bytes)
+        self.responses.wait(stage, waiter)
+
+    async def room(self, caller: Caller, size_bytes: int) -> None:
+        """Like `wait_for_room`, in a task. Raises `RefusedError`."""
+        verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
+        self.wait_for_room(
+            caller, size_bytes, caller.timeout_s, partial(verdicts.put_nowait, None), verdicts.put_nowait
+        )
+        if refused := await verdicts.get():
+            raise refused
+
+    def patience_s(self, stage: Stage, timeout_s: float | None) -> float:
+        """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
+        return timeout_s or self._timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
 
     def settle_room(self, caller: Caller, reserved_bytes: int, size_bytes: int) -> None:
         """Replace the room that was reserved for a reply, if any, with its real size."""

@@ -195,7 +195,7 @@ class Blocks:
         more_bytes = size_bytes - len(outcome.record or b"")
         if is_read and more_bytes > TINY_BYTES and not commands.admission.take_room(caller, more_bytes):
             try:
-                await commands.room(caller, more_bytes)
+                await commands.admission.room(caller, more_bytes)
             except RefusedError as refused:
                 return refused.with_traceback(None)
         return replies

@@ -128,7 +128,7 @@ def run_here(session: Session, words: list[bytes]) -> object:
 
 async def run_with_room(session: Session, words: list[bytes], dropped: NoRoom) -> object:
     """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
-    await session.commands.room(session.caller, dropped.size_bytes)
+    await session.commands.admission.room(session.caller, dropped.size_bytes)
     return _run(session, words)
 
 

@@ -58,7 +58,7 @@ class Session:
         gate = self.caller.gate = self.commands.admission.heavy
         if not gate.is_open(stage, monotonic_s()):
             verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
-            timeout_s = self.commands.patience_s(stage, None)
+            timeout_s = self.commands.admission.patience_s(stage, None)
             gate.wait(stage, self.caller.waiter(lambda: verdicts.put_nowait(None), verdicts.put_nowait, timeout_s))
             if refused := await verdicts.get():
                 raise refused
