@@ -14,6 +14,7 @@ whatever it could have left, it is tried only where nothing else explains a repl
 
 from __future__ import annotations
 
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from math import inf
@@ -155,11 +156,13 @@ class Search:
         self.placed = 0
         """Number of required calls that have their place."""
         self._calls = list(calls)
+        self._tag_users = Counter(terms.call.tag for terms in self._calls)
         self._positions_max = positions_max
         self._positions: Positions = {((None, frozenset()), frozenset()): frozenset()}
         self._open: dict[int, Terms] = {}
         self._overwritten: list[Terms] = []
-        self._known: dict[tuple[State, int], list[State]] = {}
+        self._known: dict[int, dict[State, list[State]]] = defaultdict(dict)
+        """Open call -> the results of `_after` so far."""
 
     def run(self) -> Stuck | None:
         """Place all calls, or stop at the first that has no place."""
@@ -197,13 +200,14 @@ class Search:
         return None
 
     def _close(self, terms: Terms) -> None:
-        """Forget a call, and the tag that it used."""
+        """Forget a call, and the tag that it used unless another call needs that."""
         call = terms.call
         del self._open[call.number]
-        self._known.clear()
+        self._tag_users[call.tag] -= 1
+        self._known.pop(call.number, None)
         before, self._positions = self._positions, {}
         for ((held, tags), done), spent in before.items():
-            kept = frozenset(tag for tag in tags if tag[0] != call.tag) if call.tag else tags
+            kept = frozenset(tag for tag in tags if self._tag_users[tag[0]]) if call.tag else tags
             _merge(self._positions, ((held, kept), done - {call.number}), spent)
 
     def _place(self, ending: Terms, before: Positions) -> Positions:
@@ -234,6 +238,7 @@ class Search:
             for position, spent in self._place(ending, before).items():
                 placed.setdefault(position, spent)
             del self._open[late.call.number]
+            self._known.pop(late.call.number, None)
         return placed
 
     def _moves(
@@ -254,9 +259,10 @@ class Search:
                         yield ((state[0], _tagged(state[1], terms, view)), done | {number}), spent
 
     def _after(self, state: State, terms: Terms) -> list[State]:
-        found = self._known.get((state, terms.call.number))
+        known = self._known[terms.call.number]
+        found = known.get(state)
         if found is None:
-            found = self._known[state, terms.call.number] = _after(state, terms)
+            found = known[state] = _after(state, terms)
         return found
 
 

@@ -18,10 +18,10 @@ import contextlib
 import signal
 from collections.abc import Collection, Iterator, Sequence
 from enum import StrEnum
-from typing import Any, ClassVar
+from typing import Any, ClassVar, NamedTuple
 
 from zephyr.errors import ZephyrError
-from zephyr.protocol.model import NodeId
+from zephyr.protocol.model import Address, NodeId
 
 REQUEST_MAX_S = 5.0
 """Longest wait for the answer to a client's request. It is longer than a node's own deadline of 2 s."""
@@ -44,6 +44,13 @@ class Fault(StrEnum):
     KILL_ETCD = "kill-etcd"
     WIPE_ETCD = "wipe-etcd"
     ADD = "add"
+
+
+class Ports(NamedTuple):
+    """Where a node listens."""
+
+    http: Address
+    redis: Address
 
 
 class DriverError(ZephyrError):
@@ -177,6 +184,10 @@ class Driver(abc.ABC):
     @abc.abstractmethod
     async def read(self, node_id: NodeId, key: str) -> str:
         """Read through a node. A missing key is not a failure. Return the reason of a failure, or an empty text."""
+
+    def ports(self) -> dict[NodeId, Ports]:
+        """Return where the nodes listen for HTTP and Redis clients. Raises DriverError if this driver cannot tell."""
+        raise DriverError(f"the driver {self.name} has no Redis ports")
 
     def _lacks(self, fault: Fault, *nodes: Sequence[NodeId] | Collection[NodeId]) -> FaultUnavailableError:
         whom = " and ".join(",".join(some) for some in nodes)

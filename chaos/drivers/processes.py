@@ -14,7 +14,7 @@ import ssl
 import sys
 import tempfile
 import time
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -23,7 +23,7 @@ from typing import Any
 import aiohttp
 from yarl import URL
 
-from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
+from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault, Ports
 from zephyr.chaos.drivers.http import ask, is_ready, page_of
 from zephyr.chaos.drivers.namespaces import NODES_MAX, Network, ReachableEtcd, can_make_networks
 from zephyr.chaos.live.watch import NotReachedError
@@ -36,6 +36,7 @@ START_MAX_S = 60.0
 POLL_S = 0.05
 LOG_TAIL_CHARS = 3000
 NAMESPACED_HTTP, NAMESPACED_PEER, NAMESPACED_GOSSIP = 8080, 7846, 7946
+NAMESPACED_REDIS = 6379
 LOOPBACK_FAULTS = frozenset({Fault.KILL, Fault.STOP, Fault.KILL_ETCD, Fault.WIPE_ETCD, Fault.ADD})
 """Faults that need no private network."""
 LOOPBACK_NODES_MAX = 32
@@ -144,8 +145,15 @@ class ProcessDriver(Driver):
     faults_possible = LOOPBACK_FAULTS | NETWORK_FAULTS
     """Faults with the right to make networks. `faults` has those that this process can cause."""
 
-    def __init__(self, count: int, needs: Collection[Fault]) -> None:
-        """`count` is the number of nodes at the beginning. A private network is made only if `needs` requires one."""
+    def __init__(
+        self, count: int, needs: Collection[Fault], *, has_redis: bool = False, flags: Sequence[str] = ()
+    ) -> None:
+        """`count` is the number of nodes at the beginning. A private network is made only if `needs` requires one.
+
+        Each node gets the `flags`, and with `has_redis` a Redis port.
+        """
+        self._has_redis = has_redis
+        self._flags = flags
         self.faults = self.faults_possible if can_make_networks() else LOOPBACK_FAULTS
         self.node_ids = [f"n{number}" for number in range(1, count + 1)]
         self._has_network = not NETWORK_FAULTS.isdisjoint(needs)
@@ -171,7 +179,7 @@ class ProcessDriver(Driver):
         etcd = cluster.etcd
         endpoint = etcd.network_endpoint if isinstance(etcd, ReachableEtcd) else etcd.endpoint
         # Clusters on one machine may reuse ports. The unique name keeps their gossip apart.
-        cluster.arguments = ["--etcd", endpoint, "--cluster", f"chaos-{os.getpid()}"]
+        cluster.arguments = ["--etcd", endpoint, "--cluster", f"chaos-{os.getpid()}", *self._flags]
         for number in range(len(self.node_ids)):
             cluster.nodes.append(self._node(number))
             cluster.start(cluster.nodes[number])
@@ -185,8 +193,12 @@ class ProcessDriver(Driver):
         if self._network is None:
             if number >= LOOPBACK_NODES_MAX:
                 raise DriverError(f"there are ports for {LOOPBACK_NODES_MAX} nodes on loopback")
-            return on_loopback(number, self._directory)
-        return namespaced(self._network, number, self._directory)
+            node = on_loopback(number, self._directory)
+        else:
+            node = namespaced(self._network, number, self._directory)
+        if self._has_redis:
+            node.redis = f"{node.http.rpartition(':')[0]}:{NAMESPACED_REDIS if self._network else free_port()}"
+        return node
 
     async def close(self, *, is_failed: bool) -> str:
         """Kill all processes, and remove the network. Keep the logs only after a failure."""
@@ -295,6 +307,12 @@ class ProcessDriver(Driver):
     async def read(self, node_id: NodeId, key: str) -> str:
         """Send a GET."""
         return await ask(self._running.session, f"http://{self._process(node_id).http}", "GET", key)
+
+    def ports(self) -> dict[NodeId, Ports]:
+        """Return the addresses of the nodes, which stay the same after a restart."""
+        if not self._has_redis:
+            return super().ports()
+        return {node.id: Ports(node.http, node.redis) for node in self._running.nodes}
 
     @property
     def _running(self) -> Cluster:

@@ -13,10 +13,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from zephyr.chaos.drivers import ClusterUnavailableError, Driver, FaultUnavailableError
+from zephyr.chaos.checks import checkers
+from zephyr.chaos.checks.history import History
+from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.drivers import ClusterUnavailableError, Driver, Fault, FaultUnavailableError
 from zephyr.chaos.episode import Episode, State
 from zephyr.chaos.fault_scenarios import Scenario
 from zephyr.chaos.live.convergence import Repetition, json_s, percentiles
+from zephyr.chaos.live.mixed import MixedLoad
 from zephyr.errors import ZephyrError
 
 TELL_S = 0.1
@@ -35,6 +39,10 @@ class Plan:
     hold_s: float | None
     """Shortest duration of the fault. None: that of the scenario."""
     seed: int
+    is_checked: bool = False
+    """Whether the mixed workload runs meanwhile, and its history is judged. The driver needs Redis ports."""
+    is_full: bool = False
+    """Whether the nodes have `FULL_CACHE_FLAGS`, so that the workload can make them evict."""
 
 
 class Progress(NamedTuple):
@@ -65,6 +73,17 @@ class Report:
     nodes: int = 0
     seed: int = 0
     repetitions: list[Repetition] = field(default_factory=list)
+    history: History | None = None
+    checks: checkers.Report | None = None
+    """The verdicts on the history, if the plan asks for them."""
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether the run converged, and no check is red or proves nothing."""
+        checks = self.checks
+        return self.has_converged and (
+            checks is None or (not checks.red and checks.verdict("values").colour == "green")
+        )
 
     @property
     def has_converged(self) -> bool:
@@ -112,6 +131,7 @@ class _Run:
         self.say = say
         self.rng = random.Random(plan.seed)
         self.report = Report(scenario.name, driver.name, seed=plan.seed)
+        self._load: MixedLoad | None = None
 
     async def play(self) -> Report:
         """Open the cluster, run all repetitions, and close the cluster. No signal prevents the closing."""
@@ -130,7 +150,7 @@ class _Run:
             loop.add_signal_handler(number, stop)
         try:
             await working
-            is_failed = not self.report.has_converged
+            is_failed = not self.report.has_passed
         except asyncio.CancelledError:
             if not is_told:
                 raise
@@ -147,7 +167,15 @@ class _Run:
         self.report.cluster = await self._opened()
         self.report.nodes = len(self.driver.node_ids)
         self.say(f"{self.scenario.name}: {self.report.cluster}")
-        await self._repeat()
+        if not self.plan.is_checked:
+            await self._repeat()
+            return
+        load = self._load = MixedLoad(
+            self.scenario.name, self.driver.ports(), self.plan.seed, is_full=self.plan.is_full
+        )
+        async with load.running():
+            await self._repeat()
+        self.report.history, self.report.checks = load.history, check_values(load.history)
 
     async def _opened(self) -> str:
         try:
@@ -180,6 +208,8 @@ class _Run:
                 telling.cancel()
                 await asyncio.gather(telling, return_exceptions=True)
             self.tell(_progress(episode, number))
+        if self._load is not None:
+            self._load.record(episode, "kill" if Fault.KILL in self.scenario.needs else self.scenario.name)
         return episode.result
 
     async def _keep_telling(self, episode: Episode, number: int) -> None:

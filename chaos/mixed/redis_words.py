@@ -40,6 +40,8 @@ def step_reply(step: Step, reply: object) -> StepReply:
             return reply.decode(errors="replace")
         case dict():
             return fields_text((name.decode(), value.decode()) for name, value in reply.items())
+        case list() if step[0] == "hgetall":
+            return step_reply(step, dict(zip(reply[::2], reply[1::2], strict=False)))
         case int() | str() | None:
             return reply
         case _:

@@ -22,7 +22,7 @@ Client: TypeAlias = Generator[Call | float, Call, None]
 
 PREFIX = "mixed/"
 KEYS = tuple(PREFIX + name for name in ("a/1", "a/2", "b/1", "b/hash"))
-FLUSHED = (PREFIX + "a/", PREFIX + "b/", PREFIX)
+FLUSHED = (PREFIX + "a/", PREFIX + "b/", PREFIX, "", "")
 FIELDS = ("x", "y")
 CLIENTS = (1, 2, 2, 3, 3, 4, 5)
 """Sizes of a burst."""
@@ -36,18 +36,19 @@ OPEN_MAX = 6
 UNKNOWN_OPEN_S = 1.5
 OPEN_AT_NODE_MAX = 8
 """Clients avoid a node with this many open calls, so that a paused one does not take them all."""
+FILLER_SHARE = 0.27
+"""Size of a value that makes nodes evict, as a share of `--memory`. A node has room for two."""
+FILLED_SLOTS = 12
 _HTTP_STEPS = frozenset(["get", "set", "delete", "incr", "expire", "keep"])
 
 
 class Workload:
     """The clients of one run."""
 
-    def __init__(self, rng: random.Random, nodes: Sequence[NodeId], *, has_scripts: bool, flushes_all: bool) -> None:
-        """`flushes_all` allows flushes of more than the workload's own keys."""
+    def __init__(self, rng: random.Random, nodes: Sequence[NodeId], *, has_scripts: bool) -> None:
         self._rng = rng
         self._nodes = nodes
         self._has_scripts = has_scripts
-        self._flushed = (*FLUSHED, "", "") if flushes_all else FLUSHED
         self._calls = self._values = 0
         self._open: dict[int, Call] = {}
         self._unknown: list[Call] = []
@@ -58,7 +59,7 @@ class Workload:
         self._unknown = [call for call in self._unknown if call.completed_s > now_s - UNKNOWN_OPEN_S]
         key = rng.choice(KEYS)
         if rng.random() < FLUSH_SHARE:
-            prefix = rng.choice([prefix for prefix in self._flushed if key.startswith(prefix)])
+            prefix = rng.choice([prefix for prefix in FLUSHED if key.startswith(prefix)])
             return [self._flush(prefix, key), self._keep_alive(key), self._keep_alive(key)]
         kinds: dict[Callable[[str], Client], int] = {
             self._read: 4, self._write: 5, self._update: 6, self._remove: 3, self._compare_and_set: 2, self._watch: 2,
@@ -223,6 +224,12 @@ class Workload:
     def _node(self) -> NodeId:
         counts = Counter(call.coordinator for call in self._open.values())
         return self._rng.choice([item for item in self._nodes if counts[item] < OPEN_AT_NODE_MAX] or self._nodes)
+
+
+def filler_keys(rng: random.Random) -> list[str]:
+    """Return where to write large values so that the owners of one slot evict. The second write of a key is a use."""
+    slot = rng.randrange(FILLED_SLOTS)
+    return [f"filler/{{{slot}}}/{number}" for number in (1, 1, 2, 2, 3, 3)]
 
 
 def _is_hash(key: str) -> bool:

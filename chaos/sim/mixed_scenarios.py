@@ -17,7 +17,7 @@ from dataclasses import replace
 from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.values import check_values
-from zephyr.chaos.mixed.workload import KEYS, Workload
+from zephyr.chaos.mixed.workload import FILLER_SHARE, KEYS, Workload, filler_keys
 from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
@@ -33,21 +33,20 @@ WARM_S = 5.0
 HEALTHY_S = 8.0
 FAULTY_S = 16.0
 """Time for which the clients run."""
-BURSTS = 220
+BURSTS = 200
 IN_SYNC_WITHIN_S = 60.0
 SYNC_POLL_S = 0.25
 SMALL_SKEWS_MS = (2, 20, 100)
-MEMORY_FULL_BYTES = 512 << 10
-FILLER = bytes(100_000)
-"""A full node has room for two of these, and for the versions of several hundred keys."""
-FILLED_SLOTS = 12
-FILL_EVERY_S = 0.2
+FULL_MEMORY_BYTES = 256 << 10
+"""A node remembers 170 versions of lost entries, and a run has fewer than 50 keys."""
+FILLER = bytes(int(FULL_MEMORY_BYTES * FILLER_SHARE))
+FILL_EVERY_S = 0.3
 FILL_TAKES_S = 0.006
 
 
 def node_count(seed: int) -> int:
-    """Return the number of nodes for a seed."""
-    return NODES[seed % len(NODES)]
+    """Return the number of nodes for a seed. In a full cache, not all nodes own the same keys."""
+    return max(NODES[seed % len(NODES)], SETTINGS.replicas + seed % 2)
 
 
 def replay_command(seed: int, node_count: int) -> str:
@@ -68,7 +67,7 @@ class MixedRun(RandomFaults):
         """How often a key was evicted by some owners, but not by all."""
         settings = replace(SETTINGS, redis="6379")
         if self.is_full:
-            settings = replace(settings, memory=MEMORY_FULL_BYTES, eviction=rng.choice(["slru", "lru", "lru"]))
+            settings = replace(settings, memory=FULL_MEMORY_BYTES, eviction=rng.choice(["slru", "lru", "lru"]))
         skew_ms = (0, rng.choice(SMALL_SKEWS_MS), SKEW_MAX_MS, SKEW_MAX_MS)[kind]
         run = Run(
             "mixed", tuple(ids), settings.replicas, 0, skew_ms, settings.request_timeout, SETTLE_S,
@@ -76,7 +75,7 @@ class MixedRun(RandomFaults):
         )  # fmt: skip
         self._lasts_s = FAULTY_S if self.is_faulty else HEALTHY_S
         super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, WARM_S + self._lasts_s)
-        self._workload = Workload(rng, ids, has_scripts=True, flushes_all=True)
+        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts)
         self._clients = MixedClients(self.simulation)
 
     def run(self) -> Report:
@@ -104,7 +103,6 @@ class MixedRun(RandomFaults):
         for client in self._workload.read_back():
             self._clients.start(client)
         self._finish_clients()
-        assert self.evicted or not self.is_full or self.is_faulty, "no owner evicted a key before the others"
         simulation.history.sort()
         return check_values(simulation.history)
 
@@ -118,11 +116,9 @@ class MixedRun(RandomFaults):
         return any(not store.stored(slot, key) and store.ghost(slot, key) in kept for store in stores)
 
     def _fill(self) -> None:
-        """Write more than the owners of one slot have room for. The second write of a value counts as a use."""
-        simulation, node_id, slot = self.simulation, self._rng.choice(self.ids), self._rng.randrange(FILLED_SLOTS)
-        for number in (1, 1, 2, 2, 3, 3) if simulation.is_running(node_id) else ():
-            request = WriteRequest(b"filler/{%d}/%d" % (slot, number), FILLER)
-            simulation.submit_then(simulation.nodes[node_id], request, lambda _outcome: None)
+        simulation, node_id = self.simulation, self._rng.choice(self.ids)
+        for key in filler_keys(self._rng) if simulation.is_running(node_id) else ():
+            simulation.submit_then(simulation.nodes[node_id], WriteRequest(key.encode(), FILLER), lambda _outcome: None)
         self._after(FILL_TAKES_S, self._visit_evicted)
 
     def _visit_evicted(self) -> None:

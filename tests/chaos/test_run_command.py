@@ -105,6 +105,9 @@ def test_failed_requests_are_shown(run_command, monkeypatch):
         (["run", "kill-one", "--hold", "0s"], "0s is not above 0"),
         (["run", "kill-one", "--project", "mine"], "--project and --fresh need the driver docker, not process"),
         (["run", "kill-one", "--driver", "docker", "--project", "mine", "--fresh"], "--fresh starts a new one"),
+        (["run", "kill-one", "--check", "--driver", "docker"], "--check needs the driver process, not docker"),
+        (["run", "kill-one", "--check", "-n", "21"], "--check works with at most 20 nodes"),
+        (["run", "kill-one", "--full-cache"], "--full-cache and --history need --check"),
     ],
 )
 def test_wrong_usage_is_one_line_and_exit_code_64(run_command, arguments, complaint):
@@ -113,6 +116,23 @@ def test_wrong_usage_is_one_line_and_exit_code_64(run_command, arguments, compla
     (line,) = err.splitlines()
     assert line.startswith("zephyr: ")
     assert complaint in line
+
+
+def test_a_history_that_cannot_be_written_is_refused_before_any_node_starts(run_command, tmp_path):
+    code, out, err = run_command("run", "kill-one", "--check", "--history", str(tmp_path / "missing" / "history"))
+    assert (code, out) == (1, "")
+    assert err.startswith("zephyr: cannot write ")
+
+
+@pytest.mark.chaos
+@pytest.mark.timeout(180)
+def test_real_nodes_answer_http_and_redis_as_the_model_does_while_one_is_killed(run_command, tmp_path):
+    path = str(tmp_path / "history.jsonl")
+    _, out, _ = run_command("run", "kill-one", "-n", "4", "--check", "--full-cache", "--history", path, "-o", "json")
+    checks = json.loads(out)["checks"]
+    values = checks["verdicts"][0]  # `calm` also depends on the machine, whose stalls are faults too.
+    assert (values["check"], values["verdict"], values["examples"]) == ("values", "green", [])
+    assert json.loads(run_command("check", path, "-o", "json")[1]) == checks
 
 
 def test_a_fault_that_cannot_be_had_here_is_exit_code_64(run_command, monkeypatch):

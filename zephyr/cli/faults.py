@@ -11,11 +11,13 @@ import math
 import secrets
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self
 
 import click
 from click.core import ParameterSource
 
+from zephyr.cli.chaos import print_report, report_document
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
 from zephyr.cli.options import WholeNumber, Word, whole_number
 from zephyr.cli.output import (
@@ -33,13 +35,15 @@ if TYPE_CHECKING:
     from zephyr.chaos.drivers import Driver
     from zephyr.chaos.episode import State
     from zephyr.chaos.fault_scenarios import Scenario
-    from zephyr.chaos.live.repeat import Progress, Report
+    from zephyr.chaos.live.repeat import Plan, Progress, Report
 
 DRIVERS = ("process", "docker", "simulator")
 NODES_MIN, NODES_MAX = 3, 30
 """Bounds of `--nodes`. With fewer than three nodes, no majority is left that could evict one. More than thirty nodes
 starve on one machine."""
 NODES_DEFAULT = 5
+NODES_CHECKED_MAX = 20
+"""With `--check`, each node needs a fourth port."""
 REPEAT_MAX = 1000
 FAILURES_SHOWN = 5
 STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
@@ -76,6 +80,16 @@ STATE_COLUMNS = ("node", "gossip", "etcd", "ring", "authority")
     metavar="SEED",
     help="Seed of the random victims and keys. Default: a new one each time.",
 )
+@click.option(
+    "--check", "is_checked", is_flag=True,
+    help="With process: also send every kind of HTTP and Redis request to a few keys, and check the replies against "
+    "the guarantees.",
+)  # fmt: skip
+@click.option("--full-cache", "is_full", is_flag=True, help="With --check: make the nodes evict those keys.")
+@click.option(
+    "--history", type=click.Path(dir_okay=False, path_type=Path), metavar="FILE",
+    help="With --check: write the requests to a file for `zephyr chaos check`.",
+)  # fmt: skip
 @credential_options
 @output_option
 def run_scenario(
@@ -89,15 +103,19 @@ def run_scenario(
     project: str | None,
     fresh: bool,
     seed: int | None,
+    is_checked: bool,
+    is_full: bool,
+    history: Path | None,
     output: str,
 ) -> int:
     """Inject a fault into a cluster, and measure the time to convergence.
 
-    `zephyr chaos list` shows each SCENARIO. The exit code is 1 when the views did not agree in time, and 2 when no
-    cluster is available. Ctrl-C undoes the fault.
+    `zephyr chaos list` shows each SCENARIO. The exit code is 1 when the views did not agree in time or a check
+    failed, and 2 when no cluster is available. Ctrl-C undoes the fault.
     """
     with _chaos_installed():
-        from zephyr.chaos.drivers import ClusterUnavailableError, FaultUnavailableError  # noqa: PLC0415  # slow
+        from zephyr.chaos.checks.history import write_history  # noqa: PLC0415  # slow
+        from zephyr.chaos.drivers import ClusterUnavailableError, FaultUnavailableError  # noqa: PLC0415
         from zephyr.chaos.fault_scenarios import SCENARIOS  # noqa: PLC0415
         from zephyr.chaos.live.repeat import Plan, run  # noqa: PLC0415
     with contextlib.suppress(ValueError):
@@ -109,9 +127,10 @@ def run_scenario(
         raise click.UsageError(f"--project and --fresh need the driver docker, not {driver_name}.")
     if is_named and fresh:
         raise click.UsageError("--project uses a running cluster, and --fresh starts a new one. Choose one of them.")
+    _check_check_options(driver_name, nodes, history, is_checked=is_checked, is_full=is_full)
     scenario, seed = SCENARIOS[name], secrets.randbits(32) if seed is None else seed
-    driver = _driver(driver_name, nodes, scenario, project=project, is_fresh=fresh, seed=seed)
-    plan = Plan(repeat, limit_s, hold_s, seed)
+    plan = Plan(repeat, limit_s, hold_s, seed, is_checked, is_full)
+    driver = _driver(driver_name, nodes, scenario, plan, project=project, is_fresh=fresh)
     display = _Terminal(repeat) if sys.stderr.isatty() else _Lines(repeat)
     try:
         with display:
@@ -120,13 +139,47 @@ def run_scenario(
         raise CommandError(str(error), EXIT_USAGE) from None
     except ClusterUnavailableError as error:
         raise CommandError(str(error), EXIT_UNREACHABLE) from None
+    _print(report, output)
+    if history is not None and report.history is not None:
+        with _writing(history):
+            write_history(history, report.history)
+    return 0 if report.has_passed else EXIT_ERROR
+
+
+def _check_check_options(
+    driver_name: str, nodes: int | None, history: Path | None, *, is_checked: bool, is_full: bool
+) -> None:
+    if not is_checked and (is_full or history):
+        raise click.UsageError("--full-cache and --history need --check.")
+    if is_checked and driver_name != "process":
+        raise click.UsageError(
+            f"--check needs the driver process, not {driver_name}: it flushes the cluster, and uses its Redis ports."
+        )
+    if is_checked and (nodes or NODES_DEFAULT) > NODES_CHECKED_MAX:
+        raise click.UsageError(f"--check works with at most {NODES_CHECKED_MAX} nodes.")
+    if history is not None:
+        with _writing(history):
+            history.open("a").close()
+
+
+@contextlib.contextmanager
+def _writing(path: Path) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        raise CommandError(f"cannot write {path}: {error.strerror}", EXIT_ERROR) from None
+
+
+def _print(report: Report, output: str) -> None:
     if output == "json":
-        print_json(report.document())
-    else:
-        print_table(*_table(report))
-        for text in [text for item in report.repetitions for text in item.failures][:FAILURES_SHOWN]:
-            click.echo(f"failed: {text}", err=True)
-    return 0 if report.has_converged else EXIT_ERROR
+        print_json(report.document() | ({} if report.checks is None else {"checks": report_document(report.checks)}))
+        return
+    print_table(*_table(report))
+    for text in [text for item in report.repetitions for text in item.failures][:FAILURES_SHOWN]:
+        click.echo(f"failed: {text}", err=True)
+    if report.checks is not None:
+        click.echo()
+        print_report(report.checks)
 
 
 @click.command("list")
@@ -157,7 +210,7 @@ def list_scenarios(*, output: str) -> None:
 
 
 def _driver(
-    name: str, nodes: int | None, scenario: Scenario, *, project: str | None, is_fresh: bool, seed: int
+    name: str, nodes: int | None, scenario: Scenario, plan: Plan, *, project: str | None, is_fresh: bool
 ) -> Driver:
     """Return a new driver, which has not started anything yet."""
     if name == "docker":
@@ -168,11 +221,13 @@ def _driver(
             return ContainerDriver(nodes, project, is_fresh=is_fresh, access=Access.of(*credentials()))
     if name == "process":
         from zephyr.chaos.drivers.processes import ProcessDriver  # noqa: PLC0415
+        from zephyr.chaos.live.mixed import FULL_CACHE_FLAGS  # noqa: PLC0415
 
-        return ProcessDriver(nodes or NODES_DEFAULT, scenario.needs)
+        flags = FULL_CACHE_FLAGS if plan.is_full else ()
+        return ProcessDriver(nodes or NODES_DEFAULT, scenario.needs, has_redis=plan.is_checked, flags=flags)
     from zephyr.chaos.drivers.simulated import SimulatedDriver  # noqa: PLC0415
 
-    return SimulatedDriver(nodes or NODES_DEFAULT, seed)
+    return SimulatedDriver(nodes or NODES_DEFAULT, plan.seed)
 
 
 @contextlib.contextmanager
