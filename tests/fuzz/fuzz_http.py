@@ -82,6 +82,8 @@ async def converse(api: HttpApi, backend: FakeNode, data: bytes) -> bool:
     await exchange(api, data[: len(data) // 2], data[len(data) // 2 :])
     await exchange(api, b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
     assert not escaped
+    # The compiled build ignores the patch below, so `exchange` sees only the first of responses that go out together.
+    assert not any(counts[500] for _, counts in api.commands.counts.statuses())
     return bool(statuses) and max(statuses) < 400
 
 

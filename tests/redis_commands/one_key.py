@@ -19,7 +19,7 @@ class OneKey:
         self._clock = HybridLogicalClock("n1")
 
     def __call__(self, *words):
-        return self.block([words])[0]
+        return self.block([list(words)])[0]
 
     def block(self, block, watched=None):
         """Return the replies, or the failure of the request."""
