@@ -62,21 +62,30 @@ class Repair:
         record, ring, former = new.record, new.ring, new.former
         is_starting = record.step == "copy" and new.has_new_owners
         if is_starting and former is not None and ring.owners_per_slot < former.owners_per_slot:
-            self.comparisons.wait_for({member.id for item in (ring, former) for member in item.members}, now)
+            staying, earlier = ({member.id for member in item.members} for item in (ring, former))
+            self.comparisons.wait_for(staying | earlier, now, departing=earlier - staying)
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.catch_up.ring_changed(ring, record.version, now, before)
+
+    def reconnected(self, node_id: NodeId, now: Instant) -> None:
+        """Follow the return of a lost connection. Both sides may have missed writes, or the member has restarted."""
+        self.comparisons.hurry([node_id], now)
+        if not self.catch_up.census.is_running:  # Otherwise, a flapping connection would never let it end.
+            self.catch_up.holders.doubt()
 
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
         """Do one slice of each kind of work."""
         self.departed.poll(ring)
         effects: list[Effect] = []
         was_done = self.catch_up.is_done
-        if not was_done:
+        if not was_done or self.catch_up.census.is_running:
             effects = self.catch_up.poll(living, now)
-            if self.catch_up.is_done:
+            if self.catch_up.is_done and not was_done:
                 text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
                 if left_out := self.catch_up.transfers.left_out:
                     text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
+        elif not self.comparisons.is_awaited:
+            self.catch_up.holders.rest()
         return effects + self.comparisons.poll(living, now) + self._use_reports.poll(living, now)

@@ -73,23 +73,31 @@ class Comparisons:
         """Members whose comparison a change of the ring waits for -> number of tries that are left."""
         self._cursor = 0
         """First slot of the next step with the current member."""
-        self._transfer = Transfer(catch_up.transfers, catch_up.owns, is_refetch=False)
+        self._transfer = Transfer(catch_up.transfers, catch_up.owns, is_refetch=False, holders=catch_up.holders)
         """The slots to fetch from the current member."""
         self._call_id = 0
         self._due_s = self._round_s = now.monotonic_s + ROUND_S
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return self._due_s if self._catch_up.is_done else inf
+        return inf if self._is_paused else self._due_s
+
+    @property
+    def _is_paused(self) -> bool:
+        return not self._catch_up.is_done or self._catch_up.census.is_running
 
     @property
     def is_awaited(self) -> bool:
         """Whether a change of the ring must wait, because a comparison of `wait_for` is not complete."""
         return bool(self._awaited)
 
-    def wait_for(self, node_ids: Iterable[NodeId], now: Instant) -> None:
-        """Compare with these members at once, and let the change of the ring wait for it."""
-        self._awaited = {node_id: TRIES_MAX for node_id in sorted(node_ids) if node_id != self._id}
+    def wait_for(self, node_ids: Iterable[NodeId], now: Instant, departing: Container[NodeId] = ()) -> None:
+        """Compare with these members at once, and let the change of the ring wait for it.
+
+        The `departing` ones come last, when it is known which of their records are last copies.
+        """
+        ordered = sorted(node_ids, key=lambda node_id: (node_id in departing, node_id))
+        self._awaited = {node_id: TRIES_MAX for node_id in ordered if node_id != self._id}
         self.hurry(self._awaited, now)
 
     def hurry(self, node_ids: Iterable[NodeId], now: Instant) -> None:
@@ -102,7 +110,7 @@ class Comparisons:
         """Take the next step, if it is due."""
         if self._call_id and now.monotonic_s >= self._due_s:
             self._has_failed(now)  # The last call timed out.
-        if now.monotonic_s < self._due_s or not self._catch_up.is_done:
+        if now.monotonic_s < self._due_s or self._is_paused:
             return []
         if not self._members and now.monotonic_s >= self._round_s:
             self._round_s = now.monotonic_s + ROUND_S
@@ -145,7 +153,7 @@ class Comparisons:
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the slots known to differ. Without any, compare the next stretch of slots."""
-        self._transfer.is_refetch = node_id in self._awaited
+        self._transfer.source, self._transfer.is_refetch = node_id, node_id in self._awaited
         request = self._transfer.request() if self._transfer.slots else self._next_stretch(node_id, now)
         call = self._catch_up.transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
         self._call_id, self._due_s = call.call_id, call.deadline_s

@@ -1,0 +1,162 @@
+"""Holders: which copies are the last ones of their keys, as far as this node knows, and which are surplus.
+
+All owners of a key rank it alike, so they would all evict it to make room for the copies that healing brings. One rule
+prevents that: **a copy is surplus only if an owner before this node in the slot's *line* was seen to hold it.** The
+first holder of a key has nobody before it, so it keeps its copy, whatever the others evict and whatever they had lost
+earlier. Only owners by the current ring count, and only what they have said since they know that ring.
+
+All owners compute the same line. The earlier owners come first and take turns from slot to slot, so that each keeps the
+same share of its entries. New owners come last, so that what they fetch is surplus from the start.
+
+Likewise, a fetched copy is an *extra* one, unless it comes from a departing owner, and no staying owner was seen to
+hold it. One new owner, the slot's *heir*, then takes it as the last copy. `zephyr.store.memory` decides what either
+kind may displace.
+
+    stage       meaning                                                       next
+    ROOMY       copies take free memory, and nothing is noted                 COUNTING, when a page nearly fills it
+    COUNTING    copies wait for `zephyr.replication.repair.census`            KNOWN, when the census is complete
+    KNOWN       the store has its surplus copies, and each page adds to them  see `doubt` and `rest`
+"""
+
+from __future__ import annotations
+
+from enum import Enum
+from itertools import groupby
+from typing import Final
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import NO_RING, NodeId, RingVersion
+from zephyr.protocol.operations import Pairs
+from zephyr.ring.slots import key_slot
+from zephyr.ring.transition import AnyRing
+from zephyr.store.record import VERSION_BYTES
+from zephyr.store.store import Store
+
+BUCKETS: Final = 4096
+"""With a million keys, a bucket of `Holders._elsewhere` takes 2 KB."""
+
+
+class Stage(Enum):
+    """See the table above."""
+
+    ROOMY = 1
+    COUNTING = 2
+    KNOWN = 3
+
+
+class Holders:
+    """What one node knows of the copies at other owners."""
+
+    def __init__(self, node_id: NodeId, store: Store, ring: AnyRing) -> None:
+        self.stage = Stage.ROOMY
+        self.census_number = 0
+        """Rises whenever a census must begin."""
+        self.version = NO_RING
+        """Version of the first ring with the current owners."""
+        self._id = node_id
+        self._store = store
+        self._ring = ring
+        self._before: AnyRing | None = None
+        self._surplus = store.memory.new_surplus()
+        """The list that pages add to. The store gets it when the census is complete."""
+        self._elsewhere: dict[int, bytes] = {}
+        """The entries of inherited slots that staying owners hold: hashes of key and version, 8 bytes each."""
+
+    def ring_changed(self, ring: AnyRing, version: RingVersion, before: AnyRing | None, *, is_new: bool) -> None:
+        """Follow a step of the ring. `is_new` says that the owners are other ones."""
+        self._ring, self._before = ring, before
+        if is_new or before is None:
+            self._elsewhere = {}
+        if is_new:
+            self.version = version
+            self.doubt()
+
+    def doubt(self) -> None:
+        """Forget what other owners hold, because they may have lost it.
+
+        A store that depends on its surplus copies needs a new census. Until then, writes still evict the old ones,
+        which are the best guess.
+        """
+        if self._store.is_nearly_full and self._has_surplus():
+            self._begin_census()
+        else:
+            self._forget()
+
+    def rest(self) -> None:
+        """Leave eviction to the policy again once the surplus copies have gone. Call this while nothing is fetched."""
+        if self.stage is Stage.KNOWN and not self._has_surplus():
+            self._forget()
+
+    def _forget(self) -> None:
+        memory = self._store.memory
+        self.stage, self._surplus, memory.surplus = Stage.ROOMY, memory.new_surplus(), None
+
+    def _has_surplus(self) -> bool:
+        surplus = self._store.memory.surplus
+        return surplus is not None and surplus.front() is not None
+
+    def _begin_census(self) -> None:
+        self.stage, self._surplus = Stage.COUNTING, self._store.memory.new_surplus()
+        self.census_number += 1
+
+    def end_census(self) -> None:
+        """Let the store evict the surplus copies that were found."""
+        self._surplus.fix_cold()
+        self.stage, self._store.memory.surplus = Stage.KNOWN, self._surplus
+
+    def admits(self, pairs: Pairs) -> bool:
+        """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the census."""
+        if self.stage is Stage.ROOMY and pairs and not self._store.memory.has_ample_room(pairs):
+            self._begin_census()
+        return self.stage is not Stage.COUNTING
+
+    def see(self, source: NodeId, version: RingVersion, pairs: Pairs) -> None:
+        """Note the entries that a member holds. `version` is that of its ring."""
+        if self.stage is Stage.ROOMY or version < self.version:
+            return
+        for slot, group in groupby(pairs, lambda pair: key_slot(pair[0])):
+            versions = {key: found[:VERSION_BYTES] for key, found in group}
+            if source in self.owners_ahead(slot):
+                self._surplus.add(slot, versions, is_third=self.is_third(slot))
+            if self.stays(source, slot) and self._is_heir(slot):
+                for item in versions.items():
+                    bucket, code = _hashed(item)
+                    if code not in self._elsewhere.setdefault(bucket, b""):
+                        self._elsewhere[bucket] += code
+
+    def is_extra(self, source: NodeId, slot: int, key: Key, found: bytes) -> bool:
+        """Return whether a key keeps this record or version without a copy here."""
+        if self.stays(source, slot) or not self._is_heir(slot):
+            return True
+        bucket, code = _hashed((key, found[:VERSION_BYTES]))
+        return code in self._elsewhere.get(bucket, b"")
+
+    def is_third(self, slot: int) -> bool:
+        """Return whether a slot has two or more owners before this node."""
+        return len(self.owners_ahead(slot)) > 1
+
+    def stays(self, node_id: NodeId, slot: int) -> bool:
+        """Return whether a member owns a slot by the current ring."""
+        return node_id in self._ring.owners(slot)
+
+    def owners_ahead(self, slot: int) -> list[NodeId]:
+        """Return the owners before this node in the line of a slot; none if this node is no owner."""
+        owners = self._ring.owners(slot)
+        former = owners if self._before is None else self._before.owners(slot)
+        earlier = [owner for owner in owners if owner in former]
+        first = slot % len(earlier) if earlier else 0
+        line = earlier[first:] + earlier[:first] + [owner for owner in owners if owner not in former]
+        return line[: line.index(self._id)] if self._id in line else []
+
+    def _is_heir(self, slot: int) -> bool:
+        """Return whether an owner departs from a slot, and this node is its first new owner, or else its first one."""
+        owners, former = self._ring.owners(slot), () if self._before is None else self._before.owners(slot)
+        if all(owner in owners for owner in former):
+            return False
+        return self._id == next((owner for owner in owners if owner not in former), owners[0] if owners else "")
+
+
+def _hashed(entry: tuple[Key, bytes]) -> tuple[int, bytes]:
+    """Return the bucket and the hash of a key with a version. Python's hash differs between runs, but no result."""
+    code = hash(entry)
+    return code % BUCKETS, code.to_bytes(8, signed=True)
