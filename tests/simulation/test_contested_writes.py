@@ -8,14 +8,17 @@ from test_replication import IDS
 from test_update_rounds import KEY, Scene, increment
 
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
+from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.updates import lineage, rounds
+from zephyr.ring.ring import build_ring
+from zephyr.ring.slots import key_slot
 from zephyr.store import flush_marks
-from zephyr.store.record import record_value, record_version
+from zephyr.store.record import pack_record, record_value, record_version
 
 TAKE = block([b"getdel", KEY])
 
@@ -79,7 +82,7 @@ def race_once(scene, requests):
 class SlowWrite(Scene):
     """A scene in which the test decides when the outsider's write reaches each owner."""
 
-    def send(self, value):
+    def send(self, value, quorum=None):
         self.held_back, arrive = {}, self.simulation._arrive
 
         def hold(caller, call, version):
@@ -93,7 +96,7 @@ class SlowWrite(Scene):
                 arrive(caller, call, version)
 
         self.simulation._arrive = hold
-        self.result = self.begin(self.outsider, WriteRequest(KEY, value))
+        self.result = self.begin(self.outsider, WriteRequest(KEY, value, quorum=quorum))
         self.wait(0.01)
 
     def deliver(self, *owners):
@@ -103,6 +106,15 @@ class SlowWrite(Scene):
 
     def read(self, node_id):
         return record_value(self.finish(node_id, ReadRequest(KEY)).record)
+
+    def promise(self, *owners):
+        """Let the read of a round reach only these owners. Return the round's version."""
+        now = self.simulation.instant()
+        version = self.node(self.first).clock.stamp_update(now.unix_ms)
+        for owner in owners:
+            replica = self.node(owner).coordinator.replica
+            assert replica.serve_read(ReadRecord(KEY, version), replica.version, now).mark < version
+        return version
 
     def succeeds(self):
         self.until(lambda: self.result in self.simulation.outcomes)
@@ -147,6 +159,73 @@ def test_a_read_does_not_return_a_write_that_promises_keep_out():
     scene.deliver(*{*scene.owners(KEY)} - {free})
     assert scene.succeeds()
     assert (record_value(scene.ended(read).record), scene.read(free)) == (b"other", b"slow")
+
+
+def test_a_write_to_all_owners_does_not_count_one_that_has_turned_it_down():
+    scene = SlowWrite()
+    scene.ask(scene.first, WriteRequest(KEY, b"stale"), 0.01)
+    scene.send(None, "all")
+    scene.promise(scene.third)
+    scene.deliver(scene.first, scene.second)
+    scene.held_back[scene.third]()
+    assert scene.succeeds()
+    assert scene.ask(scene.third, ReadRequest(KEY, "1")).record is None
+
+
+def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
+    scene = SlowWrite()
+    scene.send(b"slow", "all")
+    scene.promise(scene.third)
+    scene.deliver(scene.first, scene.second)
+    assert scene.read(scene.first) == b"slow"
+    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
+    scene.deliver(scene.third)
+    assert scene.succeeds()
+    assert scene.read(scene.second) == b"later"
+
+
+def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
+    scene = SlowWrite(read_quorum="1", write_quorum="all")
+    scene.send(b"1000")
+    scene.deliver(scene.second, scene.third)
+    counted = scene.begin(scene.first, increment())
+    scene.until(lambda: scene.node(scene.first).coordinator.replica._promises.count)
+    scene.held_back[scene.first]()
+    assert scene.succeeds()
+    scene.wait(0.1)
+    assert (record_value(scene.ended(counted).record), scene.value()) == (b"1", 1000)
+
+
+def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_other_group():
+    scene = SlowWrite()
+    old = scene.node(scene.first).coordinator.replica.ring
+    new = build_ring([member for member in old.members if member.id != scene.first], 3, old.virtual_nodes)
+    [joiner] = {*new.owners(key_slot(KEY))} - {*scene.owners(KEY)}
+    scene.outsider = next(node_id for node_id in IDS if node_id not in (*scene.owners(KEY), joiner))
+    for node_id in IDS:
+        coordinator = scene.node(node_id).coordinator
+        coordinator.use(old, coordinator.replica.version, new)
+    scene.send(b"slow")
+    blind = pack_record(scene.promise(scene.second, joiner), b"built on nothing")
+    scene.deliver(scene.first, scene.third, scene.second, joiner)
+    assert scene.succeeds()
+    for owner in (*scene.owners(KEY), joiner):
+        scene.node(owner).coordinator.replica.write(key_slot(KEY), KEY, blind, scene.simulation.instant())
+    assert scene.read(scene.second) == b"slow"
+
+
+def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
+    scene = SlowWrite()
+    scene.send(b"slow")
+    scene.deliver(scene.first)
+    record, now = scene.node(scene.first).store.stored(key_slot(KEY), KEY), scene.simulation.instant()
+    scene.node(scene.second).coordinator.replica.repair(KEY, record, now)  # As by a read of one owner that was hedged.
+    scene.node(scene.third).coordinator.replica.repair(KEY, record, now)
+    assert scene.read(scene.first) == b"slow"
+    scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
+    scene.deliver(scene.second, scene.third)
+    assert scene.succeeds()
+    assert scene.read(scene.second) == b"later"
 
 
 def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_shares():

@@ -14,7 +14,11 @@ takes effect twice if anyone has seen its first copy. Two rules let the coordina
     none has it                               likewise
     anything else                             is *contested*, and goes to the round of its key
 
-That round applies the write unless an earlier round has built on it (`zephyr.replication.updates.lineage`). It cannot
+An owner that has turned the write down never counts as an acknowledgement, because it still has the older record. It is
+repaired if no round can have missed the write. If one can, because it reads one owner or the other group of a changing
+ring, the write is contested too.
+
+The round applies the write unless an earlier round has built on it (`zephyr.replication.updates.lineage`). It cannot
 tell what reads have seen. So if an owner is silent, they may see the write twice.
 
 Before cluster version 3, and without a majority, a write is simply repeated.
@@ -25,7 +29,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.model import Instant, Outcome, UpdateRequest, WriteRequest
-from zephyr.protocol.operations import Recall
+from zephyr.protocol.operations import Recall, RepairRecord, call_of
 from zephyr.replication.jobs import Job
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
@@ -67,8 +71,11 @@ class PlainWrite(Write):
         """Follow the table of this module."""
         placement = self.placement
         if placement.is_majority(self.acknowledged if self._is_informed else setbacks.holders(self.acknowledged)):
-            self.acknowledged += [owner for owner in setbacks.refused_by if owner not in self.acknowledged]
-            return False
+            if not setbacks.refused_by:
+                return False
+            if placement.is_joint_majority(self.acknowledged) and placement.default_read_need >= placement.majority:
+                self._override(setbacks, now)
+                return False
         has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
         if self.request.is_sloppy or not has_quorum or not self.context.calls.supports(Recall):
             if setbacks.refused_by:
@@ -84,6 +91,17 @@ class PlainWrite(Write):
         else:
             self._hand_over(now, is_unseen=is_unseen)
         return True
+
+    def _override(self, setbacks: Setbacks, now: Instant) -> None:
+        """Repair the owners that have turned the write down. The rounds that hold their promises find it elsewhere."""
+        replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
+        owners, setbacks.refused_by = setbacks.refused_by, []
+        for owner in owners:
+            setbacks.missed.remove(owner)
+            if owner == self.context.id:
+                self.take(owner, replica.serve_repair(request, replica.version, now), now)
+            else:
+                self.ask(owner, call_of(request), len(self.request.key) + len(self.record), now)
 
     def _is_worth_waiting(self) -> bool:
         routes = self.context.routes
