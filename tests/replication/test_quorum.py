@@ -93,6 +93,13 @@ def write_to(need: int, *groups, **fields) -> Played:
     return Played(Write if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
 
 
+@pytest.mark.parametrize(("replaced", "calls"), [(4, [("b", REPAIR), ("c", DIGEST)]), (5, [])])
+def test_a_frozen_round_spreads_no_record_that_it_is_about_to_replace(replaced, calls):
+    read = read_of(2)
+    read.job.replaced = version(replaced)
+    assert read.found("a", record(5)) + read.found("b", version(1)) == calls
+
+
 def test_a_read_asks_as_many_owners_as_it_needs_and_no_more():
     read = read_of(2)
     assert read.first_calls == [("a", READ), ("b", DIGEST)]

@@ -42,7 +42,8 @@ class Budget:
     def has_room(self, record_bytes: int) -> bool:
         """Return whether a round may decide on a record of this size."""
         bytes_max = self._sent_bytes_max * (1 if record_bytes > SMALL_RECORD_BYTES else 2)
-        return self.has_work and (not self.sent_bytes or self.sent_bytes + record_bytes <= bytes_max)
+        # Even the largest record gets its turn beside a steady flow of small ones.
+        return self.has_work and self.sent_bytes + min(record_bytes, bytes_max // 2) <= bytes_max
 
     def spend(self, work: int, now_s: float) -> None:
         """Count the work of a round, which began at that monotonic second."""
