@@ -7,9 +7,11 @@ linearization.)
 
 `Terms` lists the only departures from that, which are those of docs/guarantees.md. `values` decides where each applies.
 
-A call with an unknown outcome may take effect once, at any later time, or never. Two things keep that affordable. Of
-two ways to one position, a call counts as spent only if both have spent it. And once a later write has replaced
-whatever it could have left, it is tried only where nothing else explains a reply.
+A call with an unknown outcome may take effect once, at any later time, or never. Three rules keep that cheap:
+
+- Of two ways to one position, the call counts as spent only if both have spent it.
+- If its WATCH may have found nothing, then that is assumed wherever its tag is outdated.
+- Once a later write has replaced whatever it could have left, it is tried only where nothing else explains a reply.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ from zephyr.chaos.checks.key_model import Expiry, Held, run_step
 
 POSITIONS_MAX = 200_000
 """Limit of the positions that the search visits for one call."""
-_ABSENT = -1
-"""In place of the writer of an absent value."""
+_ABSENT, _OUTDATED = -1, -2
+"""In place of the writer of an absent value, and of one that was replaced."""
 _BEGINS, _ENDS, _OVERWRITTEN = range(3)
 """What happens to a call, in the order that counts within one moment."""
 
@@ -206,9 +208,18 @@ class Search:
         self._tag_users[call.tag] -= 1
         self._known.pop(call.number, None)
         before, self._positions = self._positions, {}
+        unsure = {terms.call.tag for terms in self._open.values() if not terms.is_required}
+        absent = {number for (_, tags), _ in before for number, writer in tags if writer == _ABSENT} & unsure
         for ((held, tags), done), spent in before.items():
-            kept = frozenset(tag for tag in tags if self._tag_users[tag[0]]) if call.tag else tags
+            kept = frozenset(self._current(tag, held, absent) for tag in tags if self._tag_users[tag[0]])
             _merge(self._positions, ((held, kept), done - {call.number}), spent)
+
+    def _current(self, tag: tuple[int, int], held: Held | None, absent: set[int]) -> tuple[int, int]:
+        """Forget which writer a tag stood for once it cannot match again, because that only multiplies positions."""
+        number, writer = tag
+        if writer == _ABSENT or writer in self._open or (held is not None and held.writer == writer):
+            return tag
+        return number, _ABSENT if number in absent else _OUTDATED
 
     def _place(self, ending: Terms, before: Positions) -> Positions:
         """Return the positions in which a call has had its moment, after any of the other open calls."""
