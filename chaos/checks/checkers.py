@@ -45,6 +45,7 @@ from typing import Literal, NamedTuple, TypeAlias
 from zephyr.chaos.checks.atomicity import conflicts
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.history import HINT_COUNTS, Death, Fault, History, Holding, Operation
+from zephyr.chaos.checks.periods import fault_periods
 from zephyr.protocol.model import NodeId, Version
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_MAX, version_unix_ms
 
@@ -134,6 +135,7 @@ class Facts:
         """Periods without a stable ring, sorted and disjoint."""
         self.eras_s = _eras(history, changes, self.quorum)
         """Moments at which more replicas were lost than the promises allow."""
+        self.faults = fault_periods(history)
         self.clock_faults = [fault for fault in history.faults if fault.fault == "clock"]
         self.by_key: dict[str, list[Kept]] = {}
         for operation in history.operations:
@@ -676,14 +678,14 @@ def check_versions(facts: Facts) -> Verdict:
 def check_atomic(facts: Facts) -> Verdict:
     """Check that the strict reads and writes of a key could have happened one after the other (`zones`).
 
-    The check compares versions instead of values. A write that is overtaken gets a new version, and its old one may
-    have been read. A read that finds nothing takes part only if it must have come before all writes.
+    The check compares values. Only a write that overlaps a fault, or is not strict, may be seen, then another value,
+    then that write again. A read that finds nothing takes part only if it must have come before all writes.
 
     A write that was never acknowledged may be gone after a change of the ring, and come back later. So all reads in one
     ring must agree, and across rings only the reads of acknowledged writes.
     """
     verdict = Verdict("atomic")
-    for key, operations in facts.by_key.items():
+    for operations in facts.by_key.values():
         reads = _judged_reads(verdict, facts, operations)
         is_absence_first = not facts.run.evicts and not _Absences(facts, operations).is_any
         by_era: dict[int, list[Operation]] = defaultdict(list)
@@ -694,18 +696,23 @@ def check_atomic(facts: Facts) -> Verdict:
             present = [kept for kept in operations if kept.era == era]
             rings = dict.fromkeys(read.epoch for read in found)
             for ring in rings:
-                _check_zones(verdict, key, present, [read for read in found if read.epoch == ring])
+                _check_zones(verdict, facts, present, [read for read in found if read.epoch == ring])
             if len(rings) > 1:
                 known = {kept.operation.version for kept in present if kept.operation.kind == "put"} - {b""}
                 across = [read for read in found if read.value is None or read.version in known]
-                _check_zones(verdict, key, present, across)
+                _check_zones(verdict, facts, present, across)
     return verdict.close("no strict read was answered while the ring was stable")
 
 
-def _check_zones(verdict: Verdict, key: str, operations: list[Kept], reads: list[Operation]) -> None:
+def _check_zones(verdict: Verdict, facts: Facts, operations: list[Kept], reads: list[Operation]) -> None:
     """Judge the operations of one key in one era."""
     writes: dict[Version | Operation, tuple[float, float]] = {}
     by_value: dict[str | None, Operation] = {}
+    once = {
+        item.value: item.version or item
+        for item, is_judged, _ in operations
+        if item.kind == "put" and is_judged and not facts.faults.touch(item.invoked_s, item.completed_s)
+    }
     for item, is_judged, _ in operations:
         if item.kind == "get" or item.outcome == "fail":
             continue
@@ -715,7 +722,7 @@ def _check_zones(verdict: Verdict, key: str, operations: list[Kept], reads: list
             writes[item.version or item] = (item.invoked_s, item.completed_s)
     spans = []
     for read in reads:
-        label: Version | Operation = read.version
+        label: Version | Operation = once.get(read.value, read.version)
         if read.value is None:
             writes[b""] = (-inf, -inf)
         elif label not in writes:
@@ -728,7 +735,7 @@ def _check_zones(verdict: Verdict, key: str, operations: list[Kept], reads: list
     verdict.judged += len(spans)
     for kind, one, other in conflicts(((label, *span) for label, span in writes.items()), spans):
         seen = _of_cluster(operations, one) + (_of_cluster(operations, other) if other != one else [])
-        verdict.add(f"{key}: {_CONFLICTS[kind]}", *seen)
+        verdict.add(f"{reads[0].key}: {_CONFLICTS[kind]}", *seen)
 
 
 _CONFLICTS = {

@@ -14,25 +14,22 @@ This module says where docs/guarantees.md allows less than such an order:
     a write overlaps or follows a tag's read     the tag changes, although the value is the same
     clocks differ                                a TTL ends earlier or later by that much
     a split brain, or W owners are lost          anything, until the next plain write of the key
-
-A fault lasts until all nodes are in sync again, and `AFTERMATH_S` longer.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
+from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import accumulate
 from math import inf
 
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.checkers import SERVED_LEAST, Facts, Report, Verdict, check
 from zephyr.chaos.checks.history import History
+from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
 
-AFTERMATH_S = 3.0
-"""Time in which nodes may still avoid a peer that has recovered, or wait for what they sent it."""
 CLOCKS_AGREE_S = 0.5
 """A write that begins this long after another one has ended is newer by any clock that the guarantees allow."""
 TICK_S = 0.001
@@ -41,31 +38,14 @@ SHOWN_BEFORE = 8
 """Number of calls that a violation shows from before the call that has no place."""
 
 
-class _Periods:
-    """Periods of time, which may overlap."""
-
-    def __init__(self, periods: Iterable[tuple[float, float]]) -> None:
-        ordered = sorted(periods)
-        self._from_s = [from_s for from_s, _ in ordered]
-        self._until_s = list(accumulate((until_s for _, until_s in ordered), max))
-
-    def touch(self, from_s: float, until_s: float) -> bool:
-        """Return whether any period has a moment between these two."""
-        at = bisect_right(self._from_s, until_s)
-        return at > 0 and self._until_s[at - 1] >= from_s
-
-
 class _Troubles:
     """The times at which the cluster was not healthy."""
 
     def __init__(self, history: History) -> None:
         facts = Facts(history)
-        recovered_s = [*(item.at_s for item in history.recoveries), inf]
         self.run = history.run
-        self.faults = _Periods(
-            (item.at_s, recovered_s[bisect_left(recovered_s, item.until_s)] + AFTERMATH_S) for item in history.faults
-        )
-        self.ring_changes = _Periods(facts.unsettled)
+        self.faults = facts.faults
+        self.ring_changes = Periods(facts.unsettled)
         self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
         self.breaks = sorted([*facts.divided, *((at_s, at_s) for at_s in facts.eras_s)])
         """Periods after which a key may hold anything."""
@@ -81,7 +61,7 @@ class _Key:
         self._writes = [call for call in self.calls if call.is_plain_write and call.outcome == "ok"]
         self._by_number = {call.number: call for call in calls}
         self._tags = {call.tag for call in calls if call.outcome != "fail"}
-        self._flushes = _Periods(
+        self._flushes = Periods(
             (call.invoked_s, self._over_s(call)) for call in calls if call.is_flush and call.outcome != "fail"
         )
         self._changes = [call for call in self.calls if not call.is_read]

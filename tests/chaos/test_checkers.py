@@ -313,10 +313,12 @@ def test_a_value_without_acknowledgement_may_go_and_come_back_when_the_ring_chan
     assert late.get("a", 8, 0.1, epoch="3").is_red("atomic")
 
 
-def test_a_write_that_stamped_again_is_judged_by_its_versions():
+def test_only_a_write_that_overlaps_a_fault_may_be_seen_twice():
     overtaken = Story().put("a", 0, until_s=6, stamp=5.0).put("b", 1, until_s=6, stamp=1.1)
     story = overtaken.get("a", 2, 0.1).get("b", 3, 1.1).get("a", 5.2, 5.0)
-    assert story.is_green("atomic"), "its first stamp was read before it was overtaken"
+    assert story.is_red("atomic")
+    assert story.add(Fault("pause", ("n2",), 20.0, 21.0)).is_red("atomic")
+    assert story.add(Fault("pause", ("n2",), 1.0, 2.0)).is_green("atomic")
 
 
 def test_the_first_absence_is_a_value_like_any_other_where_nothing_else_explains_one():
