@@ -28,8 +28,10 @@ CLIENTS = (1, 2, 2, 3, 3, 4, 5)
 """Sizes of a burst."""
 SPREAD_S = 0.006
 """The clients of a burst begin within this time."""
-FLUSH_SHARE = 0.04
+FLUSH_SHARE = 0.05
 """Share of bursts in which one client flushes, while the others keep updating."""
+RACE_SHARE = 0.3
+"""Share of bursts in which a plain write races with one update."""
 TTLS_MS = (40, 100, 300, 1000, 600_000, 600_000, 600_000)
 OPEN_MAX = 6
 """Limit of a key's writes and updates that are open, or have just ended as unknown. The search grows with them."""
@@ -58,9 +60,12 @@ class Workload:
         rng = self._rng
         self._unknown = [call for call in self._unknown if call.completed_s > now_s - UNKNOWN_OPEN_S]
         key = rng.choice(KEYS)
-        if rng.random() < FLUSH_SHARE:
+        share = rng.random()
+        if share < FLUSH_SHARE:
             prefix = rng.choice([prefix for prefix in FLUSHED if key.startswith(prefix)])
-            return [self._flush(prefix, key), self._keep_alive(key), self._keep_alive(key)]
+            return [self._flush(prefix), *(self._keep_alive(key) for key in KEYS if key.startswith(prefix))]
+        if share < FLUSH_SHARE + RACE_SHARE and not _is_hash(key):
+            return [self._hand_out(key), self._later(self._take(key), SPREAD_S / 2)]
         kinds: dict[Callable[[str], Client], int] = {
             self._read: 4, self._write: 5, self._update: 6, self._remove: 3, self._compare_and_set: 2, self._watch: 2,
             self._lock: 1,
@@ -82,8 +87,8 @@ class Workload:
 
     # --- clients ------------------------------------------------------------------------------------------
 
-    def _later(self, client: Client) -> Client:
-        yield self._rng.uniform(0, SPREAD_S)
+    def _later(self, client: Client, within_s: float = SPREAD_S) -> Client:
+        yield self._rng.uniform(0, within_s)
         yield from client
 
     def _read(self, key: str, node_id: NodeId = "") -> Client:
@@ -135,17 +140,26 @@ class Workload:
         if self._has_scripts:
             yield from self._ask(key, rng.choice([("release", token), ("swap", token, self._value())]))
 
-    def _flush(self, prefix: str, key: str) -> Client:
-        yield from self._ask(key, ("hset", "x", self._value()) if _is_hash(key) else ("set", self._value()))
+    def _flush(self, prefix: str) -> Client:
+        yield self._rng.uniform(0, 3 * SPREAD_S)
         yield from self._ask(prefix, ("flush",))
-        yield from self._read(key)
 
     def _keep_alive(self, key: str) -> Client:
         """Update a key again and again without replacing its value, as for a session."""
+        yield from self._ask(key, ("hset", "x", self._value()) if _is_hash(key) else ("set", self._value()))
         for _ in range(4):
-            yield self._rng.uniform(0, SPREAD_S)
             step = ("hincr", "y", self._incr()[1]) if _is_hash(key) else self._incr()
-            yield from self._ask(key, self._rng.choice([step, ("expire", str(TTLS_MS[-1])), self._read_step(key)]))
+            yield from self._ask(key, self._rng.choice([step, ("expire", str(TTLS_MS[-1]))]))
+        yield from self._read(key)
+
+    def _hand_out(self, key: str) -> Client:
+        """Write a token just before the round of `_take` begins, so that its messages may overtake the write."""
+        yield self._rng.uniform(SPREAD_S / 3, 2 * SPREAD_S / 3)
+        yield from self._ask(key, ("set", self._value()))
+        yield from self._take(key)
+
+    def _take(self, key: str) -> Client:
+        yield from self._ask(key, self._rng.choice([("getdel",), ("getset", self._value()), self._incr()]))
 
     # --- steps --------------------------------------------------------------------------------------------
 

@@ -1,0 +1,84 @@
+"""Every kind of request on the same keys keeps the guarantees, and breaks them without one of its safeguards."""
+
+import pytest
+
+from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.replication.plain_writes import PlainWrite
+from zephyr.replication.reads import Read
+from zephyr.replication.writes import outbid
+from zephyr.updates.updater import Updater
+
+APPLY, OVERTAKEN = Updater.apply, PlainWrite.overtaken
+
+
+def assert_green(run):
+    report = run.run()
+    assert [violation.text for verdict in report.red for violation in verdict.violations] == []
+    assert {verdict.colour for verdict in report.verdicts} == {"green"}
+    return report
+
+
+def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
+    run = MixedRun(9)
+    assert assert_green(run).verdict("values").unknown == 0
+    assert run.evicted > 10
+
+
+@pytest.mark.parametrize("seed", [14, pytest.param(2, marks=pytest.mark.thorough)])
+def test_so_does_a_cache_with_room_also_under_faults_and_with_clocks_that_differ(seed):
+    assert_green(MixedRun(seed))
+
+
+@pytest.mark.thorough
+def test_a_seed_with_faults_in_a_full_cache_is_green_and_plays_the_same_again():
+    first, second = MixedRun(13), MixedRun(13)
+    assert assert_green(first) == second.run()
+    assert log_digest(first.simulation.log) == log_digest(second.simulation.log)
+
+
+# --- mutants ------------------------------------------------------------------------------------------
+
+
+def writes_no_tombstone_for_a_miss(updater, base, *arguments):
+    decision = APPLY(updater, base, *arguments)
+    if not base.record and not any(outcome.version for outcome in decision.outcomes):
+        decision.record = b""
+    return decision
+
+
+def gives_an_update_its_own_origin(updater, base, requests, version, now_unix_ms):
+    if not base.applied and not any(request.sent_version for request in requests):
+        base.origin = version
+    return APPLY(updater, base, requests, version, now_unix_ms)
+
+
+def repeats_a_contested_write(write, setbacks, now):
+    if write.placement.is_majority(setbacks.holders(write.acknowledged)):
+        return OVERTAKEN(write, setbacks, now)
+    outbid(write.context, write._restamps, now)
+    return write._restamp(now)
+
+
+def asks_no_third_owner(_read, _now):
+    return False
+
+
+MUTANTS = {
+    "a removal that finds nothing writes nothing": [
+        (Updater, "apply", writes_no_tombstone_for_a_miss),
+        (Read, "_searches", asks_no_third_owner),
+    ],
+    "a flush spares what was updated since it began": [(Updater, "apply", gives_an_update_its_own_origin)],
+    "a write is repeated although a round took it": [(PlainWrite, "overtaken", repeats_a_contested_write)],
+}
+HEALTHY_SEEDS = [seed for seed in range(1, 50) if seed % 8 < 2]
+"""Each with a full cache shows the first bug. Most show the second, and about half of them the third."""
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", MUTANTS)
+def test_a_healthy_run_turns_red(monkeypatch, name):
+    for change in MUTANTS[name]:
+        monkeypatch.setattr(*change)
+    assert any(MixedRun(seed).run().verdict("values").colour == "red" for seed in HEALTHY_SEEDS)
