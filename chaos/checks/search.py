@@ -1,32 +1,32 @@
 """The search for an order of one key's calls in which `key_model` gives the replies that the clients got.
 
-Each call takes effect at one moment between its beginning and its end. The search follows the ends in time, and keeps
-all *positions* that explain the calls so far: what the key holds, and which of the open calls have had their moment. A
-call that ends without a position is a violation. (Lowe, "Testing for Linearizability", 2017: just-in-time
-linearization.)
+Each call takes effect at one moment between its beginning and its end. The search follows the ends in time, depth
+first, through the *positions* that explain the calls so far: what the key holds, and which of the open calls have had
+their moment. A call that no position gets past is a violation. (Lowe, "Testing for Linearizability", 2017:
+just-in-time linearization.)
 
 `Terms` lists the only departures from that, which are those of docs/guarantees.md. `values` decides where each applies.
 
-A call with an unknown outcome may take effect once, at any later time, or never. Three rules keep that cheap:
+A call with an unknown outcome may take effect once, at any later time, or never. Two rules keep that cheap:
 
 - Of two ways to one position, the call counts as spent only if both have spent it.
-- If its WATCH may have found nothing, then that is assumed wherever its tag is outdated.
 - Once a later write has replaced whatever it could have left, it is tried only where nothing else explains a reply.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import partial
 from math import inf
 from typing import NamedTuple, TypeAlias
 
 from zephyr.chaos.checks.calls import Call, StepReply
 from zephyr.chaos.checks.key_model import Expiry, Held, run_step
 
-POSITIONS_MAX = 200_000
-"""Limit of the positions that the search visits for one call."""
+POSITIONS_MAX = 500_000
+"""Limit of the positions that the search visits without getting past a call."""
 _ABSENT, _OUTDATED = -1, -2
 """In place of the writer of an absent value, and of one that was replaced."""
 _BEGINS, _ENDS, _OVERWRITTEN = range(3)
@@ -38,6 +38,8 @@ State: TypeAlias = tuple[Held | None, Tags]
 Position: TypeAlias = tuple[State, frozenset[int]]
 Positions: TypeAlias = dict[Position, frozenset[int]]
 """Position -> the calls with an unknown outcome that it has spent."""
+_Visit: TypeAlias = tuple[int, Position, frozenset[int]]
+"""(stage, position, spent calls)."""
 
 
 @dataclass(slots=True)
@@ -62,11 +64,12 @@ class Terms:
     """How far the clock that ends a value may be from the one that set its TTL."""
     wrong_clock_s: float = inf
     """From this second on, a clock may be so wrong that the TTL which it sets ends at once."""
-    is_read: bool = field(init=False)
+    only_looks: bool = field(init=False)
+    """Whether its answer says that it had no effect."""
 
     def __post_init__(self) -> None:
         """Note what the search asks often."""
-        self.is_read = self.call.is_read
+        self.only_looks = self.call.is_read or self.call.outcome == "unmet"
 
     def expiry_in(self, ttl_ms: int) -> Expiry:
         """Return when a TTL that this call sets may end."""
@@ -84,10 +87,6 @@ class Stuck(NamedTuple):
     """What the key may have held before it."""
     is_undecided: bool
     """Whether the search gave up, instead of having tried everything."""
-
-
-class _OutOfBudgetError(Exception):
-    pass
 
 
 def _views(held: Held | None, terms: Terms) -> list[Held | None]:
@@ -141,7 +140,7 @@ def _after(state: State, terms: Terms) -> list[State]:
     found = []
     for view in _views(held, terms):
         for after in _run(view, tags, terms):
-            if not terms.is_read and terms.call.outcome != "unmet":
+            if not terms.only_looks:
                 left = after
             elif held is not None and view is None and not terms.may_miss:  # It has expired, so it stays expired.
                 left = held._replace(expiry=(held.expiry[0], min(held.expiry[1], terms.until_s + terms.skew_s)))
@@ -151,136 +150,141 @@ def _after(state: State, terms: Terms) -> list[State]:
     return found
 
 
+class _Stage(NamedTuple):
+    """The time up to the next end of a call."""
+
+    ending: Terms
+    open: list[Terms]
+    """The calls that have begun and not ended, the most promising last."""
+    overwritten: list[Terms]
+    """The earlier calls with an unknown outcome."""
+    tags: frozenset[int]
+    """The calls whose tags are still needed afterwards, if they have begun."""
+
+
+def _stages(calls: list[Terms]) -> Iterator[_Stage]:
+    events = [(terms.call.invoked_s, _BEGINS, at) for at, terms in enumerate(calls)]
+    events += [
+        (terms.until_s, _OVERWRITTEN if terms.call.outcome == "info" else _ENDS, at)
+        for at, terms in enumerate(calls)
+        if terms.until_s != inf
+    ]
+    users = Counter(terms.call.tag for terms in calls)
+    begun: dict[int, Terms] = {}
+    overwritten: list[Terms] = []
+    tags: set[int] = set()
+    for _, event, at in sorted(events):
+        terms = calls[at]
+        if event == _BEGINS:
+            begun[at] = terms
+            tags.update([terms.call.number] * terms.gives_tag)
+            continue
+        users[terms.call.tag] -= 1
+        tags = {number for number in tags if users[number]}
+        if event == _OVERWRITTEN:
+            overwritten = [*overwritten, terms]
+        else:
+            yield _Stage(terms, sorted(begun.values(), key=partial(_promise, terms)), overwritten, frozenset(tags))
+        del begun[at]
+
+
+def _promise(ending: Terms, terms: Terms) -> tuple[bool, bool, bool, float]:
+    """Rank a call. One whose answer depends on the key fits only rarely, so its moment should not be missed."""
+    is_blind = terms.call.is_plain_write or terms.call.is_flush
+    return terms.is_required, not is_blind, terms is ending, -terms.until_s
+
+
 class Search:
     """The search through some calls of a key, which is absent before them."""
 
     def __init__(self, calls: Iterable[Terms], positions_max: int = POSITIONS_MAX) -> None:
-        self.placed = 0
-        """Number of required calls that have their place."""
-        self._calls = list(calls)
-        self._tag_users = Counter(terms.call.tag for terms in self._calls)
+        self._stages = list(_stages(list(calls)))
         self._positions_max = positions_max
-        self._positions: Positions = {((None, frozenset()), frozenset()): frozenset()}
-        self._open: dict[int, Terms] = {}
-        self._overwritten: list[Terms] = []
-        self._known: dict[int, dict[State, list[State]]] = defaultdict(dict)
-        """Open call -> the results of `_after` so far."""
+        self._visited: list[Positions] = [{} for _ in self._stages]
+        self._reached = 0
+        """The latest stage that any position has reached."""
+        self._known: dict[tuple[State, int], list[State]] = {}
+
+    @property
+    def placed(self) -> int:
+        """Number of required calls that have their place."""
+        return sum(stage.ending.is_required for stage in self._stages[: self._reached])
 
     def run(self) -> Stuck | None:
         """Place all calls, or stop at the first that has no place."""
-        events = [(terms.call.invoked_s, _BEGINS, at) for at, terms in enumerate(self._calls)]
-        events += [
-            (terms.until_s, _OVERWRITTEN if terms.call.outcome == "info" else _ENDS, at)
-            for at, terms in enumerate(self._calls)
-            if terms.until_s != inf
-        ]
-        for _, event, at in sorted(events):
-            terms = self._calls[at]
-            if event == _BEGINS:
-                self._open[terms.call.number] = terms
-                continue
-            if event == _OVERWRITTEN:
-                self._overwritten.append(terms)
-            elif stuck := self._end(terms):
-                return stuck
-            self._close(terms)
+        stack: list[_Visit] = [(0, ((None, frozenset()), frozenset()), frozenset())]
+        late_at, budget = -1, self._positions_max
+        while self._reached < len(self._stages):
+            stage, reached = self._stages[self._reached], self._reached
+            if not stack and late_at < reached:
+                late_at, stack = reached, list(self._late_moves())
+            if not stack or not budget:
+                held = dict.fromkeys(held for (held, _), _ in self._visited[reached])
+                return Stuck(stage.ending.call, list(held), is_undecided=bool(stack))
+            stack += self._visit(*stack.pop())
+            budget = self._positions_max if self._reached > reached else budget - 1
         return None
 
-    def _end(self, terms: Terms) -> Stuck | None:
-        before = self._positions
-        try:
-            self._positions = self._place(terms, before)
-            if not terms.is_required:
-                for position, spent in before.items():
-                    _merge(self._positions, position, spent)
-            self._positions = self._positions or self._place_after_late_call(terms, before)
-        except _OutOfBudgetError:
-            return Stuck(terms.call, [], is_undecided=True)
-        if not self._positions:
-            return Stuck(terms.call, [*dict.fromkeys(held for (held, _), _ in before)], is_undecided=False)
-        self.placed += terms.is_required
-        return None
+    def _visit(self, at: int, position: Position, spent: frozenset[int]) -> Iterator[_Visit]:
+        """Yield what may follow a position, the most promising last."""
+        stage, (state, done) = self._stages[at], position
+        # A call that never changes the key, and fits without a trace, loses nothing by coming first.
+        done = done.union(
+            terms.call.number
+            for terms in stage.open
+            if terms.only_looks and terms.call.number not in done and state in self._after(state, terms)
+        )
+        before = self._visited[at].get((state, done))
+        if before is not None and before <= spent:
+            return
+        spent = self._visited[at][state, done] = spent if before is None else before & spent
+        number = stage.ending.call.number
+        if number not in done:
+            for following, now_spent in self._moves(stage.open, state, done, spent):
+                yield at, following, now_spent
+        if number in done or not stage.ending.is_required:
+            self._reached = max(self._reached, at + 1)
+            yield at + 1, (_without_old_tags(state, stage), done - {number}), spent
 
-    def _close(self, terms: Terms) -> None:
-        """Forget a call, and the tag that it used unless another call needs that."""
-        call = terms.call
-        del self._open[call.number]
-        self._tag_users[call.tag] -= 1
-        self._known.pop(call.number, None)
-        before, self._positions = self._positions, {}
-        unsure = {terms.call.tag for terms in self._open.values() if not terms.is_required}
-        absent = {number for (_, tags), _ in before for number, writer in tags if writer == _ABSENT} & unsure
-        for ((held, tags), done), spent in before.items():
-            kept = frozenset(self._current(tag, held, absent) for tag in tags if self._tag_users[tag[0]])
-            _merge(self._positions, ((held, kept), done - {call.number}), spent)
-
-    def _current(self, tag: tuple[int, int], held: Held | None, absent: set[int]) -> tuple[int, int]:
-        """Forget which writer a tag stood for once it cannot match again, because that only multiplies positions."""
-        number, writer = tag
-        if writer == _ABSENT or writer in self._open or (held is not None and held.writer == writer):
-            return tag
-        return number, _ABSENT if number in absent else _OUTDATED
-
-    def _place(self, ending: Terms, before: Positions) -> Positions:
-        """Return the positions in which a call has had its moment, after any of the other open calls."""
-        placed: Positions = {}
-        visited: Positions = {}
-        stack = list(before.items())
-        for _ in range(self._positions_max):
-            if not stack:
-                return placed
-            (state, done), spent = stack.pop()
-            # A read that fits and leaves no trace loses nothing by coming first.
-            done = done.union(
-                number
-                for number, terms in self._open.items()
-                if terms.is_read and number not in done and state in self._after(state, terms)
-            )
-            if ending.call.number in done or ending.call.number in spent:
-                _merge(placed, (state, done), spent)
-            elif _merge(visited, (state, done), spent):
-                stack += self._moves(state, done, visited[state, done])
-        raise _OutOfBudgetError
-
-    def _place_after_late_call(self, ending: Terms, before: Positions) -> Positions:
-        placed: Positions = {}
-        for late in self._overwritten:
-            self._open[late.call.number] = late
-            for position, spent in self._place(ending, before).items():
-                placed.setdefault(position, spent)
-            del self._open[late.call.number]
-            self._known.pop(late.call.number, None)
-        return placed
+    def _late_moves(self) -> Iterator[_Visit]:
+        """Yield the positions after one call that takes effect although it was overwritten long ago."""
+        at = self._reached
+        for (state, done), spent in self._visited[at].items():
+            for late in self._stages[at].overwritten:
+                for after in self._after(state, late) if late.call.number not in spent else ():
+                    yield at, (after, done), spent | {late.call.number}
 
     def _moves(
-        self, state: State, done: frozenset[int], spent: frozenset[int]
+        self, calls: list[Terms], state: State, done: frozenset[int], spent: frozenset[int]
     ) -> Iterator[tuple[Position, frozenset[int]]]:
-        waiting = [terms for number, terms in self._open.items() if number not in done and number not in spent]
-        early = [after for terms in waiting if terms.shows_early for after, _ in self._after(state, terms)]
+        waiting = [terms for terms in calls if terms.call.number not in done and terms.call.number not in spent]
+        early = {after: None for terms in waiting if terms.shows_early for after, _ in self._after(state, terms)}
+        for terms in waiting:
+            for shown in early if terms.sees_early else ():
+                for view in _views(shown, terms):
+                    if view in _run(view, state[1], terms):
+                        yield ((state[0], _tagged(state[1], terms, view)), done | {terms.call.number}), spent
         for terms in waiting:
             number = terms.call.number
-            for after in self._after(state, terms):
+            for after in reversed(self._after(state, terms)):
                 if terms.is_required:
                     yield (after, done | {number}), spent
                 elif after != state:
                     yield (after, done), spent | {number}
-            for shown in early if terms.sees_early else ():
-                for view in _views(shown, terms):
-                    if view in _run(view, state[1], terms):
-                        yield ((state[0], _tagged(state[1], terms, view)), done | {number}), spent
 
     def _after(self, state: State, terms: Terms) -> list[State]:
-        known = self._known[terms.call.number]
-        found = known.get(state)
+        found = self._known.get((state, terms.call.number))
         if found is None:
-            found = known[state] = _after(state, terms)
+            found = self._known[state, terms.call.number] = _after(state, terms)
         return found
 
 
-def _merge(positions: Positions, position: Position, spent: frozenset[int]) -> bool:
-    """Add a position. Return whether it is new, or has spent less than before."""
-    before = positions.get(position)
-    if before is not None and before <= spent:
-        return False
-    positions[position] = spent if before is None else before & spent
-    return True
+def _without_old_tags(state: State, stage: _Stage) -> State:
+    """Forget unneeded tags, and whom one stood for that cannot match again. Both would only multiply positions."""
+    held, tags = state
+    if not tags:
+        return state
+    writers = {_ABSENT, _ABSENT if held is None else held.writer, *(terms.call.number for terms in stage.open)}
+    return held, frozenset(
+        (number, writer if writer in writers else _OUTDATED) for number, writer in tags if number in stage.tags
+    )

@@ -165,7 +165,7 @@ def test_a_search_without_enough_budget_is_no_pass():
         reads + "|".join(f"300-310 append {letter} -> ?" for letter in "abcd") + "| 320-330 get -> dcba"
     )
     assert check_values(history).verdict("values").colour == "green"
-    report = check_values(history, positions_max=20)
+    report = check_values(history, positions_max=3)
     assert [verdict.colour for verdict in report.verdicts[:2]] == ["unknown", "red"]
 
 
