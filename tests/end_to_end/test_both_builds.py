@@ -32,7 +32,9 @@ def simulate(python, scenario, seed):
     return done.stderr.split("\n", 1)
 
 
-@pytest.mark.parametrize(("scenario", "seed"), [("cluster", 1), *(("claims", seed) for seed in range(1, 7))])
+@pytest.mark.parametrize(
+    ("scenario", "seed"), [("cluster", 1), ("mixed", 5), *(("claims", seed) for seed in range(1, 7))]
+)
 def test_a_simulation_has_the_same_event_log_in_both_builds(scenario, seed):
     build, result = simulate([sys.executable], scenario, seed)
     assert build == "compiled"

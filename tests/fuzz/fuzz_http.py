@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 import atexit
 import functools
-from unittest.mock import patch
+import re
 
 from api.http_served import FakeNode, a_lonely_node, now
 
 from zephyr.api.http.server import HttpApi
 from zephyr.config import Settings
 from zephyr.telemetry.metrics import Metrics
+
+HEAD = re.compile(rb"HTTP/1\.1 \d{3} [\w' -]*(?=\r\n).*?(?=\r\n\r\n)", re.DOTALL)
+"""Finds the responses of a pipeline, which share their writes."""
 
 
 class Transport(asyncio.Transport):
@@ -54,7 +57,7 @@ async def exchange(api: HttpApi, *pieces: bytes) -> list[int]:
         await transport.closed.wait()
     transport.close()
     connection.connection_lost(None)
-    heads = [data.partition(b"\r\n\r\n")[0] for data in transport.written if data.startswith(b"HTTP/1.1 ")]
+    heads = HEAD.findall(b"".join(transport.written))
     statuses = [int(head.split()[1]) for head in heads]
     for status, head in zip(statuses, heads, strict=True):
         assert status != 500
@@ -89,8 +92,7 @@ async def converse(api: HttpApi, backend: FakeNode, data: bytes) -> bool:
 
 def http(data: bytes) -> bool:
     loop, api, backend = server()
-    with patch("zephyr.api.connection.OUTPUT_BYTES_MAX", 0):  # Each response is a write of its own.
-        return loop.run_until_complete(converse(api, backend, data))
+    return loop.run_until_complete(converse(api, backend, data))
 
 
 def request(line: bytes, *headers: bytes, body: bytes = b"") -> bytes:
