@@ -17,7 +17,7 @@ from zephyr.protocol.gossip import Ping
 CLUSTER = "faults"
 PROGRAM = """
 import sys
-import zephyr.etcd.client, zephyr.node.node, zephyr.peer.tcp, zephyr.replication.coordinator
+import zephyr.etcd.client, zephyr.node.node, zephyr.peer.tcp, zephyr.ring.slots
 def fail(*_arguments, **_names):
     raise LookupError("injected")
 zephyr.{place} = fail
@@ -49,7 +49,8 @@ def ping(node) -> None:
 @pytest.mark.parametrize(
     ("place", "etcd", "provoke"),
     [
-        ("replication.coordinator.Coordinator.submit", "none", ask),
+        # The coordinator hashes the key with it. Compiled code would not notice a patch of its own methods.
+        ("ring.slots.crc_hqx", "none", ask),
         ("gossip.swim.Swim.handle", "none", ping),
         ("gossip.swim.Swim.poll", "none", None),
         ("peer.tcp.PeerTransport._sweep", "none", None),
@@ -72,5 +73,6 @@ def test_an_unexpected_exception_ends_the_process(new_node, place, etcd, provoke
         log = node.log.read_text()
         assert "Traceback" in log
         assert "LookupError: injected" in log
+        assert provoke is not ask or "coordinator.py" in log
     finally:
         node.kill()
