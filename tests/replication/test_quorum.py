@@ -253,15 +253,19 @@ def test_a_write_overtaken_by_a_newer_version_is_stamped_above_it_and_ignores_an
 
 
 @pytest.mark.parametrize(
-    ("stamp", "hinted"), [(HybridLogicalClock.stamp, ()), (HybridLogicalClock.stamp_update, ("c",))]
+    ("stamp", "calls"), [(HybridLogicalClock.stamp, []), (HybridLogicalClock.stamp_update, [("c", REPAIR)])]
 )
-def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion(stamp, hinted):
+def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion(stamp, calls):
+    """Only an update's version may be a promise, whose owner may lack the record."""
     write = write_to(3)
+    first = write.job.version
     write.applied("a")
     write.applied("b")
-    assert write.answer("c", Status.OK, False, True, stamp(HybridLogicalClock("c"), UNIX_MS + 100), UNIX_MS) == []
-    assert write.outcome.failure is None
-    assert write.outcome.hinted == hinted, "only an update's version may be a promise, whose owner may lack the record"
+    assert write.answer("c", Status.OK, False, True, stamp(HybridLogicalClock("c"), UNIX_MS + 100), UNIX_MS) == calls
+    if calls:
+        assert write.outcome is None
+        write.repaired("c")
+    assert (write.outcome.failure, write.outcome.version, write.outcome.hinted) == (None, first, ())
 
 
 def test_a_write_gives_up_racing_after_a_bounded_number_of_stamps():
