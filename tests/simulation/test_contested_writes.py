@@ -13,7 +13,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.repair.transfer import TransferContext
+from zephyr.replication.replica import Replica
 from zephyr.replication.updates import lineage, rounds
 from zephyr.ring.ring import build_ring
 from zephyr.ring.slots import key_slot
@@ -295,7 +295,7 @@ MUTANTS = {
         reads, "ATTEMPTS_MAX", 0, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a use report copies a new write": (
-        TransferContext, "is_too_new", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
+        Replica, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY)),
     "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY)),

@@ -7,7 +7,6 @@ from simulated_cluster import IDS, Cluster
 from test_flushes import ended
 
 from zephyr.api import keyspace
-from zephyr.api.access import Access
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
@@ -54,18 +53,13 @@ def put_hash(cluster, key, owners):
 def through(cluster, node_id):
     """Return the command layer and the caller that `zephyr.api.keyspace` needs."""
 
-    def submit(request, _now, done):
+    async def page(_caller, request):
         asked = cluster.simulation.submit(node_id, request)
         while asked not in cluster.simulation.surveys:
             cluster.wait(0.005)
-        done(asked[1], cluster.simulation.surveys[asked])
-        return asked[1]
+        return cluster.simulation.surveys[asked]
 
-    commands = SimpleNamespace(
-        backend=SimpleNamespace(submit=submit), now=cluster.simulation.instant, served_node=lambda: None
-    )
-    commands.access = Access(is_locked=False)
-    return commands, SimpleNamespace(is_closed=False, token=commands.access.anonymous)
+    return SimpleNamespace(page=page), SimpleNamespace(is_closed=False)
 
 
 def assert_on_all_owners(cluster, key, record):

@@ -131,7 +131,7 @@ class UseReports:
             raise ValidationError("record")
         for key, record in request.pairs if version >= self._catch_up.version else ():
             slot = key_slot(key)
-            if self._catch_up.owns(slot) and not self._transfers.is_too_new(slot, key, record, now):
+            if self._catch_up.owns(slot) and not self._transfers.is_kept_out(key, record, now):
                 self._transfers.take(slot, key, record, now, is_refetch=True, used_ms=now.unix_ms)
         return Done()
 
