@@ -44,3 +44,9 @@ def block_until(condition: Callable[[], object], what: str = "") -> None:
     while not condition():
         assert time.monotonic() - began_s < WAIT_MAX_S, f"not within {WAIT_MAX_S:g} s: {what or condition}"
         time.sleep(POLL_MAX_S)
+
+
+async def until_disconnected() -> None:
+    """Wait for the sockets of the plain loop. aiohttp ends a TLS session in the background, even after `close`."""
+    transports = asyncio.get_running_loop()._transports
+    await until(lambda: all(item.get_extra_info("socket").fileno() < 0 for item in transports.values()))

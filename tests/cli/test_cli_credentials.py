@@ -9,7 +9,7 @@ from pathlib import Path
 import aiohttp
 import pytest
 from stand_in import StandIn, refused, run, server_tls
-from waiting import WAIT_MAX_S
+from waiting import WAIT_MAX_S, until_disconnected
 
 from zephyr.chaos.drivers import ClusterUnavailableError
 from zephyr.chaos.drivers.http import Access, document_of
@@ -86,6 +86,7 @@ async def test_the_chaos_tools_send_the_token_and_stop_if_it_is_refused(locked):
         assert await document_of(client, "/info") == {"node": "n1"}
         with pytest.raises(ClusterUnavailableError, match="ZEPHYR_TOKEN"):
             await document_of(client, "/info")
+    await until_disconnected()
     assert tokens(locked) == ["Bearer one"] * 2
 
 
