@@ -82,7 +82,7 @@ def race_once(scene, requests):
 class SlowWrite(Scene):
     """A scene in which the test decides when the outsider's write reaches each owner."""
 
-    def send(self, value, quorum=None):
+    def send(self, value, quorum=None, ttl_ms=None):
         self.held_back, arrive = {}, self.simulation._arrive
 
         def hold(caller, call, version):
@@ -96,7 +96,7 @@ class SlowWrite(Scene):
                 arrive(caller, call, version)
 
         self.simulation._arrive = hold
-        self.result = self.begin(self.outsider, WriteRequest(KEY, value, quorum=quorum))
+        self.result = self.begin(self.outsider, WriteRequest(KEY, value, ttl_ms=ttl_ms, quorum=quorum))
         self.wait(0.01)
 
     def deliver(self, *owners):
@@ -134,6 +134,17 @@ def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     scene.deliver(scene.second, scene.third)
     assert scene.succeeds()
     assert scene.read(scene.second) == b"later"
+
+
+def test_a_write_that_an_update_has_found_expired_is_not_repeated():
+    scene = SlowWrite()
+    scene.finish(scene.first, WriteRequest(KEY, b"old", quorum="all"))
+    scene.send(b"slow", ttl_ms=15)
+    scene.deliver(scene.first)
+    assert scene.finish(scene.first, block([b"setnx", KEY, b"lock"])).replies == [1]
+    scene.deliver(scene.second, scene.third)
+    assert scene.succeeds()
+    assert scene.read(scene.second) == b"lock"
 
 
 def test_a_write_that_was_read_and_overwritten_is_not_repeated():
