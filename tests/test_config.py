@@ -364,3 +364,21 @@ def test_settings_are_tab_separated_when_piped(capsys):
     assert lines[0] == ["setting", "value", "source", "from"]
     assert lines[1] == ["id", "n1", "flag", "--id"]
     assert len(lines) == len(SPECS) + 1
+
+
+# --- the state folder ---------------------------------------------------------------------------------
+
+
+def test_a_state_folder_lengthens_the_default_drain_timeout_only(capsys, monkeypatch):
+    assert shown(capsys)["drain-timeout"]["value"] == "9s"
+    monkeypatch.setenv("ZEPHYR_STATE_DIR", "~/state")
+    settings = shown(capsys)
+    assert settings["state-dir"]["value"] == f"{os.environ['HOME']}/state"
+    assert settings["drain-timeout"]["value"] == "55s"
+    assert shown(capsys, "--drain-timeout", "9s")["drain-timeout"]["value"] == "9s"
+
+
+@pytest.mark.parametrize("value", ['"none"', '"Off"', "false", '""'])
+def test_the_state_folder_can_be_turned_off_in_words(capsys, tmp_path, value):
+    (path := tmp_path / "node.toml").write_text(f"state-dir = {value}")
+    assert shown(capsys, "--config", str(path))["state-dir"]["value"] == ""

@@ -31,7 +31,7 @@ _SECTIONS = {
     "lease_ttl": "Membership changes",
     "value_max": "Clients",
     "tokens": "Access control and TLS",
-    "shutdown_delay": "Shutdown",
+    "shutdown_delay": "Shutdown and restart",
     "redis": "Redis clients",
     "log_format": "Logging",
 }

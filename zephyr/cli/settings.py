@@ -19,6 +19,7 @@ from zephyr.compat.settings import IGNORED, OLD_SETTINGS, RENAMED
 from zephyr.config import (
     DEFAULTS,
     FILE_SETTINGS,
+    SAVING_DRAIN_TIMEOUT_S,
     SPECS,
     SWITCH,
     Settings,
@@ -133,7 +134,9 @@ def settings_from(context: click.Context) -> Settings:
         except ConfigError as error:
             # The user sees a flag, but may not know the variable or the file, so the error names those.
             raise ConfigError(f"{error} (from {origin})" if origin not in ("", flag(name)) else str(error)) from None
-    values |= {name: _expanded(values[name]) for name in FILE_SETTINGS}
+    values |= {name: _expanded(values[name]) for name in (*FILE_SETTINGS, "state_dir")}
+    if values["state_dir"] and source_of(context, "drain_timeout")[0] == "default":
+        values["drain_timeout"] = SAVING_DRAIN_TIMEOUT_S
     if source_of(context, "shutdown_delay")[0] == "default" and values["shutdown_delay"] >= values["drain_timeout"]:
         values["shutdown_delay"] = values["drain_timeout"] / 2
     warn(context, [_obsolete_warning(context, name) for name in OLD_SETTINGS if context.params[name] is not None])
