@@ -4,7 +4,6 @@ import zlib
 
 from zephyr.api.resp.encoding import encode
 from zephyr.api.resp.parser import COMMANDS_MAX, LINE_BYTES_MAX, Parser
-from zephyr.redis.replies import Error
 
 BYTES_MAX = 20_000
 RESP_SEEDS = [
@@ -16,7 +15,7 @@ RESP_SEEDS = [
 
 
 def parsed(data, step, bytes_max=BYTES_MAX):
-    parser, commands = Parser(bytes_max), []
+    parser, commands = Parser(bytes_max, bytes_max), []
     for at in range(0, len(data), step):
         rest = data[at : at + step]
         while rest:
@@ -33,6 +32,6 @@ def resp(data):
     assert parsed(data, 1 + zlib.crc32(data) % 40 + len(data) // 200) == whole
     assert encode(failure, 2).count(b"\n") == 1
     for words in commands[:10]:
-        if not isinstance(words, Error):
+        if isinstance(words, list):
             assert parsed(encode(words, 2), 1 << 30, 1 << 30) == ([words], None, 0)
     return not failure and not unfinished

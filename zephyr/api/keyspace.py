@@ -8,7 +8,7 @@ All functions raise `RefusedError` rather than return an incomplete result.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 from zephyr.api import errors
@@ -57,6 +57,17 @@ async def scan_slots(
         names.add(page)
         position, missing, rounds = page.cursor, missing - page.count, rounds + 1
     return 0, names.before(SLOTS)
+
+
+async def list_keys(
+    commands: Commands, caller: Caller, selection: Selection, take: Callable[[list[bytes]], Awaitable[None]]
+) -> None:
+    """Pass the names of all selected keys to `take`, page by page."""
+    position: ScanCursor | None = BEGINNING
+    while position is not None:
+        page = await _page(commands, caller, _request(selection, position))
+        await take([*filter(selection.matches, page.keys)])
+        position = page.cursor
 
 
 async def all_keys(commands: Commands, caller: Caller, selection: Selection) -> list[bytes]:

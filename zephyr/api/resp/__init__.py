@@ -4,5 +4,5 @@
     pipeline     runs the commands in order, by the `table`, and passes their replies to `encoding`
 
 `zephyr.redis` defines what a command does to one key. The other commands are here: `handshake`, `info`, `many_keys`,
-`transactions`, `databases`, `scripts` and `cluster`.
+`mass_deletion`, `transactions`, `databases`, `scripts` and `cluster`.
 """

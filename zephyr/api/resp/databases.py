@@ -5,9 +5,12 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from zephyr.api.keyspace import Selection, all_keys, count_keys, scan_slots
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.keyspace import Selection, all_keys, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
+from zephyr.api.resp.encoding import Pieces
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
@@ -63,7 +66,37 @@ async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
 
 async def keys(session: Session, pattern: bytes) -> object:
     """KEYS pattern."""
-    return await all_keys(session.commands, session.caller, await _selection(session, pattern))
+    reply = _KeysReply(session)
+    try:
+        await list_keys(session.commands, session.caller, await _selection(session, pattern), reply.add)
+        return Pieces([b"*%d\r\n" % reply.count, *reply.pieces])
+    finally:
+        reply.pieces.clear()  # The traceback of a refusal would keep them until the next collection.
+
+
+class _KeysReply:
+    """The reply to KEYS. It begins with the number of keys, so none of it can be sent before the last page."""
+
+    def __init__(self, session: Session) -> None:
+        self.count = 0
+        self.pieces: list[bytes] = []
+        self._size_bytes = 0
+        self._session = session
+
+    async def add(self, names: list[bytes]) -> None:
+        """Encode a page, and take room for it. Raises `RefusedError`."""
+        session, admission = self._session, self._session.commands.admission
+        piece = b"".join([b"$%d\r\n%b\r\n" % (len(name), name) for name in names])
+        self._size_bytes += len(piece)
+        if self._size_bytes > (bytes_max := session.api.key_list_bytes_max):
+            raise RefusedError(errors.ANSWER_TOO_LARGE, f"the keys exceed {bytes_max} bytes (see --memory): use SCAN")
+        if piece and not admission.take_room(session.caller, len(piece)):
+            if 2 * self._size_bytes > admission.responses.bytes_max:  # Others would wait for the room that it holds.
+                raise RefusedError(errors.OVERLOADED, "another long reply is under way")
+            await admission.room(session.caller, len(piece))
+        self.count += len(names)
+        self.pieces.append(piece)
+        await session.pass_heavy_gate(Stage.RUNNING)
 
 
 async def dbsize(session: Session) -> object:

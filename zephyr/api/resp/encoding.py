@@ -16,6 +16,13 @@ class Encoded:
     resp3: bytes
 
 
+@dataclass(frozen=True, slots=True)
+class Pieces:
+    """An encoded reply that is too long to be copied, and has its room among the responses."""
+
+    pieces: list[bytes]
+
+
 NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
 
 
@@ -39,6 +46,8 @@ def encode(reply: object, protocol: int) -> bytes:  # one for each type
         return b"-%b\r\n" % reply.text.encode()
     if type(reply) is Encoded:
         return reply.resp2 if protocol == 2 else reply.resp3
+    if type(reply) is Pieces:
+        return b"".join(reply.pieces)
     if type(reply) is dict:
         head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)
         return b"".join([head, *[encode(item, protocol) for pair in reply.items() for item in pair]])

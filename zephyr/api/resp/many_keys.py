@@ -147,18 +147,13 @@ class Blocks:
                     share.result = refused.with_traceback(None)
 
     async def _run_wave(self, shares: list[Share]) -> None:
-        commands = self._session.commands
-        batch = Batch(None, commands.settings.request_timeout, self._room_bytes)
+        batch = Batch(None, self._session.commands.settings.request_timeout, self._room_bytes)
         for share in shares:
             try:
                 batch.add(self._request(share))
             except CommandError as error:
                 share.result = error.with_traceback(None)
-        ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
-        if isinstance(
-            end := commands.run_batch(self._session.caller, batch, ends.put_nowait) or await ends.get(), Exception
-        ):
-            raise end
+        await self._session.complete(batch)
         started = [share for share in shares if share.result is None]
         for share, request, result in zip(started, batch.requests, batch.results, strict=True):
             share.result = result if isinstance(result, RefusedError) else await self._result(share, request, result)

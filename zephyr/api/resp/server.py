@@ -13,7 +13,7 @@ from zephyr.api.resp.connection import RedisConnection
 from zephyr.api.resp.scripts import ScriptCache
 from zephyr.api.resp.session import Session
 from zephyr.config import format_address
-from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address
 from zephyr.system.addresses import open_listener
 from zephyr.telemetry.metrics import Value
@@ -30,6 +30,7 @@ class RedisApi:
         self.is_cluster: bool = settings.redis_cluster == "on"
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
         """Limit of the memory of one command, and of one part of a transaction."""
+        self.key_list_bytes_max = key_list_bytes_max(settings)
         self.started = self.commands.now()
         self.scripts = ScriptCache()
         self.slot_map: SlotMap | None = None

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from zephyr.api.admission import Caller
+from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.protocol.keys import Key, in_database
@@ -62,3 +63,10 @@ class Session:
             gate.wait(stage, self.caller.waiter(lambda: verdicts.put_nowait(None), verdicts.put_nowait, timeout_s))
             if refused := await verdicts.get():
                 raise refused
+
+    async def complete(self, batch: Batch) -> None:
+        """Run a batch until each operation has its result. Raises `RefusedError` if none of it can begin."""
+        ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
+        end = self.commands.run_batch(self.caller, batch, ends.put_nowait) or await ends.get()
+        if isinstance(end, Exception):
+            raise end

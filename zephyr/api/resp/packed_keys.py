@@ -1,0 +1,39 @@
+"""The keys of a long DEL or UNLINK. A packed key takes 2 or 3 bytes beyond its length, and a word takes 48."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import ClassVar, Final
+
+from msgspec.msgpack import decode, encode
+
+from zephyr.protocol.plain import Plain
+
+PART_KEYS_MAX: Final = 1024
+
+
+class PackedKeys(Plain):
+    """The name of a command, and its keys in parts."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("name", "_parts")
+
+    def __init__(self, name: bytes) -> None:
+        self.name = name
+        self.count = 0
+        self.size_bytes = 0
+        self.extremes: list[bytes] = []
+        """The shortest key and the longest."""
+        self._parts: list[bytes] = []
+
+    def add(self, keys: list[bytes]) -> None:
+        """Add a part."""
+        self._parts.append(encode(keys))
+        self.count += len(keys)
+        self.size_bytes += len(self._parts[-1])
+        candidates = self.extremes + keys
+        self.extremes = [min(candidates, key=len), max(candidates, key=len)]
+
+    def parts(self) -> Iterator[list[bytes]]:
+        """Yield the parts in their order."""
+        for part in self._parts:
+            yield decode(part)
