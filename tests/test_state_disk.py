@@ -1,0 +1,240 @@
+"""The state folder on a real file system: whatever happens to it costs data, and nothing else."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import itertools
+import os
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+import pytest
+from structlog.testing import capture_logs
+
+from zephyr.config import Settings
+from zephyr.runtime import state_disk
+from zephyr.runtime.state_disk import StateDisk
+from zephyr.system.clock import monotonic_s
+from zephyr.system.state_folder import StateWriter, is_in_memory
+
+PIECE_BYTES = 1000
+ITEMS = [bytes([number]) * 100 * (number % 3) for number in range(100)]
+STATE = b"".join(ITEMS)
+
+
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch):
+    monkeypatch.setattr(state_disk, "PIECE_BYTES", PIECE_BYTES)
+
+
+@pytest.fixture
+def folder(tmp_path):
+    return tmp_path / "lib" / "state"
+
+
+async def opened(folder, node_id="n1", cluster="dev"):
+    disk = StateDisk(Settings(id=node_id, cluster=cluster, state_dir=str(folder)))
+    await disk.open()
+    return disk
+
+
+async def save(folder, items=ITEMS, **names):
+    disk = await opened(folder, **names)
+    problem = await disk.save(iter(items))
+    await disk.close()
+    return problem
+
+
+async def load(folder, **names):
+    """Return what a starting node reads, or None if it finds no file."""
+    disk, pieces = await opened(folder, **names), []
+    is_found = disk.is_usable and await disk.load(lambda piece: not pieces.append(piece))
+    await disk.close()
+    return b"".join(pieces) if is_found else None
+
+
+def refusing(number):
+    def refuse(*_arguments, **_options):
+        raise OSError(number, os.strerror(number))
+
+    return refuse
+
+
+async def test_a_state_is_private_and_loads_once(folder):
+    assert await save(folder) == ""
+    assert [(path.name, path.stat().st_mode & 0o777) for path in (folder, *folder.iterdir())] == [
+        ("state", 0o700),
+        ("n1@dev.state", 0o600),
+    ]
+    assert [await load(folder), await load(folder)] == [STATE, None]
+    assert not list(folder.iterdir())
+
+
+async def test_the_file_is_gone_before_its_first_byte_is_used(folder):
+    await save(folder)
+    disk, seen = await opened(folder), []
+    await disk.load(lambda _piece: bool(seen.append(list(folder.glob("*.state")))))
+    await disk.close()
+    assert seen == [[]]
+
+
+async def test_a_file_that_cannot_be_removed_is_not_loaded(folder, monkeypatch):
+    await save(folder)
+    disk = await opened(folder)
+    monkeypatch.setattr(Path, "unlink", refusing(errno.EROFS))
+    assert not await disk.load(pytest.fail)
+    await disk.close()
+    with capture_logs() as lines:
+        disk = await opened(folder)
+    assert disk.metrics() == {"zephyr_state_folder_unusable": 1}
+    assert [(line["event"], line["reason"]) for line in lines] == [("state-folder-unusable", "Read-only file system")]
+
+
+async def test_a_process_that_dies_while_it_saves_leaves_no_state_and_no_lock(folder):
+    program = f"""
+import os, pathlib
+from zephyr.system.state_folder import StateFolder
+StateFolder(pathlib.Path({str(folder)!r}), "dev", "n1").create().write(b"torn")
+os._exit(0)
+"""
+    await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], check=True)
+    disk = await opened(folder)
+    assert not await disk.load(pytest.fail)
+    await disk.close()
+    assert not list(folder.iterdir())
+
+
+async def test_nodes_with_other_names_share_a_folder(folder):
+    names = [{"node_id": "a.b", "cluster": "c"}, {"node_id": "a", "cluster": "b.c"}, {"node_id": "..", "cluster": "c"}]
+    await asyncio.gather(*(save(folder, [repr(name).encode()], **name) for name in names))
+    assert [await load(folder, **name) for name in names] == [repr(name).encode() for name in names]
+
+
+async def test_a_second_node_of_the_same_name_gets_no_file(folder):
+    first = await opened(folder)
+    await first.save(iter(ITEMS))
+    with capture_logs() as lines:
+        assert await load(folder) is None
+    assert "another node" in lines[0]["reason"]
+    await first.close()
+    assert await load(folder) == STATE
+
+
+@pytest.mark.parametrize("make", [os.mkfifo, os.mkdir, lambda path: path.symlink_to("../other")])
+async def test_only_a_plain_file_is_loaded(folder, make):
+    folder.mkdir(parents=True)
+    (folder.parent / "other").write_bytes(STATE)
+    make(folder / "n1@dev.state")
+    assert await load(folder) is None
+    assert (folder.parent / "other").read_bytes() == STATE
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
+async def test_another_users_file_is_not_loaded(folder):
+    await save(folder)
+    os.chown(folder / "n1@dev.state", 12345, -1)
+    assert await load(folder) is None
+
+
+async def test_a_folder_that_was_removed_meanwhile_is_made_again(folder):
+    disk = await opened(folder)
+    folder.rename(folder.with_name("moved"))
+    assert await disk.save(iter(ITEMS)) == ""
+    await disk.close()
+    assert await load(folder) == STATE
+
+
+async def test_a_full_disk_keeps_the_beginning(folder, monkeypatch):
+    write = StateWriter.write
+
+    def write_until_full(writer, data):
+        write(writer, data[: 2500 - writer.size_bytes])
+        if writer.size_bytes == 2500:
+            refusing(errno.ENOSPC)()
+
+    monkeypatch.setattr(StateWriter, "write", write_until_full)
+    assert await save(folder) == "No space left on device"
+    assert await load(folder) == STATE[:2500]
+
+
+async def test_a_disk_that_cannot_flush_leaves_nothing(folder, monkeypatch):
+    monkeypatch.setattr(os, "fsync", refusing(errno.EIO))
+    assert await save(folder) == "Input/output error"
+    assert not list(folder.iterdir())
+
+
+async def test_saving_ends_before_the_drain_timeout_and_keeps_the_beginning(folder):
+    disk = await opened(folder)
+    disk.exit_s = monotonic_s() + state_disk.FINISH_S
+    assert "--drain-timeout" in await disk.save(itertools.repeat(b"x" * 100))
+    await disk.close()
+    assert await load(folder) == b"x" * PIECE_BYTES
+
+
+async def test_a_folder_in_memory_gets_no_more_than_the_limit_leaves(folder, monkeypatch):
+    monkeypatch.setattr(state_disk, "is_in_memory", lambda _folder: True)
+    monkeypatch.setattr(state_disk, "process_limit_bytes", lambda: 16_000)
+    monkeypatch.setattr(state_disk.heap, "resident_bytes", lambda: 10_000)
+    assert "memory limit" in await save(folder, itertools.repeat(b"x" * 100))
+    assert await load(folder) == b"x" * 3000
+
+
+async def test_a_disk_that_hangs_holds_up_neither_the_exit_nor_the_start(folder, monkeypatch):
+    disk, wake = await opened(folder), threading.Event()
+    monkeypatch.setattr(state_disk, "STALL_MAX_S", 0.05)
+    monkeypatch.setattr(StateWriter, "write", lambda _writer, _data: wake.wait())
+    monkeypatch.setattr(state_disk, "StateFolder", lambda *_arguments: wake.wait())
+    assert await disk.save(iter(ITEMS)) == "the disk does not answer"
+    assert not (await opened(folder, "n2")).is_usable
+    wake.set()
+    await disk.close()
+
+
+async def test_saving_holds_two_pieces_at_most_and_lets_the_loop_turn(folder, monkeypatch):
+    write, written, ahead, turns = StateWriter.write, [0], [], []
+    monkeypatch.setattr(StateWriter, "write", lambda file, data: (write(file, data), written.append(file.size_bytes)))
+
+    def items():
+        for number in range(100):
+            assert len(turns) == number
+            asyncio.get_running_loop().call_soon(turns.append, number)
+            ahead.append(number * 100 - written[-1])
+            yield b"x" * 100
+
+    assert await save(folder, items()) == ""
+    assert max(ahead) < 2 * PIECE_BYTES
+
+
+async def test_long_work_logs_its_progress(folder, monkeypatch):
+    monkeypatch.setattr(state_disk, "PROGRESS_PERIOD_S", 0)
+    with capture_logs() as lines:
+        await save(folder, [b"x" * PIECE_BYTES] * 2)
+        await load(folder)
+    for event in ("state-saving", "state-loading"):
+        assert [line["bytes"] for line in lines if line["event"] == event] == [0, 1000, 2000]
+
+
+async def test_files_that_no_node_can_use_any_more_are_removed(folder):
+    running = await opened(folder, "running")
+    for name in ("old@dev.state", "torn@dev.part", "torn@dev.lock", "old@other.state", "old@dev.txt", "notes.state"):
+        (folder / name).touch()
+    for path in folder.iterdir():
+        os.utime(path, (0, time.time() - Settings().tombstone_grace - 1))
+    (folder / "recent@dev.state").touch()
+    await load(folder)
+    kept = {"running@dev.lock", "recent@dev.state", "old@other.state", "old@dev.txt", "notes.state"}
+    assert {path.name for path in folder.iterdir()} == kept
+    await running.close()
+
+
+@pytest.mark.parametrize(("kind", "expected"), [("tmpfs", True), ("ext4", False)])
+def test_a_folder_in_memory_is_told_by_its_mount(tmp_path, kind, expected):
+    device, mounts = tmp_path.stat().st_dev, tmp_path / "mountinfo"
+    mounts.write_text(
+        f"20 1 999:1 / /run rw - tmpfs x rw\n21 1 {os.major(device)}:{os.minor(device)} / / rw - {kind} x rw\n"
+    )
+    assert is_in_memory(tmp_path, mounts) == expected

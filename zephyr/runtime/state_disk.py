@@ -1,0 +1,183 @@
+"""Moves a node's state between the event loop and `--state-dir`. It knows bytes, and not what they mean.
+
+Whatever the disk does costs data, but never the start or the exit: each call runs in a thread, is given up after
+`STALL_MAX_S`, and its failure is logged.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Iterator
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import TypeVar
+
+import structlog
+
+from zephyr.config import Settings
+from zephyr.system import heap
+from zephyr.system.cgroup import process_limit_bytes
+from zephyr.system.clock import monotonic_s
+from zephyr.system.errors import error_name
+from zephyr.system.state_folder import StateFolder, StateWriter, is_in_memory
+from zephyr.system.tasks import in_thread
+
+PIECE_BYTES = 4 << 20
+"""Bytes of one call to the disk. One piece is made while the previous one is written, and sits in the page cache."""
+STALL_MAX_S = 20.0
+FINISH_S = 2.0
+"""Saving ends this long before the exit, so that the part that is written still gets its name."""
+RELEASE_MAX_S = 0.2
+PROGRESS_PERIOD_S = 2.0
+HEADROOM_SHARE = 1 / 2
+"""A file in memory (tmpfs) may take this share of what the process has left below its limit."""
+
+_T = TypeVar("_T")
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+class StateDisk:
+    """The state folder of one running node."""
+
+    def __init__(self, settings: Settings, processes: int = 1) -> None:
+        """`processes` is the number of nodes that share the container."""
+        self._settings = settings
+        self._processes = processes
+        self._folder: StateFolder | None = None
+        self.exit_s = inf
+        """The monotonic second at which the process exits, saved or not."""
+
+    @property
+    def is_usable(self) -> bool:
+        """Whether `open` has succeeded."""
+        return self._folder is not None
+
+    def metrics(self) -> dict[str, int]:
+        """Return the gauges by name."""
+        return {"zephyr_state_folder_unusable": int(bool(self._settings.state_dir) and not self.is_usable)}
+
+    async def open(self) -> None:
+        """Claim this node's files, if there is a state folder, and remove those that no node can use any more."""
+        settings = self._settings
+        if not settings.state_dir:
+            return
+        try:
+            self._folder = await _call(partial(StateFolder, Path(settings.state_dir), settings.cluster, settings.id))
+        except OSError as error:
+            detail = "this node loads and saves nothing; fix --state-dir, and restart it"
+            log.warning("state-folder-unusable", folder=settings.state_dir, reason=error_name(error), detail=detail)
+            return
+        with contextlib.suppress(OSError):
+            if removed := await _call(partial(self._folder.remove_abandoned, settings.tombstone_grace)):
+                log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
+
+    async def close(self) -> None:
+        """Give up the claim."""
+        if self._folder is not None:
+            with contextlib.suppress(OSError):
+                await _call(self._folder.release, RELEASE_MAX_S)
+
+    async def load(self, feed: Callable[[bytes], bool]) -> bool:
+        """Pass the saved state to `feed` in pieces, while it wants more. Return whether there was a file to read.
+
+        The file is gone before the first piece.
+        """
+        assert self._folder is not None
+        reader = None
+        try:
+            if (reader := await _call(self._folder.take)) is not None:
+                progress = _Progress("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
+                while (piece := await _call(partial(reader.read, PIECE_BYTES))) and feed(piece):
+                    progress.add(len(piece))
+        except OSError as error:
+            log.warning("state-unreadable", file=str(self._folder.path), reason=error_name(error))
+            if isinstance(error, _StalledError):  # A thread still uses the file.
+                return reader is not None
+        if reader is not None:
+            with contextlib.suppress(OSError):
+                await _call(reader.close)
+        return reader is not None
+
+    async def save(self, state: Iterator[bytes]) -> str:
+        """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing."""
+        assert self._folder is not None
+        progress, problem = _Progress("state-saving", file=str(self._folder.path)), ""
+        try:
+            writer = await _call(self._folder.create)
+            try:
+                await self._write(writer, state, progress)
+            except _StalledError:
+                raise  # A thread still uses the file.
+            except OSError as error:
+                problem = error_name(error)
+            await _call(writer.finish)
+        except OSError as error:
+            log.warning("state-not-saved", file=str(self._folder.path), reason=problem or error_name(error))
+            return problem or error_name(error)
+        if problem:
+            log.warning("state-saved-in-part", bytes=writer.size_bytes, reason=problem, took_s=progress.took_s)
+        else:
+            log.info("state-saved", bytes=writer.size_bytes, took_s=progress.took_s)
+        return problem
+
+    async def _write(self, writer: StateWriter, state: Iterator[bytes], progress: _Progress) -> None:
+        """Raises OSError, also when time or memory runs out."""
+        room_bytes = await _call(self._room_bytes)
+        piece = await _next_piece(state)
+        while piece:
+            if writer.size_bytes + len(piece) > room_bytes:
+                raise OSError("--state-dir is in memory, and more would exceed the memory limit")
+            progress.add(len(piece))
+            _, piece = await asyncio.gather(_call(partial(writer.write, piece)), _next_piece(state))
+            if piece and monotonic_s() > self.exit_s - FINISH_S:
+                raise OSError("--drain-timeout is too short")
+
+    def _room_bytes(self) -> float:
+        if not is_in_memory(Path(self._settings.state_dir)):
+            return inf
+        return (process_limit_bytes() // self._processes - (heap.resident_bytes() or 0)) * HEADROOM_SHARE
+
+
+class _StalledError(OSError):
+    """A call to the disk has not returned."""
+
+
+async def _call(work: Callable[[], _T], timeout_s: float | None = None) -> _T:
+    """Return the result of a call to the disk. Raises OSError."""
+    try:
+        async with asyncio.timeout(timeout_s or STALL_MAX_S):
+            return await in_thread(work)
+    except TimeoutError:
+        raise _StalledError("the disk does not answer") from None
+
+
+async def _next_piece(state: Iterator[bytes]) -> bytes:
+    """Return about `PIECE_BYTES` of a state, or nothing at its end."""
+    items, size_bytes = [], 0
+    while size_bytes < PIECE_BYTES and (item := next(state, None)) is not None:
+        items.append(item)
+        size_bytes += len(item)
+        await asyncio.sleep(0)
+    return b"".join(items)
+
+
+class _Progress:
+    """Logs a line at once, and another every `PROGRESS_PERIOD_S`."""
+
+    def __init__(self, event: str, **fields: object) -> None:
+        self._tell = partial(log.info, event, **fields)
+        self._began_s = self._told_s = monotonic_s()
+        self._bytes = 0
+        self._tell(bytes=0)
+
+    @property
+    def took_s(self) -> float:
+        return round(monotonic_s() - self._began_s, 2)
+
+    def add(self, size_bytes: int) -> None:
+        self._bytes += size_bytes
+        if monotonic_s() >= self._told_s + PROGRESS_PERIOD_S:
+            self._told_s = monotonic_s()
+            self._tell(bytes=self._bytes)

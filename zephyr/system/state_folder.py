@@ -1,0 +1,191 @@
+"""The files of one node in `--state-dir`. Every call blocks, and raises OSError if the disk refuses.
+
+    ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
+    ID@CLUSTER.part     the state while it is written
+    ID@CLUSTER.state    the state, from the exit of one process to the start of the next
+
+Nodes with different names can therefore share a folder.
+
+A container's memory limit includes the page cache, and dirty pages cannot be reclaimed. So each piece is flushed and
+dropped from the cache before the next one follows.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+import stat
+import time
+from pathlib import Path
+
+from zephyr.config import NODE_ID_PATTERN
+
+_SUFFIXES = (".state", ".part", ".lock")
+_CAUTIOUS = os.O_NOFOLLOW | os.O_NONBLOCK
+"""A link leads nowhere, and opening a pipe does not hang."""
+_MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
+
+
+class StateReader:
+    """A saved state that no longer has a name, and vanishes when it is closed or the process dies."""
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self.size_bytes = os.fstat(descriptor).st_size
+
+    def read(self, size_bytes: int) -> bytes:
+        """Return the next piece, which is empty at the end."""
+        data = os.read(self._descriptor, size_bytes)
+        _uncache(self._descriptor)
+        return data
+
+    def close(self) -> None:
+        """Give the space back."""
+        os.close(self._descriptor)
+
+
+class StateWriter:
+    """A state that gets its name only when all that was written is on the disk."""
+
+    def __init__(self, part: Path, target: Path) -> None:
+        self._part, self._target = part, target
+        self._descriptor = _create(part)
+        self.size_bytes = 0
+
+    def write(self, data: bytes) -> None:
+        """Append a piece."""
+        rest = memoryview(data)
+        while rest:
+            count = os.write(self._descriptor, rest)
+            self.size_bytes, rest = self.size_bytes + count, rest[count:]
+        os.fsync(self._descriptor)
+        _uncache(self._descriptor)
+
+    def finish(self) -> None:
+        """Put the file in place, also after a `write` has failed. If that is impossible, remove it."""
+        try:
+            os.fsync(self._descriptor)
+            self._part.replace(self._target)
+            _sync_names(self._target.parent)
+        finally:
+            os.close(self._descriptor)
+            self._part.unlink(missing_ok=True)
+
+
+class StateFolder:
+    """The claim of one node to its files."""
+
+    def __init__(self, folder: Path, cluster: str, node_id: str) -> None:
+        """Create the folder if it is missing, lock the node's files, and prove that files can be made."""
+        self._folder, self._cluster = folder, cluster
+        self.path, self._part, self._lock = (folder / f"{node_id}@{cluster}{suffix}" for suffix in _SUFFIXES)
+        folder.mkdir(0o700, parents=True, exist_ok=True)
+        self._locked = _lock(self._lock)
+        try:
+            probe = _create(self._part)
+            self._owner = os.fstat(probe).st_uid  # A network file system may map this process's user to another.
+            os.close(probe)
+            self._part.unlink()
+        except OSError:
+            os.close(self._locked)
+            raise
+
+    def take(self) -> StateReader | None:
+        """Open the saved state, if there is one. It is removed first, so no crash can make it count twice."""
+        with contextlib.ExitStack() as unless_taken:
+            try:
+                descriptor = os.open(self.path, os.O_RDONLY | _CAUTIOUS)
+                unless_taken.callback(os.close, descriptor)
+            except FileNotFoundError:
+                return None
+            self.path.unlink()
+            _sync_names(self._folder)
+            status = os.fstat(descriptor)
+            if not stat.S_ISREG(status.st_mode) or status.st_uid != self._owner:
+                raise PermissionError("it is not a file of this user")
+            unless_taken.pop_all()
+        return StateReader(descriptor)
+
+    def create(self) -> StateWriter:
+        """Begin a new state."""
+        self._folder.mkdir(0o700, parents=True, exist_ok=True)
+        return StateWriter(self._part, self.path)
+
+    def remove_abandoned(self, age_s: float) -> list[str]:
+        """Remove the files of this cluster's nodes that have not run here for so long. Return the ids of those."""
+        names = {path.stem for path in self._folder.iterdir() if path.suffix in _SUFFIXES}
+        removed = []
+        for node_id, _, cluster in sorted(name.partition("@") for name in names - {self.path.stem}):
+            if cluster == self._cluster and NODE_ID_PATTERN.fullmatch(node_id):
+                with contextlib.suppress(OSError):  # That node runs, or the files are another user's.
+                    removed += [node_id] if self._remove_if_older(f"{node_id}@{cluster}", age_s) else []
+        return removed
+
+    def _remove_if_older(self, name: str, age_s: float) -> bool:
+        *files, lock = (self._folder / f"{name}{suffix}" for suffix in _SUFFIXES)
+        # This comes first, because holding the lock of a node that starts right now would cost it its data.
+        if any(path.lstat().st_mtime > time.time() - age_s for path in (*files, lock) if os.path.lexists(path)):
+            return False
+        locked = _lock(lock)
+        try:
+            for path in (*files, lock):
+                path.unlink(missing_ok=True)
+        finally:
+            os.close(locked)
+        return True
+
+    def release(self) -> None:
+        """Give up the claim. The end of the process does that too, but leaves the empty lock file."""
+        with contextlib.suppress(OSError):
+            self._lock.unlink()
+        os.close(self._locked)
+
+
+def is_in_memory(folder: Path, mounts: Path = Path("/proc/self/mountinfo")) -> bool:
+    """Return whether the files of an existing folder take memory, and not disk space. False if that is unknown."""
+    with contextlib.suppress(OSError):
+        device = folder.stat().st_dev
+        for line in mounts.read_text(errors="replace").splitlines():
+            if line.split()[2] == f"{os.major(device)}:{os.minor(device)}":
+                return line.partition(" - ")[2].startswith(_MEMORY_FILE_SYSTEMS)
+    return False
+
+
+def _lock(path: Path) -> int:
+    """Return a descriptor that holds the lock."""
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | _CAUTIOUS, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        if not os.path.samestat(os.fstat(descriptor), path.lstat()):  # Its holder has just removed it.
+            raise BlockingIOError
+    except OSError as error:
+        os.close(descriptor)
+        if isinstance(error, BlockingIOError):
+            raise BlockingIOError("another node with this --id and --cluster uses it") from None
+        raise
+    return descriptor
+
+
+def _create(path: Path) -> int:
+    """Return the descriptor of a new file. One that was there may have another mode, or be open elsewhere."""
+    path.unlink(missing_ok=True)
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+
+
+def _sync_names(folder: Path) -> None:
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    except OSError as error:
+        if error.errno != errno.EINVAL:  # Some network file systems have nothing to flush.
+            raise
+    finally:
+        os.close(descriptor)
+
+
+def _uncache(descriptor: int) -> None:
+    """Drop all pages before the current position from the page cache."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, 0, os.lseek(descriptor, 0, os.SEEK_CUR), os.POSIX_FADV_DONTNEED)
