@@ -135,3 +135,18 @@ async def test_tokens_and_certificates_are_read_and_an_open_node_is_named(tmp_pa
     assert await results(tokens=str(files.tokens), **files.tls_settings) == {"tokens": "ok", "tls": "ok"}
     files.renew(not_after=datetime(2001, 1, 1, tzinfo=UTC))
     assert await results(tokens=str(files.key), **files.tls_settings) == {"tokens": "failed", "tls": "failed"}
+
+
+async def test_the_state_folder_is_tried_but_not_created(tmp_path, monkeypatch):
+    async def results(folder, **values):
+        return [(item.result, item.found.split()[-1]) for item in await found("state", state_dir=str(folder), **values)]
+
+    monkeypatch.setattr("zephyr.runtime.doctor.is_in_memory", lambda _folder: False)
+    assert await found("state") == []
+    assert await results(tmp_path / "new/state") == [("ok", "MiB")]
+    assert await results(tmp_path, memory=1 << 60) == [("warning", "MiB")]
+    assert not list(tmp_path.iterdir())
+    (tmp_path / "file").touch()
+    assert await results(tmp_path / "file/state") == [("failed", "directory")]
+    monkeypatch.setattr("zephyr.runtime.doctor.is_in_memory", lambda _folder: True)
+    assert await results(tmp_path) == [("warning", "memory")]

@@ -23,8 +23,9 @@ if TYPE_CHECKING:
 def doctor(output: str, flags: tuple[str, ...]) -> int:
     """Check whether a node would work on this machine, and say how to fix what is wrong.
 
-    The checks cover ports, addresses, the clock, etcd, seeds, the keyring, tokens, TLS, and resource limits. They
-    use the flags, ZEPHYR_ variables and --config of `zephyr node`. The exit code is 5 when a check failed.
+    The checks cover ports, addresses, the clock, etcd, seeds, the keyring, tokens, TLS, the state folder, and
+    resource limits. They use the flags, ZEPHYR_ variables and --config of `zephyr node`. The exit code is 5 when
+    a check failed.
     """
     import asyncio  # noqa: PLC0415  # slow
 

@@ -12,8 +12,10 @@ import ctypes
 import errno
 import random
 import resource
+import shutil
 import socket
 import sys
+import tempfile
 from collections.abc import AsyncIterator, Callable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -33,6 +35,8 @@ from zephyr.system.addresses import announce, open_socket, preferred
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver, resolve_seeds
+from zephyr.system.errors import error_name
+from zephyr.system.state_folder import is_in_memory
 
 CONNECT_MAX_S = 1.0
 """Longest wait for a connection to a seed."""
@@ -223,6 +227,30 @@ def _memory(settings: Settings) -> Iterator[Finding]:
         yield Finding("memory", "ok", found)
 
 
+def _state_folder(settings: Settings) -> Iterator[Finding]:
+    if not settings.state_dir:
+        return
+    folder = Path(settings.state_dir).absolute()
+    try:
+        existing = next(place for place in (folder, *folder.parents) if place.exists())  # The node makes the rest.
+        tempfile.TemporaryFile(dir=existing).close()
+        saved = folder.glob(f"{settings.id}*@{settings.cluster}.state")  # A starting node frees their space.
+        room_bytes = shutil.disk_usage(existing).free + sum(path.stat().st_size for path in saved)
+    except OSError as error:
+        advice = "create the folder, and give it to the node's user; else the node loads and saves nothing"
+        yield Finding("state", "failed", f"--state-dir {folder}: {error_name(error)}", advice)
+        return
+    found = f"--state-dir {folder} has room for {room_bytes >> 20} MiB"
+    if is_in_memory(existing):
+        advice = "use a disk: this file counts towards the memory limit, and does not survive a reboot"
+        yield Finding("state", "warning", f"--state-dir {folder} is in memory", advice)
+    elif room_bytes < settings.memory:
+        advice = f"free {settings.memory >> 20} MiB, as much as --memory; else a full node saves only a part"
+        yield Finding("state", "warning", found, advice)
+    else:
+        yield Finding("state", "ok", found)
+
+
 def _processor(_settings: Settings) -> Iterator[Finding]:
     with contextlib.suppress(OSError, ValueError):  # Only a container with a limit has this file.
         quota, period = Path("/sys/fs/cgroup/cpu.max").read_text().split()
@@ -256,4 +284,4 @@ async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Fi
     found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
     found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
-    return found + [finding for check in (*machine, _installation) for finding in check(settings)]
+    return found + [finding for check in (*machine, _state_folder, _installation) for finding in check(settings)]
