@@ -1,4 +1,4 @@
-# One compiled node. The first stage has pip and a compiler; what runs has neither a compiler nor a writable file.
+# One compiled node. The first stage has pip and a compiler; what runs has no compiler, and cannot change itself.
 #
 # No BuildKit syntax: it builds with `docker build`, `docker compose` and the docker-compose 1.29 of Debian 12 alike.
 ARG PYTHON_IMAGE=python:3.13-slim
@@ -33,6 +33,8 @@ RUN set -eu; \
 FROM ${PYTHON_IMAGE}
 LABEL org.opencontainers.image.title="ZephyrCache" \
       org.opencontainers.image.licenses="Apache-2.0"
+# A new volume at this place gets its owner from here. See deploy/keep-state.yml.
+RUN install -d -o 65532 -g 65532 -m 700 /var/lib/zephyr
 # Digits, so that an orchestrator can see that it is not root.
 USER 65532:65532
 WORKDIR /tmp

@@ -15,8 +15,14 @@ clusterName: ""
 # Further settings of the nodes, from docs/settings.md: {value-max: 4MiB, redis-scripts: "off"}.
 settings: {}
 
-# The time that a stopping node has to hand off its data.
+# The time that a stopping node has to hand off or save its data.
 drainTimeoutSeconds: 55
+
+# A volume for each node, in which it keeps its data across restarts. Choose this before you install.
+persistence:
+  enabled: false
+  size: 1Gi  # At least the memory limit.
+  storageClass: ""  # Default: the cluster's default class.
 
 # A node caches three quarters of the memory limit beyond 100 MiB.
 resources:

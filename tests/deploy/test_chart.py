@@ -104,6 +104,17 @@ def test_what_is_turned_off_leaves_no_trace():
     assert not re.findall(r"(?i)tls|https|redis|6379|\.crt", text)
 
 
+def test_persistence_gives_each_node_a_volume_for_its_state_folder():
+    assert not re.findall(r"(?i)state_dir|claim|/var/lib/zephyr", json.dumps(render()["StatefulSet/zephyr"]))
+    nodes = render("persistence: {enabled: true, size: 8Gi, storageClass: fast}")["StatefulSet/zephyr"]
+    [claim], environment = nodes["spec"]["volumeClaimTemplates"], environment_of(nodes)
+    mounted = {"name": claim["metadata"]["name"], "mountPath": environment["ZEPHYR_STATE_DIR"]}
+    assert mounted in pod_of(nodes)["containers"][0]["volumeMounts"]
+    assert (claim["spec"]["storageClassName"], claim["spec"]["resources"]["requests"]["storage"]) == ("fast", "8Gi")
+    drain_timeout_s = parse_setting("drain_timeout", environment["ZEPHYR_DRAIN_TIMEOUT"])
+    assert pod_of(nodes)["terminationGracePeriodSeconds"] > drain_timeout_s
+
+
 def test_settings_reach_the_node_however_yaml_reads_them():
     objects = render("settings: {connections-max: 1000000, redis_scripts: off, evictAfter: 0, allowed-hosts: [a, b]}")
     environment = environment_of(objects["StatefulSet/zephyr"])
@@ -119,6 +130,7 @@ def test_settings_reach_the_node_however_yaml_reads_them():
         ("tokens: {roles: {tokens: read}}", "reserved"),
         ("tokens: {roles: null}", "at least one token"),
         ("settings: {drain_timeout: 5m}", "the chart decides"),
+        ("settings: {state-dir: /data}", "the chart decides"),
         ("etcd: {caSecret: ca}", "etcd.endpoints"),
         ("{monitoring: {enabled: true}, tokens: {roles: {prometheus: null}}}", "needs the token"),
     ],

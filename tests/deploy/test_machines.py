@@ -63,6 +63,12 @@ def test_systemd_waits_for_the_drain():
     assert int(assignments(UNIT)["TimeoutStopSec"]) > parse_duration_s(tomllib.loads(SETTINGS)["drain-timeout"])
 
 
+def test_the_state_folder_that_the_settings_offer_is_the_one_that_the_unit_may_write():
+    assert "state-dir" not in tomllib.loads(SETTINGS)
+    offered = tomllib.loads(SETTINGS.replace("# state-dir", "state-dir"))["state-dir"]
+    assert offered == f"/var/lib/{assignments(UNIT)['StateDirectory']}"
+
+
 @pytest.mark.thorough
 def test_systemd_accepts_the_unit(tmp_path):
     (tmp_path / "zephyr.service").write_text(UNIT.replace("/opt/zephyr/bin/zephyr", f'"{sys.executable}"'))

@@ -5,6 +5,9 @@
 cluster: {{ include "zephyr.cluster" . | quote }}
 join: dns:{{ $name }}-nodes:7946
 drain-timeout: {{ .Values.drainTimeoutSeconds }}s
+{{- if (.Values.persistence).enabled }}
+state-dir: /var/lib/zephyr
+{{- end }}
 gossip-keyring: /etc/zephyr/keyring
 tokens: /etc/zephyr/tokens
 {{- if .Values.tls.enabled }}
@@ -37,7 +40,7 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
 {{- $settings := include "zephyr.settings" . | fromYaml -}}
 {{- range $key, $value := .Values.settings -}}
   {{- $setting := kebabcase $key -}}
-  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "processes")) -}}
+  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "processes" "state-dir")) -}}
     {{- fail (printf "settings.%s: the chart decides this setting; see its values.yaml" $key) -}}
   {{- else if not (kindIs "invalid" $value) -}}
     {{- $_ := set $settings $setting $value -}}

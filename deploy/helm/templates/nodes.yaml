@@ -70,6 +70,9 @@ spec:
           volumeMounts:
             # Without subPath, so that changed secrets reach running nodes.
             - {name: secrets, mountPath: /etc/zephyr, readOnly: true}
+            {{- if (.Values.persistence).enabled }}
+            - {name: state, mountPath: /var/lib/zephyr}
+            {{- end }}
       volumes:
         - name: secrets
           projected:
@@ -95,6 +98,17 @@ spec:
                   name: {{ quote . }}
                   items: [{key: tls.crt, path: etcd.crt}, {key: tls.key, path: etcd.key}]
               {{- end }}
+  {{- if (.Values.persistence).enabled }}
+  volumeClaimTemplates:
+    - metadata: {name: state}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: {{ .Values.persistence.size | default "1Gi" | quote }}}
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+  {{- end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
