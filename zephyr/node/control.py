@@ -11,6 +11,7 @@ from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
 from zephyr.membership.cluster import Cluster
+from zephyr.membership.comeback import Comeback
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.shape import with_shape
@@ -39,6 +40,7 @@ from zephyr.protocol.events import (
     PeerRefused,
     SeedsResolved,
     Started,
+    StateFound,
     Stop,
     StreamFailed,
     StreamReceived,
@@ -79,6 +81,7 @@ class ControlPlane:
         self.exchange = Exchange(self.calls, self.on_answered)
         self.ownership = Ownership(settings, self.etcd, self.swim, self.cluster.progress, now)
         self.links = Links(settings.id)
+        self.comeback = Comeback(settings)
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
@@ -90,6 +93,7 @@ class ControlPlane:
         """Return the handlers of the events that concern only the control plane."""
         handlers: dict[type, Handler] = {
             Started: self._on_started,
+            StateFound: self._on_state_found,
             TimerFired: lambda _event, now: self.swim.poll(now),
             EvictionRequested: self._on_eviction_requested,
             DrainRequested: self._on_drain_requested,
@@ -146,6 +150,10 @@ class ControlPlane:
         if self.etcd is not None:
             effects += self.etcd.start(now)
         return effects
+
+    def _on_state_found(self, event: StateFound, now: Instant) -> list[Effect]:
+        self.comeback.on_found(event.departure, now)
+        return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
         if not self.cluster.eviction_objection(event.node_id):
@@ -252,11 +260,13 @@ class ControlPlane:
     def _learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a newer record, and find out soon whether etcd has it."""
         previous = self.cluster.record
+        record = None if record is None else self.comeback.newest(record)
         effects = self.cluster.learn(record, now)
         if record is None or self.cluster.record is previous:
             return effects
         self.trust.adopted(record, previous, now)
         effects += self.swim.set_identity(self.trust.identity(record, now), now)
+        self.comeback.observe(record)
         self._on_record(record, now)
         if self.etcd is not None:
             if self.etcd.record is not record:

@@ -48,6 +48,38 @@ class LeaveRequested(Struct, frozen=True):
     """Seconds for which the node continues to serve, so that load balancers notice."""
 
 
+class Departure(Struct, frozen=True):
+    """The circumstances in which a node saved its state. They belong in the header of the file."""
+
+    node_id: NodeId
+    cluster_id: str
+    stop: str
+    """`zephyr.ring.absence.Absence.stop`. Empty if the ring record did not show the stop."""
+    record: bytes
+    """Text of the last ring record that the node knew."""
+    saved_unix_ms: int
+
+
+class StateFound(Struct, frozen=True):
+    """This node starts with a state file. The event comes before any answer of etcd or of a peer."""
+
+    departure: Departure
+
+
+class StateSaved(Struct, frozen=True):
+    """A `SaveState` has ended."""
+
+    error: str = ""
+    """Why the file is missing or incomplete; empty if it is neither."""
+
+
+class StopRequested(Struct, frozen=True):
+    """An operator wants all members to save and stop. `Node.stop_objection` was empty."""
+
+    hold: bool = False
+    """Whether each of them waits for its signal before it exits."""
+
+
 class EvictionRequested(Struct, frozen=True):
     """An operator wants to remove a member from the ring, whatever gossip says. `Node.eviction_objection` was empty."""
 
@@ -258,8 +290,9 @@ EtcdEvent: TypeAlias = (
 )
 PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
-OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested
-Event: TypeAlias = Started | TimerFired | LeaveRequested | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
+OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested | StopRequested
+ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSaved
+Event: TypeAlias = ShellEvent | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
 
 # --- effects: etcd ----------------------------------------------------------------------------------
 # Each effect is one call with a deadline (`Settings.etcd_timeout`), and one event answers it: its own, or
@@ -414,6 +447,12 @@ class Note(Struct, frozen=True):
     entry: TimelineEntry
 
 
+class SaveState(Struct, frozen=True):
+    """Write the state file -> StateSaved, also after a failure. This life acknowledges no more writes."""
+
+    departure: Departure
+
+
 class Stop(Struct, frozen=True):
     """End the program. The exit code is 0 after a normal leave, and not 0 if the node cannot continue."""
 
@@ -424,5 +463,5 @@ class Stop(Struct, frozen=True):
 PeerEffect: TypeAlias = SetPeers | SendPeer | AnswerPeer
 GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
 Effect: TypeAlias = (
-    EtcdEffect | PeerEffect | GossipEffect | CompleteRequest | CompleteSurvey | PublishView | Note | Stop
+    EtcdEffect | PeerEffect | GossipEffect | CompleteRequest | CompleteSurvey | PublishView | Note | SaveState | Stop
 )

@@ -29,6 +29,8 @@ end.
 **Orders** of operators are in the record, too. All nodes therefore agree on them, and they survive every restart. An
 order changes the number of the record, but not the ring or its step.
 
+**An absence** (`zephyr.ring.absence`) exists only in a settled ring. Any change of the ring ends it.
+
 The text is JSON, so that people can read it with `etcdctl`. A node keeps the fields that a newer release added
 when it writes the next record. Release 0.1 erases them and knows no cluster version, but exits if `hash_version` is not
 1. From cluster version 2 on, the text therefore shows a hash version that is one higher than the real one.
@@ -63,6 +65,7 @@ from zephyr.protocol.limits import (
 )
 from zephyr.protocol.member import Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
+from zephyr.ring.absence import ABSENCE_VERSION, Absence
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
 from zephyr.ring.unknown_fields import Layout, keep_unknown
 
@@ -174,6 +177,7 @@ class RingRecord:
     cluster_version: int = 1
     cluster_id: str = ""
     """At cluster version 1, the id that the cluster will have once it is upgraded."""
+    absence: Absence | None = None
 
     @cached_property
     def version(self) -> RingVersion:
@@ -265,7 +269,7 @@ class RingRecord:
         assert self.step != "switch" or is_deserted or is_left
         is_done = is_deserted or _owners(places.values(), shape) == _owners(before.places, before.shape)
         step: Step = "settled" if is_done else "copy"
-        return _written(dataclasses.replace(following, step=step, former=None if is_done else before))
+        return _written(dataclasses.replace(following, step=step, former=None if is_done else before, absence=None))
 
     def advance(self, by: NodeId) -> RingRecord:
         """Return the record for the next step of this change."""
@@ -281,6 +285,12 @@ class RingRecord:
     def amend(self, by: NodeId, why: str, orders: Orders) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
         return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
+
+    def with_absence(self, by: NodeId, why: str, absence: Absence | None) -> RingRecord:
+        """Return the record of the same settled ring with another absence, or without one."""
+        assert self.step == "settled"
+        assert self.cluster_version >= ABSENCE_VERSION
+        return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, absence=absence))
 
     def upgrade(self, by: NodeId, cluster_version: int, *, above: int = 0) -> RingRecord:
         """Return the record of the same ring and step at this cluster version. Its number exceeds `above`."""
@@ -321,6 +331,7 @@ def decode_record(text: bytes) -> RingRecord:
         raise ValueError(f"step {found.step!r} does not fit the ring before")
     if list(found.drained) != sorted(set(found.drained)):
         raise ValueError("drained members that are not sorted")
+    _check_absence(found)
     before = found.before
     former = None if before is None else PreviousRing(before.members, before.shape(), before.lost)
     orders = Orders(found.drained, tuple([mark.read() for mark in found.flushes]))
@@ -329,7 +340,7 @@ def decode_record(text: bytes) -> RingRecord:
     shape = replace(found.shape(), hash_version=found.hash_version - _fence(found.cluster_version))
     return RingRecord(
         found.created, found.number, found.members, shape, found.step, former, found.by, found.why, text, orders,
-        found.cluster_version, found.cluster_id or _derived_id(found.created),
+        found.cluster_version, found.cluster_id or _derived_id(found.created), found.away,
     )  # fmt: skip
 
 
@@ -341,6 +352,16 @@ def version_of(record: RingRecord | None) -> RingVersion:
 def cluster_version_of(version: RingVersion) -> int:
     """Return the cluster version of the record with this version."""
     return max(1, version[6] - _CLUSTER_VERSION_BASE)
+
+
+def _check_absence(found: _RecordText) -> None:
+    if found.away is None:
+        return
+    if found.cluster_version < ABSENCE_VERSION or found.step != "settled":
+        raise ValueError("an absence that does not fit the cluster version or the step")
+    listed = tuple(place.id for place in found.members if found.away.is_full_stop or place.id in found.away.ids)
+    if found.away.ids != listed:
+        raise ValueError("an absence that does not fit the members")
 
 
 def _owners(places: Iterable[Place], shape: ClusterShape) -> tuple[Any, ...]:
@@ -371,6 +392,7 @@ def _written(draft: RingRecord) -> RingRecord:
         by=draft.by, why=why, before=before, drained=orders.drained,
         flushes=tuple([_FlushText.of(mark) for mark in orders.flushes]),
         cluster_version=draft.cluster_version, cluster_id=draft.cluster_id if draft.cluster_version > 1 else "",
+        away=draft.absence,
     )  # fmt: skip
     text = msgspec.json.encode(fields)
     # No node could read a record above the limit.
@@ -438,6 +460,7 @@ class _RecordText(_RingText, frozen=True, kw_only=True, omit_defaults=True):
     flushes: Annotated[tuple[_FlushText, ...], Meta(max_length=FLUSH_MARKS_MAX)] = ()
     cluster_version: Count = 1
     cluster_id: ClusterId = ""
+    away: Absence | None = None
 
 
 class _Header(Struct, frozen=True):
@@ -462,6 +485,7 @@ _LAYOUT: Final = Layout(
     {
         "members": _PLACES,
         "before": Layout(_BeforeText.__struct_fields__, {"members": _PLACES}),
+        "away": Layout(Absence.__struct_fields__, {}),
         "flushes": Layout(_FlushText.__struct_fields__, {}, key="version"),
     },
 )

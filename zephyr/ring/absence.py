@@ -1,0 +1,56 @@
+"""An absence: the part of the ring record that names the members that keep their places while they restart."""
+
+from __future__ import annotations
+
+from hashlib import blake2b
+from typing import Annotated, Final
+
+import msgspec
+from msgspec import Meta, Struct
+
+from zephyr.config import MEMBERS_MAX
+from zephyr.protocol.member import EPOCH_MAX, Id, Zone
+from zephyr.protocol.model import Member, NodeId
+
+ABSENCE_VERSION: Final = 3
+"""The first cluster version with absences."""
+_GRACE_MAX_S: Final = 30 * 86400
+
+
+class Life(Struct, frozen=True):
+    """One process of a member."""
+
+    id: Id
+    epoch: Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
+
+
+class Absence(Struct, frozen=True, omit_defaults=True):
+    """The processes that stop and save. A member is back when another process of its id runs."""
+
+    lives: Annotated[tuple[Life, ...], Meta(min_length=1, max_length=MEMBERS_MAX)]
+    """Sorted by id."""
+    grace: Annotated[float, Meta(ge=0, le=_GRACE_MAX_S)]
+    """Seconds for which the others wait."""
+    machine: Zone = ""
+    """The one machine that these members run on. Empty in a full stop, which has all members of the ring."""
+    hold: bool = False
+    """Whether the processes wait for a signal after they have saved."""
+
+    @property
+    def is_full_stop(self) -> bool:
+        """Whether all members stop."""
+        return not self.machine
+
+    @property
+    def ids(self) -> tuple[NodeId, ...]:
+        """The ids of the members, sorted."""
+        return tuple(life.id for life in self.lives)
+
+    @property
+    def stop(self) -> str:
+        """The identity of this stop. Rival records that stop the same processes agree on it."""
+        return blake2b(msgspec.json.encode(self.lives), digest_size=8).hexdigest()
+
+    def stops(self, member: Member) -> bool:
+        """Return whether this very process is one of those that stop."""
+        return Life(member.id, member.epoch) in self.lives
