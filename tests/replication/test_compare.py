@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 from msgspec import ValidationError
-from sides import UNIX_MS, Side, at, ring
+from sides import Side, at, ring
 
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, Refusal
@@ -57,7 +57,7 @@ class Pair:
     def digests(self) -> list[int]:
         """Return the digests of all slots of both."""
         slots = sorted({key_slot(key) for key in KEYS})
-        return [[side.store.digest(slot, UNIX_MS) for slot in slots] for side in self.sides.values()]
+        return [[side.store.digest(slot) for slot in slots] for side in self.sides.values()]
 
 
 def test_each_owner_gets_what_it_lacks_within_a_round():

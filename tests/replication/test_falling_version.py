@@ -63,7 +63,7 @@ def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, ask
     assert [key for key, _ in page.pairs] == sent
     for key in sent:
         receiver.take(key, ENTRIES[key])
-    assert source.store.digest(slot, 0) == receiver.store.digest(slot, 0), "anti-entropy would never end"
+    assert source.store.digest(slot) == receiver.store.digest(slot), "anti-entropy would never end"
     source.store.check_invariants()
 
 

@@ -45,7 +45,7 @@ def test_an_empty_receiver_gets_the_records_at_once():
     receiver = Side("n3")
     pages = fetch(receiver, source, SLOT)
     assert {operation for operation, _ in pages} == {Operation.PULL}
-    assert receiver.store.digest(SLOT, UNIX_MS) == source.store.digest(SLOT, UNIX_MS)
+    assert receiver.store.digest(SLOT) == source.store.digest(SLOT)
 
 
 def test_of_two_that_differ_in_a_few_keys_only_those_records_travel():
@@ -55,7 +55,7 @@ def test_of_two_that_differ_in_a_few_keys_only_those_records_travel():
     records = sum(size for operation, size in pages if operation == Operation.FETCH)
     assert records == sum(map(len, newer)) + sum(map(len, KEYS[:3]))
     assert sum(size for _, size in pages) <= 2 * records
-    assert receiver.store.digest(SLOT, UNIX_MS) == source.store.digest(SLOT, UNIX_MS)
+    assert receiver.store.digest(SLOT) == source.store.digest(SLOT)
 
 
 def test_a_deletion_travels_to_one_that_missed_it():

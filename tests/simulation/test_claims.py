@@ -70,7 +70,7 @@ def one_is_a_quorum(settings, text, replicas):
 
 def without_tombstone(store, slot, key, record, standing):
     if standing:
-        store._values.remove(slot, key, standing)
+        store.values.remove(slot, key, standing)
 
 
 def without_bump(_clock, version, unix_ms):

@@ -31,7 +31,7 @@ class Values(dict[bytes, bytes]):
 
     def expire(self, now_ms: int, limit: int = 200) -> int:
         """Remove values as the store does, and return their number."""
-        expired = self.deadlines.take_expired({SLOT: self}, now_ms, limit)
+        expired = self.deadlines.take_expired(lambda _: self, now_ms, limit)
         for slot, key, record in expired:
             assert (slot, self.pop(key)) == (SLOT, record)
             assert record_expires_unix_ms(record) <= now_ms

@@ -300,7 +300,7 @@ def test_a_dropped_slot_is_gone_without_marks():
     assert sorted(store.occupied_slots()) == sorted({slot, key_slot(b"{b}1")})
     assert store.drop_slot(slot) == 2
     assert (store.items, store.tombstones) == (1, 0)
-    assert store.digest(slot, START_MS) == 0
+    assert store.digest(slot) == 0
     assert not any(store.stored(slot, key) for key in store.keys(slot))
     assert put(store, b"{a}1", record, START_MS).applied, "it may come back when the slot does"
     store.check_invariants()
@@ -317,7 +317,7 @@ def test_equal_entries_give_equal_digests_whatever_their_history():
         rng.shuffle(records)
         for key, record in records:
             put(store, key, record, START_MS + 300)
-        digests.append(store.digest(slot, START_MS))
+        digests.append(store.digest(slot))
     assert len(set(digests)) == 1
     assert digests[0] != 0
 
@@ -337,7 +337,7 @@ def test_emptied_entries_do_not_pile_up():
         key = b"key-%d" % number
         put(store, key, writer.value(START_MS + number), START_MS + number)
         put(store, key, writer.tombstone(START_MS + number), START_MS + number)
-    assert store._values._emptied < 2000
+    assert store.values._emptied < 2000
     store.check_invariants()
 
 
@@ -415,7 +415,7 @@ def test_a_deletion_before_a_value_that_expired_elsewhere_says_no_more_than_that
     store.remember_ghosts(slot, other.slot_ghosts(slot))
     assert store.standing(slot, b"key", START_MS)[1] > record_version(between)
     assert not fetch(store, b"key", between, START_MS).applied
-    assert store.digest(slot, START_MS) == 0
+    assert store.digest(slot) == 0
     store.check_invariants()
 
 
@@ -529,10 +529,10 @@ def test_the_digest_of_a_slot_leaves_out_what_is_hidden():
     flushed, other = Flushed(), make()
     for key in OF_B:
         put(other, key, flushed.old[key], START_MS)
-    digests = [flushed.store.digest(slot, START_MS) for slot in range(SLOTS)]
-    assert digests == [other.digest(slot, START_MS) for slot in range(SLOTS)]
+    digests = [flushed.store.slot_digest_v1(slot, START_MS) for slot in range(SLOTS)]
+    assert digests == [other.slot_digest_v1(slot, START_MS) for slot in range(SLOTS)]
     flushed.sweep()
-    assert digests == [flushed.store.digest(slot, START_MS) for slot in range(SLOTS)]
+    assert digests == [flushed.store.slot_digest_v1(slot, START_MS) for slot in range(SLOTS)]
 
 
 @pytest.mark.parametrize("is_swept", [False, True])

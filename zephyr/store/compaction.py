@@ -17,6 +17,7 @@ Only addresses change. With another allocator, compaction is useless but harmles
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from copy import copy
 from sys import getsizeof
 from typing import Any, Final, TypeAlias
 
@@ -51,7 +52,7 @@ class _Mover:
             return DatabaseKey(original.database, self.move(original.name))
         if isinstance(original, int):
             return original + 0
-        return dict(original) if isinstance(original, dict) else original[:]
+        return dict(original) if isinstance(original, dict) else copy(original)
 
 
 def compact(parts: Sequence[Callable[[Move], Iterator[None]]], ballast_bytes_max: int) -> Iterator[None]:

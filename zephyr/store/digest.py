@@ -1,7 +1,9 @@
-"""The digest of an entry, and of a slot. Slots with equal digests have equal entries.
+"""Digests of entries. Owners with equal digests of a range have equal entries in it.
 
-A slot's digest is the XOR of its entries' digests. The order of the entries therefore does not matter, and two owners
-of a slot need to compare only 8 bytes. An entry's digest is 64 bits of mmh3 over (key, version, tombstone flag),
+A version belongs to one write of one key, so `record_digest` needs no key. The digest of a range is the sum of its
+records' digests, and a write updates it without reading any other entry (`zephyr.store.tree`).
+
+Cluster versions 1 and 2 compare the XOR of `entry_digest` instead: 64 bits of mmh3 over (key, version, tombstone flag),
 with the key's database as the seed.
 """
 
@@ -15,12 +17,33 @@ from zephyr.protocol.keys import Key
 from zephyr.store.record import FLAG_TOMBSTONE, FLAGS_AT, VERSION_BYTES
 
 DIGEST_BYTES: Final = 8
+DIGEST_MASK: Final = (1 << 60) - 1
+"""Sums of `record_digest` have 60 bits, because compiled code needs an object for a number beyond 62 bits."""
+_HALF_MASK: Final = (1 << 30) - 1
 _MARKS: Final = (b"\x00", b"\x01")
 _MASK: Final = (1 << 8 * DIGEST_BYTES) - 1
 
 
+def record_digest(record: bytes) -> int:
+    """Return 60 bits for a record's version, and for whether it is a tombstone. This is part of cluster version 3.
+
+    Each write computes it, and a call of mmh3 would take eight times as long when compiled. For the same reason, no
+    factor has more than 30 bits. Of the version, 32 bits of the time, the counter and 40 bits of the tag count.
+    """
+    time = record[3] << 16 | record[4] << 8 | record[5]
+    counter = record[2] << 16 | record[6] << 8 | record[7]
+    tag = record[8] << 16 | record[9] << 8 | record[10]
+    rest = 1 << 17 | record[14] << 9 | record[15] << 1 | record[FLAGS_AT] & FLAG_TOMBSTONE
+    high = (time * 0x2545F491 + counter * 0x1B873593 + tag * 0x3C6EF372 + rest * 0x27D4EB2F) % 1073741789
+    low = (time * 0x165667B1 + counter * 0x2C1B3C6D + tag * 0x0CC9E2D5 + rest * 0x35EBCA6B) % 1073741783
+    # Two rounds of a Feistel network lose no bit. Without them, versions with equal sums would have equal digests.
+    low ^= high * high >> 15 & _HALF_MASK
+    high ^= low * low >> 15 & _HALF_MASK
+    return high << 30 | low
+
+
 def entry_digest(key: Key, record: bytes) -> int:
-    """Return the digest of one entry, as a number of 64 bits."""
+    """Return the digest of one entry at cluster versions 1 and 2, as a number of 64 bits."""
     mark = _MARKS[record[FLAGS_AT] & FLAG_TOMBSTONE]
     name, seed = (key, 0) if isinstance(key, bytes) else (key.name, key.database)
     return mmh3.mmh3_x64_128_uintdigest(record[:VERSION_BYTES] + mark + name, seed) & _MASK

@@ -29,8 +29,6 @@ FRESH_SHARE: Final = 1 / 15
 COLD_SHARE_MIN: Final = 1 / 3
 COLD_SHARE_MAX: Final = 3 / 4
 """A key is cold if it was neither written nor used for `IN_USE_MS`, within these limits for the share of such keys."""
-WALKED_KEYS_MAX: Final = 1000
-"""A slot with more entries is not walked to find its own key objects. The list then takes those of the caller."""
 
 
 class _Kind:
@@ -69,9 +67,8 @@ class Surplus:
     def add(self, slot: int, versions: dict[Key, Version], *, is_third: bool) -> None:
         """List the values of a slot of which another owner keeps these versions, unless they are newer here."""
         values = self._values
-        entries = values.slots.get(slot, {})
-        for key in entries if len(entries) <= WALKED_KEYS_MAX else versions:
-            record = entries.get(key) if key in versions else None
+        for key in values.of_leaf(slot) or versions:  # The store's own key objects, unless the slot is split.
+            record = values.get(slot, key) if key in versions else None
             if record and record[:VERSION_BYTES] <= versions[key]:
                 used_ms = values.uses.last_ms(key)
                 queue, at_ms = self._kind(used_ms).queue(is_third=is_third), max(used_ms, version_unix_ms(record))

@@ -172,7 +172,7 @@ class Comparisons:
                 size = self._store.size(slot)
                 is_large = size > LARGE_KEYS
                 keys += 0 if is_large else size
-                digests.append(_SLOT.pack(slot, 0 if is_large else self._store.digest(slot, unix_ms)))
+                digests.append(_SLOT.pack(slot, 0 if is_large else self._store.slot_digest_v1(slot, unix_ms)))
         self._asked_count = len(digests)
         return Compare(self._id, first, self._cursor, b"".join(digests))
 
@@ -219,6 +219,6 @@ class Comparisons:
             size = self._store.size(slot)
             is_looked_at = size <= LARGE_KEYS and keys < 2 * STRETCH_KEYS
             keys += size if is_looked_at else 0
-            if not is_looked_at or self._store.digest(slot, unix_ms) != theirs.get(slot, 0):
+            if not is_looked_at or self._store.slot_digest_v1(slot, unix_ms) != theirs.get(slot, 0):
                 differing.append(slot)
         return Differences(pack_slots(differing))
