@@ -196,5 +196,5 @@ class Mirror:
         return []
 
     def _gone(self, member: Member, now: Instant) -> Note:
-        manner = "it left" if member.state == "leaving" else "its lease ended"
+        manner = "its lease ended" if member.state == "serving" else "it left"
         return note(now, "registration-gone", member.id, manner)

@@ -24,6 +24,7 @@ from math import inf
 from zephyr.config import HASH_VERSION, MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
+from zephyr.membership.absences import Absences
 from zephyr.membership.policy import EtcdWord, Facts, GossipWord, Rule, rule_for
 from zephyr.membership.progress import Progress
 from zephyr.membership.proposals import ANSWER_S, Proposer
@@ -73,7 +74,8 @@ class Cluster:
         self.is_isolated = False
         """Whether this node reaches etcd but no other member."""
         self.progress = Progress(swim)
-        self.proposer = Proposer(settings, etcd, swim, self.progress, rng)
+        self.absences = Absences(settings.id, self.progress)
+        self.proposer = Proposer(settings, etcd, swim, self.progress, rng, absences=self.absences)
         self.upgrade = Upgrade(settings.id)
         self._due_s = inf
         """Time at which something changes without an event. Each `reconcile` computes it again."""
@@ -124,12 +126,14 @@ class Cluster:
         """
         self._due_s = inf
         listed = self._listed()
+        self._follow_absence(listed, now)
         self._track_unheard(listed, connected, now)
         self._drained = self._drained_of(listed)
         rules = {node_id: self._rule(node_id, member, now) for node_id, member in listed.items()}
         proposed, effects = None, self._check_isolation(now)
         rows = tuple(self._row(member, rules[node_id], connected, now) for node_id, member in listed.items())
-        if not self._objection():
+        if not self.objection() and self.settings.id not in self.absences.away:
+            self.absences.is_cut_short = self._is_absence_cut_short(rows, rules)
             proposals = {node_id: rule.proposal for node_id, rule in rules.items() if rule.proposal}
             proposed, questions = self.proposer.poll(
                 self.record, proposals, self._present(listed, connected), connected, now, is_asking=is_asking,
@@ -200,6 +204,30 @@ class Cluster:
         is_served = any(self._gossip_state(item.id, item) in ("alive", "suspect") for item in staying)
         return drained if is_served else frozenset()
 
+    def _follow_absence(self, listed: dict[NodeId, Member], now: Instant) -> None:
+        """Find the members of the record's absence of which a new process is heard or registered."""
+        absence = None if self.record is None else self.record.absence
+        back, is_held = set(), False
+        for life in () if absence is None else absence.lives:
+            member = listed[life.id]
+            gossip = self._gossip_state(life.id, member)
+            is_registered = self.etcd is not None and life.id in self.etcd.registrations
+            if gossip in ("alive", "suspect") or (gossip == "unknown" and is_registered):
+                if member.epoch != life.epoch:
+                    back.add(life.id)
+                else:
+                    is_held = is_held or (absence is not None and absence.hold)
+        self.absences.follow(self.record, back, now, is_held=is_held)
+
+    def _is_absence_cut_short(self, rows: Sequence[MemberView], rules: dict[NodeId, Rule]) -> bool:
+        """Return whether a member of the ring is drained, dead or about to go, while a machine restarts."""
+        record = self.record
+        if record is None or record.absence is None or record.absence.is_full_stop:
+            return False
+        others = [row for row in rows if row.in_ring and not row.is_restarting]
+        is_going = any(row.gossip == "dead" or rules[row.member.id].proposal for row in others)
+        return is_going or not self._drained.isdisjoint(record.ids)
+
     def no_ring_detail(self) -> str:
         """Return the reason to refuse a request while the ring has no members."""
         return f"this node knows no ring yet: {self.why_no_ring()}"
@@ -211,7 +239,7 @@ class Cluster:
             return "waiting a moment for other nodes that start now"
         return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
 
-    def _objection(self) -> str:
+    def objection(self) -> str:
         """Return why this node cannot change the record; empty if it can."""
         if self.etcd is None:
             return ""
@@ -227,7 +255,7 @@ class Cluster:
         registrations = {} if etcd is None else etcd.registrations
         if record is None:
             return upgrade_status(None, rows, registrations, objection=self.no_ring_detail())
-        objection = self._objection()
+        objection = self.objection()
         if etcd is not None and not objection and etcd.ring_version != record.version:
             objection = "etcd does not have the current ring record yet"
         lagging = self._lagging(record)
@@ -264,6 +292,8 @@ class Cluster:
         return rule_for(Facts(in_ring, self._etcd_word(node_id, member, now), self._gossip_word(node_id, member, now)))
 
     def _etcd_word(self, node_id: NodeId, member: Member, now: Instant) -> EtcdWord:
+        if node_id in self.absences.away:
+            return "away"
         if self.etcd is not None and not self.etcd.reachable:
             return "silent"
         if self._is_leaving(node_id, member):
@@ -303,7 +333,9 @@ class Cluster:
         self._unknown_s = {
             node_id: self._unknown_s.get(node_id, now.monotonic_s)
             for node_id, member in listed.items()
-            if self._gossip_state(node_id, member) == "unknown" and not connected.get(node_id)
+            if self._gossip_state(node_id, member) == "unknown"
+            and not connected.get(node_id)
+            and node_id not in self.absences.away
         }
 
     def _gossip_word(self, node_id: NodeId, member: Member, now: Instant) -> GossipWord:
@@ -348,7 +380,7 @@ class Cluster:
             self.etcd is None
             or not self.etcd.reachable
             or self.record is None
-            or len(self.record.places) < ISOLATED_MIN
+            or len(self.record.places) - len(self.absences.away) < ISOLATED_MIN
         ):
             return []
         heard_s = self.swim.heard_s
@@ -383,7 +415,7 @@ class Cluster:
             return f"{node_id} is not in the ring"
         if len(self.record.places) == 1:
             return f"{node_id} is the only member of the ring"
-        if objection := self._objection():
+        if objection := self.objection():
             return objection
         is_member = self.record.place(self.settings.id) is not None
         return "" if is_member else "this node is not in the ring: ask a member of the ring"
@@ -397,13 +429,13 @@ class Cluster:
             return f"{node_id} is the only member that owns data: add another node first"
         if is_drained and len(drained) >= DRAINED_MAX:
             return f"{DRAINED_MAX} members are drained, which is the limit: end the drain of members that are gone"
-        return self._objection()
+        return self.objection()
 
     def flush_objection(self, prefix: bytes, now: Instant) -> Outcome | None:
         """Return the reason why a flush cannot start at this node; None if it can."""
         if self.record is None or not self.record.places:
             return Outcome(Failure.UNAVAILABLE, self.no_ring_detail())
-        if objection := self._objection():
+        if objection := self.objection():
             return Outcome(Failure.UNAVAILABLE, objection)
         if not self.proposer.orders.has_room_for(prefix, self.record.orders, now):
             first_end_ms = min((mark.ends_unix_ms for mark in self.record.orders.flushes), default=now.unix_ms)

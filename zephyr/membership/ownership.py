@@ -16,6 +16,8 @@ The states are:
     returning      this node was removed and added again, and the others         past     yes; it is an owner again when
                    wrote without it in between                                            the new ring is in use
 
+A node that saves its state *retires*: it is unconfirmed from then on, so that its file has all that it acknowledged.
+
 A process that was paused for more than half a lease ignores all answers to earlier questions, because they may have
 waited as long. Without etcd, both sides of a split serve, and a node in the ring is always an owner.
 """
@@ -48,6 +50,7 @@ class Ownership:
         """Monotonic seconds until which this node may act as an owner."""
         self.must_refetch = False
         """Whether this node's data is out of date, because the other owners wrote without it."""
+        self.is_retired = False
         self._settings = settings
         self._etcd = etcd
         self._swim = swim
@@ -84,6 +87,10 @@ class Ownership:
         self._floor_s = now.monotonic_s
         return True
 
+    def retire(self) -> None:
+        """Never act as an owner again."""
+        self.is_retired, self.until_s = True, -inf
+
     def refetched(self) -> None:
         """End the refetch: the new ring is in use, and this node has compared all its data with the other owners."""
         self.must_refetch = False
@@ -95,7 +102,7 @@ class Ownership:
         """
         place = record.owner_place(self._settings.id) if record is not None else None
         self._is_out = place is None
-        if record is None or place is None or self._swim.is_id_contested:
+        if record is None or place is None or self.is_retired or self._swim.is_id_contested:
             self.until_s = -inf
             self._progress.unwatch("ownership")
             return

@@ -11,6 +11,7 @@ first rule that fits counts. The table knows no times: `zephyr.membership.cluste
     registered  under a living lease
     leaving     registered, and about to leave in good order
     drained     an operator drains the member: the ring's record says that it must own nothing
+    away        the ring's record says that it restarts, and no new process of it runs (`zephyr.membership.absences`)
     absent      not registered: its lease has ended, or it never had one
     lost        not registered, but etcd lost its data less than `absent_max_s` ago, so this says nothing yet
     silent      this node cannot reach etcd
@@ -35,7 +36,7 @@ from __future__ import annotations
 from functools import cache
 from typing import Literal, NamedTuple, TypeAlias
 
-EtcdWord: TypeAlias = Literal["registered", "leaving", "drained", "absent", "lost", "silent", "off"]
+EtcdWord: TypeAlias = Literal["registered", "leaving", "drained", "away", "absent", "lost", "silent", "off"]
 GossipWord: TypeAlias = Literal["alive", "suspect", "dead", "gone", "left", "unknown", "overdue"]
 Proposal: TypeAlias = Literal["", "add", "remove", "remove by any", "let go"]
 
@@ -73,6 +74,8 @@ class Rule(NamedTuple):
 
 POLICY = (
     # in the ring, etcd, gossip -> proposal, routed, verdict, sentence
+    Rule(True, "away", "", "", False, "restarting",
+         "it has stopped for a restart, and keeps its place"),
     Rule(True, "registered", "alive", "", True, "agree",
          "registered and alive"),
     Rule(True, "registered", "suspect", "", True, "gossip-first",

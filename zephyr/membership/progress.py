@@ -24,7 +24,7 @@ ASK_ONCE_PAUSE_S = 0.5
 """Least time between two rounds that `ask_once` causes."""
 _COUNT_BYTES = 4
 
-Watcher: TypeAlias = Literal["founding", "step", "flush", "upgrade", "ownership", "readiness"]
+Watcher: TypeAlias = Literal["founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop"]
 
 
 class Report(NamedTuple):

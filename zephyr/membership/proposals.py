@@ -16,10 +16,12 @@ members are added, so that a minority does not add members that the majority has
 members have reached it. They report their ring, and whether they still have to copy data, in each answer to gossip. A
 new owner that dies during a change is removed before the change goes on.
 
+**Absences.** While members restart, the only change is the end of their absence (`zephyr.membership.absences`).
+
 **Whole rings.** Three rules are not in the policy's table:
 
 - *First ring.* If no member knows a record, the present nodes make the first ring after `FIRST_RING_WAIT_S`. They also
-  do so when every member has left the ring.
+  do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The
   present nodes then take over.
 - *Lost record.* If etcd has lost the record or has an older one, it was wiped, or restored from a backup. A member that
@@ -37,6 +39,7 @@ from msgspec.structs import replace
 from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.swim import Swim
+from zephyr.membership.absences import Absences
 from zephyr.membership.orders import PendingOrders
 from zephyr.membership.policy import Proposal
 from zephyr.membership.progress import Progress
@@ -48,6 +51,8 @@ from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
 FIRST_RING_WAIT_S = 2.0
 """Time that the nodes of a new cluster have to appear before the first ring is made."""
+SAVED_RING_WAIT_S = 1.5
+"""The same for a node that has saved a ring. It must come before those that have not."""
 JOIN_PAUSE_S = 0.3
 """New members are added when no other one has appeared for this long, so that nodes that start together join in one
 change. Members that return do not wait, because no others are expected with them."""
@@ -83,8 +88,12 @@ class Proposer:
     """
 
     def __init__(
-        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, rng: random.Random
-    ) -> None:
+        self, settings: Settings, etcd: EtcdMembership | None, swim: Swim, progress: Progress, rng: random.Random, *,
+        absences: Absences | None = None,
+    ) -> None:  # fmt: skip
+        self.saved: RingRecord | None = None
+        """The record of the full stop that this node's state file is from."""
+        self._absences = absences or Absences(settings.id, progress)
         self._rng = rng
         self._settings = settings
         self._etcd = etcd
@@ -133,6 +142,7 @@ class Proposer:
         self._due_s = self._wanted_s = inf
         self._progress.unwatch("step")
         self._progress.unwatch("founding")
+        self._progress.unwatch("absence")
 
     def order_removal(self, node_id: NodeId) -> None:
         """Remove a member whatever the witnesses say. A member that lives joins again."""
@@ -169,12 +179,7 @@ class Proposer:
             return self._begin(record, present, now, is_asking=is_asking), []
         self._without_ring_s = inf
         self._progress.unwatch("founding")
-        if record.version != self._base:
-            self._base, self._wanted_s, self._proposed_s = record.version, inf, -inf
-            self._step_since_s = now.monotonic_s
-            self._progress.unwatch("step")
-            self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
-            self._former = self._former.union(record.ids).intersection(self._swim.statuses())
+        self._start_from(record, now)
         amended = upgraded or self.orders.next_record(record, now)
         if amended is not None and self._is_my_turn((), now):  # No other member has this order.
             return amended, []
@@ -182,6 +187,8 @@ class Proposer:
             return self._take_over(record, present, now), []
         self._deserted_s = inf
         hears_half = 2 * sum(map(self._is_heard, record.voters)) >= len(record.voters)
+        if record.absence is not None:
+            return self._during_absence(record, now, hears_half=hears_half or record.absence.is_full_stop), []
         is_over = record.step != "settled" and self._is_step_over(record, now)
         if is_over and self._is_my_turn(record.ids, now):
             return record.advance(self._settings.id), []
@@ -204,10 +211,44 @@ class Proposer:
         if not self._is_my_turn(record.ids, now):
             return None, effects
         why = _reasons(record, [*removed, *lost], joined, [place.id for place in changed], shape)
-        above = self._etcd.record.number if self._etcd is not None and self._etcd.record is not None else 0
+        above = self._number_in_etcd
         put = [*changed, *map(_new_place, joined)]
         following = record.next(self._settings.id, why, put=put, remove=removed, lost=lost, shape=shape, above=above)
         return following, effects
+
+    def _start_from(self, record: RingRecord, now: Instant) -> None:
+        """Forget the times that belong to an earlier record."""
+        if record.version != self._base:
+            self._base, self._wanted_s, self._proposed_s = record.version, inf, -inf
+            self._step_since_s = now.monotonic_s
+            self._progress.unwatch("step")
+            self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
+            self._former = self._former.union(record.ids).intersection(self._swim.statuses())
+
+    @property
+    def _number_in_etcd(self) -> int:
+        return self._etcd.record.number if self._etcd is not None and self._etcd.record is not None else 0
+
+    def _during_absence(self, record: RingRecord, now: Instant, *, hears_half: bool) -> RingRecord | None:
+        """End the absence when it is time, and restore a record that etcd has lost."""
+        absences, own, away = self._absences, self._settings.id, sorted(self._absences.away)
+        is_overdue = not self._before(absences.until_s, now)
+        is_over = is_overdue or absences.is_cut_short or bool(self._ordered) or absences.are_all_back(record, now)
+        is_lost = self._etcd is not None and self._etcd.ring_version < record.version
+        if not ((hears_half or is_overdue) if is_lost else is_over):
+            self._wanted_s = inf
+            if not away:
+                self._look_for_answers(self._progress.asked_s, now)
+            return None
+        if not self._is_my_turn([item for item in record.ids if item not in away], now):
+            return None
+        if is_over and away:
+            return record.next(
+                own, f"{', '.join(away)} removed while restarting", lost=away, above=self._number_in_etcd
+            )
+        if is_lost:
+            return record.next(own, "etcd had lost this record", above=self._number_in_etcd)
+        return record.with_absence(own, "every member is back", None)
 
     # --- the ring as a whole ----------------------------------------------------------------------------
 
@@ -221,13 +262,16 @@ class Proposer:
         self._without_ring_s = min(self._without_ring_s, now.monotonic_s)
         # A member may learn of a ring after this node has connected to it.
         self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
-        if self._before(self._without_ring_s + FIRST_RING_WAIT_S, now):
+        saved = self._saved_record() if record is None else None
+        if self._before(self._without_ring_s + (FIRST_RING_WAIT_S if saved is None else SAVED_RING_WAIT_S), now):
             return None
         if is_asking:
             self._due_s = now.monotonic_s + ANSWER_S
             return None
-        if not self._is_my_turn(present, now):
+        if not self._is_my_turn(present if saved is None else (), now):
             return None
+        if saved is not None:
+            return saved
         places, own = _first_places(present), self._settings.id
         if record is not None:
             return record.next(
@@ -241,6 +285,13 @@ class Proposer:
             cluster_id=self._rng.randbytes(CLUSTER_ID_BYTES).hex(),
         )  # fmt: skip
 
+    def _saved_record(self) -> RingRecord | None:
+        """Return the saved record, unless members of another cluster are registered: it would replace theirs."""
+        registrations = () if self._etcd is None else self._etcd.registrations.values()
+        if self.saved is None or any(item.cluster_id not in ("", self.saved.cluster_id) for item in registrations):
+            return None
+        return self.saved
+
     def _take_over(self, record: RingRecord, present: Mapping[NodeId, Member], now: Instant) -> RingRecord | None:
         """Replace a ring that has no members left. This node is not in that ring."""
         registrations = self._etcd.registrations if self._etcd is not None else {}
@@ -249,7 +300,8 @@ class Proposer:
             self._deserted_s = inf
             return None
         self._deserted_s = min(self._deserted_s, now.monotonic_s)
-        if self._before(self._deserted_s + absent_max_s(self._settings), now) or not self._is_my_turn(present, now):
+        wait_s = max(absent_max_s(self._settings), 0 if record.absence is None else record.absence.grace)
+        if self._before(self._deserted_s + wait_s, now) or not self._is_my_turn(present, now):
             return None
         places = _first_places(present)
         why = "no member of the ring is left; the present nodes take over"

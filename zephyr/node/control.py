@@ -15,6 +15,7 @@ from zephyr.membership.comeback import Comeback
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
 from zephyr.membership.shape import with_shape
+from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import Trust
 from zephyr.node.links import Links
 from zephyr.protocol.calls import Calls
@@ -72,6 +73,7 @@ class ControlPlane:
         on_record: Callable[[RingRecord, Instant], None],
     ) -> None:
         """`on_record` is called with each new record, before its ring is built."""
+        member = with_machine(member, settings)
         self.etcd = EtcdMembership(settings, member, rng, now) if settings.etcd else None
         self.swim = Swim(settings, with_shape(member, settings), rng)
         self.cluster = Cluster(settings, self.etcd, self.swim, rng)
@@ -153,6 +155,7 @@ class ControlPlane:
 
     def _on_state_found(self, event: StateFound, now: Instant) -> list[Effect]:
         self.comeback.on_found(event.departure, now)
+        self.cluster.proposer.saved = self.comeback.full_stop
         return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
@@ -278,7 +281,14 @@ class ControlPlane:
         """Send the next record to etcd, which accepts or refuses it. Without etcd, the record is valid at once."""
         if record is None:
             return []
-        if self.etcd is not None:
-            return self.etcd.propose(record, now)
+        return self.impose(record, now) if self.etcd is None else self.etcd.propose(record, now)
+
+    def amend(self, record: RingRecord, now: Instant) -> list[Effect]:
+        """Propose the record that follows the known one, unless etcd has yet to get that."""
+        is_current = self.etcd is None or self.etcd.ring_version == version_of(self.cluster.record)
+        return self._propose(record, now) if is_current else []
+
+    def impose(self, record: RingRecord, now: Instant) -> list[Effect]:
+        """Use a record that etcd has not accepted, and send it to the peers."""
         peers = [node_id for node_id, is_up in self.links.connected.items() if is_up]
         return [*self._learn(record, now), *self.exchange.tell(record, peers, now)]

@@ -25,7 +25,7 @@ class Links:
         """A peer is missing here until the first attempt to connect has ended."""
         self.change_count = 0
         self.living: dict[NodeId, bool] = {}
-        """The members that gossip considers neither dead nor gone."""
+        """The members that gossip considers neither dead nor gone, and that have not stopped for a restart."""
         self.routable: dict[NodeId, bool] = {}
         """The members that are sent requests."""
 
@@ -40,7 +40,9 @@ class Links:
     def follow(self, view: ClusterView) -> list[Effect]:
         """Connect to the members of a new view, and to no others."""
         self.routable = {row.member.id: True for row in view.members if row.routable}
-        self.living = {row.member.id: True for row in view.members if row.gossip not in ("dead", "left")}
+        self.living = {
+            row.member.id: True for row in view.members if row.gossip not in ("dead", "left") and not row.is_restarting
+        }
         peers = tuple(
             row.member
             for row in view.members

@@ -8,6 +8,10 @@ has its place in the ring, and every member holds its data. A rolling restart th
 loses a key. The node waits while any member's copying advances, and `STALLED_MAX_S` without progress. It has no
 limit for the place in the ring, because each node that restarts without one takes its copies away. Only a node that
 cannot get a place for now is ready without one: while etcd is away or refuses to write, or while the node is drained.
+
+A node that is back from a restart also waits until the record shows no absence, so that the next machine may stop.
+After a full stop, nodes count as ready while others are still away. They can serve nothing, but an orchestrator that
+starts one node after the other would otherwise never start the rest.
 """
 
 from __future__ import annotations
@@ -77,7 +81,7 @@ class Readiness:
             self._cluster.progress.unwatch("readiness")
 
     def _waits_for_others(self, view: ClusterView, now: Instant) -> bool:
-        if not view.owners or _awaits_place(self._settings.id, view):
+        if not view.owners or _awaits_place(self._settings.id, view) or self._awaits_starts():
             self._progress_s = now.monotonic_s
             return False
         copying = self._copying(view)
@@ -86,7 +90,7 @@ class Readiness:
         if progress != self._progress:
             self._progress, self._progress_s = progress, now.monotonic_s
         is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S
-        if (self._catch_up.is_done and not copying) or is_stalled:
+        if (self._catch_up.is_done and not copying and not self._awaits_return(view)) or is_stalled:
             self._has_settled = True
             return False
         self._due_s = self._progress_s + STALLED_MAX_S
@@ -96,6 +100,8 @@ class Readiness:
         """Return the first unmet condition. Empty if the node is ready."""
         if not view.owners:
             return f"no ring is known yet: {self._cluster.why_no_ring()}"
+        if self._awaits_starts():
+            return ""
         if self._cluster.is_isolated:
             return f"none of the other members can be heard: {_ADVICE}"
         if self._coordinator.skew.is_off:
@@ -109,7 +115,20 @@ class Readiness:
             return _why_no_place(self._cluster.swim.member.peer, view)
         if not self._catch_up.is_done:
             return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
+        if self._awaits_return(view) and self._cluster.absences.away:
+            return f"waiting until {', '.join(sorted(self._cluster.absences.away))} have restarted"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
+
+    def _awaits_starts(self) -> bool:
+        """Return whether members are still away after a full stop."""
+        record = self._cluster.record
+        is_full_stop = record is not None and record.absence is not None and record.absence.is_full_stop
+        return is_full_stop and bool(self._cluster.absences.away)
+
+    def _awaits_return(self, view: ClusterView) -> bool:
+        """Return whether the record has an absence, and etcd is able to end it."""
+        record = self._cluster.record
+        return record is not None and record.absence is not None and not view.etcd.reason
 
     def _slots_served(self) -> int:
         """Return how many of the sampled slots have enough reachable owners for the default quorums."""

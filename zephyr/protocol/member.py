@@ -26,7 +26,7 @@ EXTENSIONS_MAX: Final = 16
 EXTENSION_BYTES_MAX: Final = 336
 """Limit of the names and values of all extensions together."""
 PROTOCOL_NUMBER_MAX: Final = 0xFFFF
-MEMBER_STATES: Final = ("serving", "leaving")
+MEMBER_STATES: Final = ("serving", "leaving", "stopping")
 
 Id = Annotated[str, Meta(pattern=rf"\A{NODE_ID_PATTERN.pattern}\Z")]
 """Name of a node, a zone or a cluster."""

@@ -1,0 +1,66 @@
+"""An absence as the other members see it: who is still away, and when the wait is over.
+
+The ring does not change while its record has an absence (`zephyr.ring.absence`). The absence ends in one of two ways:
+
+- Every member is back, and has seen the record. The next record has the same ring, and no absence.
+- The wait is over. The next record removes those that are still away, as if they had died.
+
+The wait is over after the grace time, or when an operator evicts a member. A single machine's absence also ends when
+any other member dies or leaves, or when an operator drains a member, because keys then have too few copies. A full stop
+outlasts these: its files are the only copies.
+
+Each node counts the grace time on its own clock. It begins anew whenever one more member is back, so that ordered
+starts may take as long as they need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container
+from math import inf
+from typing import Final
+
+from zephyr.membership.progress import Progress
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.ring.record import RingRecord
+
+ASK_FIRST_S: Final = 0.02
+ASK_MAX_S: Final = 0.5
+"""First and longest pause between two questions whether all members have seen the record."""
+
+
+class Absences:
+    """Follows the absence of the newest record."""
+
+    def __init__(self, own_id: NodeId, progress: Progress) -> None:
+        self.away: frozenset[NodeId] = frozenset()
+        """The members that are not back."""
+        self.until_s = inf
+        """Monotonic second at which the grace time ends."""
+        self.is_cut_short = False
+        """Whether the departure or death of a member ends the wait."""
+        self._own_id = own_id
+        self._progress = progress
+        self._stop = ""
+        self._fewest = 0
+
+    def follow(self, record: RingRecord | None, back: Container[NodeId], now: Instant, *, is_held: bool) -> None:
+        """Take note of the members that run again. `is_held`: a stopped process still waits for its signal."""
+        absence = None if record is None else record.absence
+        if absence is None:
+            self.away, self.until_s, self._stop = frozenset(), inf, ""
+            self._progress.unwatch("absence")
+            return
+        self.away = frozenset(item for item in absence.ids if item not in back)
+        if is_held:
+            self.until_s, self._stop = inf, ""
+        elif absence.stop != self._stop or len(self.away) < self._fewest:
+            self.until_s, self._stop, self._fewest = now.monotonic_s + absence.grace, absence.stop, len(self.away)
+
+    def are_all_back(self, record: RingRecord, now: Instant) -> bool:
+        """Return whether every member of the absence runs again, and has seen the record. If not, keep asking."""
+        if record.absence is None or self.away:
+            self._progress.unwatch("absence")
+            return False
+        self._progress.watch("absence", record.version, ASK_FIRST_S, ASK_MAX_S, now)
+        others = [item for item in record.absence.ids if item != self._own_id]
+        return all(self._progress.report(item).ring_version == record.version for item in others)
