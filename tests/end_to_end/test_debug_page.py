@@ -295,6 +295,10 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
         await page.locator("#key").press("Enter")
         await expect(page.locator(".key .answer")).to_contain_text(words)
         await expect(page.locator(".key .owners li")).to_have_count(2)
+    assert (await cluster.request(node, "PUT", "/kv/other?database=2", b""))[0] == 201
+    await reader.get_by_label("Redis database").select_option("2")
+    await reader.locator("#key").press("Enter")
+    await expect(reader.locator(".key .answer")).to_contain_text("has a value")
     assert "private" not in await monitor.content()
     assert seen.complaints + seen_monitor.complaints_but("403") == []
 

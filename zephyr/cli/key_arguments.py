@@ -15,6 +15,7 @@ import click
 
 from zephyr.cli.client import connect, exit_codes, query_of, quoted
 from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
+from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_NOT_FOUND, CommandError, print_warnings
 from zephyr.config import KEY_BYTES_MAX
 
@@ -27,13 +28,18 @@ class Lookup(NamedTuple):
     urls: Sequence[str]
     timeout_s: float
     quorum: str | None
+    database: int
 
     def is_stored(self, key: bytes) -> bool:
         """Raises CommandError if the cluster does not say."""
         if len(key) > KEY_BYTES_MAX:
             return False
         with exit_codes():
-            path = f"/kv/{quoted(key)}?{query_of([('r', self.quorum)])}".removesuffix("?")
+            path = (
+                f"/kv/{quoted(key)}?{query_of([('r', self.quorum), ('database', self.database or None)])}".removesuffix(
+                    "?"
+                )
+            )
             response = connect(self.urls, self.timeout_s).request("HEAD", path)
             if response.status not in (404, 409) and (error := response.error()):  # 409: it is a Redis hash.
                 raise error
@@ -55,6 +61,13 @@ def encoding_options(command: Command) -> Command:
     return encoded(literal(command))
 
 
+def database_option(command: Command) -> Command:
+    """Add --database to a command. A request leaves 0 out, because older nodes refuse the parameter."""
+    return click.option(
+        "-n", "--database", type=WholeNumber(min=0), default=0, metavar="NUMBER", help="Redis database."
+    )(command)
+
+
 def check_encoding(*, is_encoded: bool, is_literal: bool) -> None:
     """Raise UsageError if both options are given."""
     if is_encoded and is_literal:
@@ -62,7 +75,7 @@ def check_encoding(*, is_encoded: bool, is_literal: bool) -> None:
 
 
 def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
-    """Add the KEY argument to a command, as bytes, and the options for its encoding."""
+    """Add the KEY argument to a command, as bytes, and the options for its encoding and its database."""
 
     def decorate(command: Command) -> Command:
         @functools.wraps(command)
@@ -70,7 +83,9 @@ def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
             check_encoding(is_encoded=is_encoded, is_literal=is_literal)
             if is_encoded or is_literal:
                 return command(key=key_of(key, is_encoded=is_encoded), **options)
-            lookup = Lookup(options["urls"], options["timeout_s"], options.get("r") or options.get("w"))
+            lookup = Lookup(
+                options["urls"], options["timeout_s"], options.get("r") or options.get("w"), options["database"]
+            )
             named = _named_key(key, lookup, creates=creates)
             try:
                 return command(key=named, **options)
@@ -79,7 +94,7 @@ def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
                     raise CommandError(f"{error}; {ENCODED_HINT}", EXIT_NOT_FOUND) from None
                 raise
 
-        return click.argument("key")(encoding_options(cast("Command", with_key)))
+        return click.argument("key")(encoding_options(database_option(cast("Command", with_key))))
 
     return decorate
 

@@ -15,7 +15,15 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
-from zephyr.cli.key_arguments import Deletion, Lookup, check_encoding, deletions, encoding_options, key_argument
+from zephyr.cli.key_arguments import (
+    Deletion,
+    Lookup,
+    check_encoding,
+    database_option,
+    deletions,
+    encoding_options,
+    key_argument,
+)
 from zephyr.cli.keys import deletion_warnings, key_of, keys_from_stdin, prefix_warnings, readable, reprinted
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
@@ -43,9 +51,9 @@ FLUSH_TIMEOUT_MAX_S = 60.0
 Command = TypeVar("Command", bound=Callable[..., Any])
 
 
-def _path(key: bytes, **parameters: str | None) -> str:
+def _path(key: bytes, database: int, **parameters: str | None) -> str:
     """Return the path of a key with the parameters that are not None."""
-    query = query_of(parameters.items())
+    query = query_of([*parameters.items(), ("database", database or None)])
     return f"/kv/{quoted(key)}?{query}" if query else f"/kv/{quoted(key)}"
 
 
@@ -95,9 +103,9 @@ def _conditions(if_match: str | None, if_none_match: str | None) -> dict[str, st
 @key_argument()
 @click.option("--r", metavar="COUNT", help="Replicas that must answer the read: 1, quorum, all or a number.")
 @client_options
-def get(*, key: bytes, r: str | None, urls: list[str], timeout_s: float, output: str) -> None:
+def get(*, key: bytes, r: str | None, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Write a value to stdout, byte for byte."""
-    answer = ask(urls, timeout_s, "GET", _path(key, r=r))
+    answer = ask(urls, timeout_s, "GET", _path(key, database, r=r))
     if output == "table":
         sys.stdout.buffer.write(answer.body)
         sys.stdout.buffer.flush()
@@ -139,12 +147,13 @@ def put(
     if_match: str | None,
     if_none_match: str | None,
     sloppy: bool,
+    database: int,
     urls: list[str],
     timeout_s: float,
     output: str,
 ) -> None:
     """Store VALUE. If it is - or missing, store the bytes of stdin."""
-    path = _path(key, ttl=ttl, w=w, sloppy="true" if sloppy else None)
+    path = _path(key, database, ttl=ttl, w=w, sloppy="true" if sloppy else None)
     body = sys.stdin.buffer.read() if value in (None, "-") else os.fsencode(value)
     headers = {
         "Content-Type": (content_type or "application/octet-stream").strip(), **_conditions(if_match, if_none_match),
@@ -164,6 +173,7 @@ def _print_change(key: bytes, result: str, answer: Response) -> None:
     "--stdin", "is_piped", is_flag=True, help="Read the keys from stdin, one per line, as `scan` prints them."
 )
 @encoding_options
+@database_option
 @_write_options
 @_sloppy_option
 @client_options
@@ -177,6 +187,7 @@ def delete(
     if_match: str | None,
     if_none_match: str | None,
     sloppy: bool,
+    database: int,
     urls: list[str],
     timeout_s: float,
     output: str,
@@ -192,9 +203,9 @@ def delete(
     elif is_encoded or is_literal:
         found = [Deletion(key_of(text, is_encoded=is_encoded)) for text in texts]
     else:
-        found = deletions(texts, Lookup(urls, timeout_s, w))
+        found = deletions(texts, Lookup(urls, timeout_s, w, database))
     found, headers = list(dict.fromkeys(found)), _conditions(if_match, if_none_match)
-    path_of = functools.partial(_path, w=w, sloppy="true" if sloppy else None)
+    path_of = functools.partial(_path, database=database, w=w, sloppy="true" if sloppy else None)
     # A condition is about one value, so it spares the other reading.
     paths = [[path_of(key)] if also is None or headers else [path_of(key), path_of(also)] for key, also in found]
     for done, (key, _) in enumerate(found):
@@ -224,13 +235,14 @@ def increment(
     w: str | None,
     if_match: str | None,
     if_none_match: str | None,
+    database: int,
     urls: list[str],
     timeout_s: float,
     output: str,
 ) -> None:
     """Add STEP (default 1) to a number, and print the result. A missing key starts at 0."""
     headers = _conditions(if_match, if_none_match)
-    answer = ask(urls, timeout_s, "POST", _path(key, incr=str(step), ttl=ttl, w=w), headers=headers)
+    answer = ask(urls, timeout_s, "POST", _path(key, database, incr=str(step), ttl=ttl, w=w), headers=headers)
     number = int(answer.body)
     if output == "json":
         print_json({"key": quoted(key), "value": number, "etag": answer.headers.get("etag")})
@@ -250,6 +262,7 @@ def ttl(
     w: str | None,
     if_match: str | None,
     if_none_match: str | None,
+    database: int,
     urls: list[str],
     timeout_s: float,
     output: str,
@@ -259,16 +272,16 @@ def ttl(
     if duration is None:
         if w is not None or headers:
             raise CommandError("--w, --if-match and --if-none-match need a DURATION", EXIT_USAGE)
-        _show_ttl(key, urls, timeout_s, output)
+        _show_ttl(key, database, urls, timeout_s, output)
         return
-    answer = ask(urls, timeout_s, "PATCH", _path(key, ttl=duration, w=w), headers=headers)
+    answer = ask(urls, timeout_s, "PATCH", _path(key, database, ttl=duration, w=w), headers=headers)
     if output == "json":
         _print_change(key, "kept" if is_word(duration, *NO_TTL_WORDS) else "expires", answer)
 
 
-def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
+def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     try:
-        answer = ask(urls, timeout_s, "HEAD", _path(key))
+        answer = ask(urls, timeout_s, "HEAD", _path(key, database))
     except CommandError as error:
         if error.exit_code == EXIT_NOT_FOUND:  # An answer to HEAD has no body with the reason.
             raise CommandError("no value is stored under this key", EXIT_NOT_FOUND) from None
@@ -285,9 +298,18 @@ def _show_ttl(key: bytes, urls: list[str], timeout_s: float, output: str) -> Non
 @click.option("--limit", type=WholeNumber(min=1), metavar="COUNT", help="Maximum number of keys. Default: all keys.")
 @click.option("--encoded", "is_encoded", is_flag=True, help="Percent-encode all but letters, digits and - . _ ~")
 @click.option("-0", "--null", "is_raw", is_flag=True, help="Escape nothing, and end each key with NUL, for `xargs -0`.")
+@database_option
 @client_options
 def scan(
-    *, prefix: str, limit: int | None, is_encoded: bool, is_raw: bool, urls: list[str], timeout_s: float, output: str
+    *,
+    prefix: str,
+    limit: int | None,
+    is_encoded: bool,
+    is_raw: bool,
+    database: int,
+    urls: list[str],
+    timeout_s: float,
+    output: str,
 ) -> None:
     """List keys, one per line. JSON has one page per line. A key can appear more than once.
 
@@ -299,9 +321,8 @@ def scan(
     wanted = most = sys.maxsize if limit is None else limit
     cursor: str | None = ""
     while cursor is not None and wanted > 0:
-        query = query_of(
-            [("prefix", prefix or None), ("limit", min(wanted, PAGE_KEYS_MAX)), ("cursor", cursor or None)]
-        )
+        place = [("limit", min(wanted, PAGE_KEYS_MAX)), ("cursor", cursor or None), ("database", database or None)]
+        query = query_of([("prefix", prefix or None), *place])
         page = document_of(ask(urls, timeout_s, "GET", f"/scan?{query}"), "keys", "cursor")
         cursor = page["cursor"]
         wanted -= len(page["keys"])
@@ -327,28 +348,32 @@ def _null_terminated(encoded: str) -> bytes:
 
 @click.command()
 @click.option("--prefix", metavar="TEXT", help="Literal key prefix, not a pattern. '' selects all keys.")
+@database_option
 @client_options
-def flush(*, prefix: str | None, urls: list[str], timeout_s: float, output: str) -> None:
+def flush(*, prefix: str | None, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Remove all keys with a prefix, and wait until no member serves them."""
     if prefix is None:
         raise CommandError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
-    path = f"/kv/?{query_of([('prefix', prefix)])}&timeout={server_timeout_s:.3f}"
+    path = f"/kv/?{query_of([('prefix', prefix), ('database', database or None)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
     print_warnings(prefix_warnings(prefix))
     if output == "json":
         print_json(document)
     else:
-        click.echo(f"removed {f'all keys that begin with {printable(prefix)}' if prefix else 'all keys'}", err=True)
+        which = f" that begin with {printable(prefix)}" if prefix else ""
+        click.echo(f"removed all keys{which}{f' of database {database}' if database else ''}", err=True)
 
 
 @click.command()
 @key_argument()
 @client_options
-def explain(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
+def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """Show a key's owners and the state of each replica."""
-    answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}")
+    answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}")
     document = document_of(answer, "key", "owners", "replicas")
+    if document.get("database", 0) != database:
+        raise CommandError("this node's release explains only keys of database 0", EXIT_ERROR)
     if output == "json":
         print_json(document)
         return

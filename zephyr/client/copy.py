@@ -60,7 +60,7 @@ def copy_keys(
 
 
 def databases_left_out(source: Client, prefix: bytes) -> list[int]:
-    """Return the Redis databases other than 0 that hold keys with the prefix. HTTP can list but not read them."""
+    """Return the Redis databases other than 0 that hold keys with the prefix."""
     if not _cluster_id(source):
         return []
     return [database for database in range(1, DATABASES) if _has_keys(source, database, prefix)]

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import ExplainRequest, Explanation, Instant, NodeId, ReplicaState, RingVersion
 from zephyr.protocol.operations import Explain, KeyState
 from zephyr.replication.jobs import Context
@@ -23,7 +24,7 @@ def explain(context: Context, request: ExplainRequest, is_living: Callable[[Node
     return Survey(Explain(request.key), now.monotonic_s + TIMEOUT_S, conclude, is_living)
 
 
-def _explanation(context: Context, key: bytes, replies: dict[NodeId, KeyState]) -> Explanation:
+def _explanation(context: Context, key: Key, replies: dict[NodeId, KeyState]) -> Explanation:
     slot = key_slot(key)
     owners = context.placements.of(slot).owners
     holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]

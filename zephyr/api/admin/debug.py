@@ -23,9 +23,7 @@ from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
-from zephyr.protocol.keys import (
-    Key,
-)
+from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import Move
@@ -209,7 +207,8 @@ def ring_key_page(node: Node, key: bytes) -> dict[str, Any]:
 def explain_page(explanation: Explanation) -> dict[str, Any]:
     """Return the state of one key at each node. A version is the value's ETag without the quotes."""
     return {
-        "key": key_text(explanation.key),
+        "key": key_text(key_name(explanation.key)),
+        "database": key_database(explanation.key),
         "slot": explanation.slot,
         "owners": list(explanation.owners),
         "replicas": [

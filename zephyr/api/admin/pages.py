@@ -32,7 +32,7 @@ from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.page import Page
-from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_unix_ms
+from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
@@ -43,7 +43,8 @@ from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
 from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, SendPeer, UpgradeRequested
-from zephyr.protocol.model import ExplainRequest, Instant, NodeId
+from zephyr.protocol.keys import in_database
+from zephyr.protocol.model import ExplainRequest, Failure, Instant, NodeId
 from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
@@ -331,8 +332,12 @@ class Pages:
         return self._json(debug.certificate_page(held, self.settings.scheme))
 
     async def _explain(self, request: web.Request) -> web.Response:
-        key = parse_key(_target(request).path, EXPLAIN_PREFIX.encode())
-        self.served_node()
+        target = _target(request)
+        database = parse_database((lenient_parameter(target.query, "database") or b"0").decode("latin-1"))
+        key = in_database(database, parse_key(target.path, EXPLAIN_PREFIX.encode()))
+        context = self.served_node().coordinator.context
+        if database and (refusal := context.version_refusal()):
+            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], refusal.detail)
         explanation = await ask(self.backend, ExplainRequest(key), self.now())
         if explanation.failure is not None:
             raise RefusedError(errors.FAILURES[explanation.failure], explanation.detail)

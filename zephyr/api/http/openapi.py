@@ -149,7 +149,7 @@ def _values(settings: Settings) -> Json:
         "patch": _operation(
             "values", "setDeadline", "Set or remove the deadline of a value",
             {"204": _answer("It has the deadline, and a new version.", *_CHANGED)},
-            *problems, *_WITH_BODY, errors.NOT_FOUND, parameters=("ttlOrNone", "w", "timeout", *conditions),
+            *problems, *_WITH_BODY, errors.NOT_FOUND, parameters=("ttlOrNone", *known["PATCH"][1:]),
         ),
     }  # fmt: skip
 
@@ -184,7 +184,7 @@ def _many_values() -> dict[str, Json]:
             "delete": _operation(
                 "many", "flush", "Remove all keys with a prefix, without a tombstone for each", {"200": flushed},
                 errors.CROSS_ORIGIN, errors.BAD_PARAMETER, errors.NOT_SUPPORTED, errors.NOT_READY, *_ON_WRITE,
-                *errors.FLUSH_FAILURES.values(), parameters=("flushPrefix", "timeout"),
+                *errors.FLUSH_FAILURES.values(), parameters=("flushPrefix", "timeout", "database"),
             )
         },
     }  # fmt: skip
@@ -250,7 +250,8 @@ def _pages() -> dict[str, Json]:
         ),
         "/cluster/explain/{key}": page(
             "explain", "The state of a key at each node", "Explanation", errors.BAD_KEY, errors.UNKNOWN_PAGE,
-            FAILURES[Failure.OVERLOADED], parameters=("key",),
+            errors.BAD_PARAMETER, FAILURES[Failure.OVERLOADED], FAILURES[Failure.UNAVAILABLE],
+            parameters=("key", "database"),
         ),
     }  # fmt: skip
 
@@ -543,6 +544,7 @@ def _schemas() -> dict[str, Json]:
         "ScanPage": _object(keys=Annotated[list[_Key], Meta(max_length=SCAN_LIMIT_MAX)], cursor=str | None),
         "Explanation": _object(
             key_owners,
+            database=int,
             replicas=[
                 _object(
                     node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],

@@ -16,15 +16,15 @@ from zephyr.protocol.keys import DATABASES
 from zephyr.text import readers
 
 PARAMETERS: Final[dict[str, tuple[str, ...]]] = {
-    "GET": ("r", "timeout"),
-    "HEAD": ("r", "timeout"),
-    "PUT": ("ttl", "w", "sloppy", "timeout"),
-    "POST": ("ttl", "w", "sloppy", "timeout", "incr"),
-    "DELETE": ("w", "sloppy", "timeout"),
-    "PATCH": ("ttl", "w", "timeout"),
+    "GET": ("r", "timeout", "database"),
+    "HEAD": ("r", "timeout", "database"),
+    "PUT": ("ttl", "w", "sloppy", "timeout", "database"),
+    "POST": ("ttl", "w", "sloppy", "timeout", "incr", "database"),
+    "DELETE": ("w", "sloppy", "timeout", "database"),
+    "PATCH": ("ttl", "w", "timeout", "database"),
     "/batch": ("r", "w", "sloppy", "timeout"),
     "/scan": ("prefix", "limit", "cursor", "database", "timeout"),
-    "/kv/": ("prefix", "timeout"),
+    "/kv/": ("prefix", "timeout", "database"),
 }
 """Parameters that a request may have: by method for one key, and by path for many keys."""
 MAY_BE_EMPTY: Final = ("prefix", "cursor")

@@ -12,6 +12,8 @@ const STATES = {
   unreachable: "cannot be asked",
 };
 
+const DATABASES = [...Array(16).keys()];
+
 const HOW = html`<p class="quiet">
   The slot of a key is CRC16 of its bytes, as in Redis Cluster. If the key has a <code>{tag}</code>, only the tag counts.
 </p>`;
@@ -20,6 +22,7 @@ export class KeyOwners {
   #link;
   #changed;
   #key = null;
+  #database = "0";
   #owners = null;
   #explanation = null;
   #trouble = "";
@@ -31,31 +34,37 @@ export class KeyOwners {
   }
 
   show(known) {
-    if (this.#key !== null && this.#digest !== this.#link.views.ring.digest) void this.#ask(this.#key);
+    if (this.#key !== null && this.#digest !== this.#link.views.ring.digest) void this.#ask(this.#key, this.#database);
     const ask = (event) => {
       event.preventDefault();
-      void this.#ask(new FormData(event.target).get("key"));
+      const form = new FormData(event.target);
+      void this.#ask(form.get("key"), form.get("database"));
     };
     return html`<section class="panel key">
       <h2>Owners of a key</h2>
       <form @submit=${ask} autocomplete="off" spellcheck="false">
         <label for="key" class="spoken-only">Key</label>
         <input id="key" name="key" type="text" required maxlength="1024" autocapitalize="off" placeholder="a key" />
+        <select name="database" aria-label="Redis database">
+          ${DATABASES.map((number) => html`<option value=${number}>db ${number}</option>`)}
+        </select>
         <button type="submit">Ask</button>
       </form>
       <div class="answer" role="status">${this.#answer(known)}</div>
     </section>`;
   }
 
-  async #ask(key) {
+  async #ask(key, database) {
     const digest = this.#link.views.ring.digest;
-    if (key !== this.#key) this.#explanation = null;
+    if (key !== this.#key || database !== this.#database) this.#explanation = null;
     this.#key = key;
+    this.#database = database;
     this.#digest = digest;
     try {
       this.#owners = await this.#link.get(`/debug/ring?key=${encodeURIComponent(key)}`);
       this.#trouble = "";
-      if (this.#owners.explain) this.#explanation = await this.#link.get(this.#owners.explain);
+      const { explain } = this.#owners;
+      if (explain) this.#explanation = await this.#link.get(`${explain}?database=${database}`);
     } catch (error) {
       if (error.status === 403) this.#explanation = { refusal: error.message };
       else this.#trouble = error.message;

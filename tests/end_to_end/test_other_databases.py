@@ -1,0 +1,57 @@
+"""The command line reaches the keys that Redis clients keep in other databases."""
+
+import json
+
+import pytest
+import redis
+from lone_process import get, node
+from waiting import block_until
+
+from zephyr.cli import main
+from zephyr.local.etcd import free_port
+
+
+@pytest.fixture(scope="module")
+def served():
+    port = free_port()
+    with node("--redis", str(port)) as process:
+        block_until(lambda: get(process.http, "/readyz")[0] == 200)
+        with redis.Redis(port=port) as zero, redis.Redis(port=port, db=1) as one:
+            yield f"http://{process.http}", zero, one
+
+
+@pytest.fixture
+def zephyr(served, capfdbinary):
+    def run(*words, code=0):
+        found = main([*words, "--url", served[0]])
+        output = capfdbinary.readouterr()
+        assert found == code, output.err
+        return (output.err if code else output.out).decode()
+
+    return run
+
+
+def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
+    _, zero, one = served
+    zero.set("a b", "zero")
+    one.set("a b", "one")
+    assert zephyr("get", "-n", "1", "a%20b") == "one"
+    [replica] = json.loads(zephyr("explain", "--database", "2", "a b", "-o", "json"))["replicas"]
+    assert replica["state"] == "absent"
+    assert " value " in zephyr("explain", "-n", "1", "a b").replace("\t", " ")
+    zephyr("put", "-n", "1", "n", "4")
+    zephyr("incr", "-n", "1", "n", "-7")
+    zephyr("ttl", "-n", "1", "n", "1h")
+    assert int(zephyr("ttl", "-n", "1", "n")) > 3000
+    assert one.get("n") == b"-3"
+    zephyr("del", "-n", "1", "a%20b")
+    assert zephyr("scan", "-n", "1") == "n\n"
+    assert "only database 0" in zephyr("flush", "-n", "1", "--prefix", "x", code=1)
+    assert one.keys() == [b"n"]
+    zephyr("flush", "-n", "1", "--prefix", "")
+    assert (one.keys(), zero.keys(), zero.get("a b")) == ([], [b"a b"], b"zero")
+
+
+@pytest.mark.parametrize("command", ["get", "explain", "del"])
+def test_a_database_that_does_not_exist_is_refused(zephyr, command):
+    assert "between 0 and 15" in zephyr(command, "-n", "16", "key", code=1)
