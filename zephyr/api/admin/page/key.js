@@ -63,8 +63,8 @@ export class KeyOwners {
     try {
       this.#owners = await this.#link.get(`/debug/ring?key=${encodeURIComponent(key)}`);
       this.#trouble = "";
-      const { explain } = this.#owners;
-      if (explain) this.#explanation = await this.#link.get(`${explain}?database=${database}`);
+      const query = database === "0" ? "" : `?database=${database}`;
+      if (this.#owners.explain) this.#explanation = await this.#link.get(this.#owners.explain + query);
     } catch (error) {
       if (error.status === 403) this.#explanation = { refusal: error.message };
       else this.#trouble = error.message;
