@@ -5,8 +5,11 @@ from dataclasses import replace
 import pytest
 from test_full_clusters import ROOM, FullCluster
 
+from zephyr.membership.proposals import Proposer
 from zephyr.protocol.model import ReadRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_version
 from zephyr.store.uses import IN_USE_MS
 
 IDS = ["n1", "n2", "n3", "n4", "n5", "n6"]
@@ -28,12 +31,15 @@ class UnevenCluster(FullCluster):
         return [key for key in self.keys if min(self.copies([key])) >= copies]
 
     def start(self, *node_ids):
+        self.launch(*node_ids)
+        self.settle()
+
+    def launch(self, *node_ids):
         common = self.simulation.settings
         for node_id in node_ids:
             self.simulation.settings = replace(common, **self._own.get(node_id, {}))
             self.simulation.start(node_id)
         self.simulation.settings = common
-        self.settle()
 
     def lose(self, *node_ids):
         for node_id in node_ids:
@@ -67,12 +73,51 @@ def test_a_killed_node_costs_no_key_and_leaves_each_two_copies_if_they_fit():
 @pytest.mark.parametrize("version", [1, 2])
 def test_a_lost_zone_costs_no_key_and_all_copies_return_with_it(version):
     cluster = UnevenCluster(6, ZONES, version=version)
+    assert {place.zone for place in cluster.node("n1").record.places} == {"a", "b", "c"}
     cluster.lose("n5", "n6")
     cluster.write(10)
     assert cluster.fewest_copies() > 0
     cluster.start("n5", "n6")
     cluster.wait(ROUND_S + 15)
     assert cluster.copies(cluster.keys) == {3}
+
+
+def held_only_by(cluster, key, holder):
+    for node_id, item in cluster.simulation.nodes.items():
+        if node_id != holder and (record := item.node.store.stored(key_slot(key), key)):
+            item.node.store.discard(key_slot(key), key, record_version(record))
+
+
+def test_a_read_during_a_ring_change_finds_a_last_copy_at_a_new_owner(monkeypatch):
+    cluster = UnevenCluster(3, share=0.1)
+    monkeypatch.setattr(Proposer, "_is_step_over", lambda *_: False)
+    cluster.launch("n4")
+    cluster.wait(5)
+    assert cluster.node("n1").record.step == "copy"
+    key = next(key for key in cluster.keys if cluster.node("n4").store.stored(key_slot(key), key))
+    held_only_by(cluster, key, "n4")
+    assert cluster.ask("n1", ReadRequest(key)).record
+
+
+def test_a_read_waits_for_a_slow_owner_with_the_last_copy_but_only_once_for_a_silent_one():
+    cluster = UnevenCluster(3, share=0.1)
+    simulation = cluster.simulation
+
+    def is_found_within(key, duration_s):
+        held_only_by(cluster, key, "n3")
+        request = simulation.submit("n1", ReadRequest(key))
+        cluster.wait(duration_s)
+        return simulation.outcomes[request].record is not None
+
+    simulation.pause("n3", 0.3)
+    assert is_found_within(cluster.keys[0], 0.4)
+    simulation.pause("n3", 0.9)
+    assert not is_found_within(cluster.keys[1], 0.7)
+    assert not is_found_within(cluster.keys[2], 0.15)
+    cluster.wait(1)
+    assert is_found_within(cluster.keys[3], 0.1)
+    simulation.pause("n3", 0.3)
+    assert is_found_within(cluster.keys[4], 0.4)
 
 
 @thorough
