@@ -15,6 +15,7 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import Outcome, UpdateRequest
+from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
@@ -97,6 +98,10 @@ VERSION_3 = {
     "contested write": (
         encode_update(UpdateRequest(KEY, "put", value=b"v", sent_version=VERSION), 1.5),
         encode_outcome(Outcome(version=VERSION)),
+    ),
+    "pull ranges": (
+        op.PullRanges(SLOT.to_bytes(8) + (5).to_bytes(8) + (1).to_bytes(4), b"", has_room=True, lists_all=False),
+        op.RangePage(pack_page([SlotPart(SLOT, {KEY: RECORD}, [NOW_MS], GHOST.pack(7, VERSION))]), 0, RING, b"next"),
     ),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
 }

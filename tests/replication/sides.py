@@ -8,7 +8,7 @@ from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Services
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
 from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
-from zephyr.protocol.operations import Fetch, Pull
+from zephyr.protocol.operations import Fetch, Pull, PullRanges
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.catch_up import CatchUp
@@ -43,16 +43,18 @@ def empty_store(memory: int = 64 << 20, ghosts: int = 1000) -> Store:
 class Side:
     """One node's store and the state of its slots."""
 
-    def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000):
+    def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000, cluster_version: int = 1):
         self.id = node_id
         self.store = empty_store(memory, ghosts)
         self.clock = HybridLogicalClock(node_id)
-        self.transfers = TransferContext(self.store, self.clock, Calls())
+        self.transfers = TransferContext(self.store, self.clock, Calls(lambda: cluster_version))
         self.catch_up = CatchUp(node_id, ring(), self.transfers)
 
     def serve(self, call: SendPeer) -> tuple[int, tuple]:
         if call.operation == Operation.FETCH:
-            return Status.OK, self.transfers.serve_fetch(Fetch.decode(call.arguments)).encode()
+            return Status.OK, self.transfers.pairs.serve_fetch(Fetch.decode(call.arguments)).encode()
+        if call.operation == Operation.PULL_RANGES:
+            return Status.OK, self.catch_up.serve_ranges(PullRanges.decode(call.arguments)).encode()
         return self.serve_pull(call.arguments)
 
     def serve_pull(self, arguments: tuple) -> tuple[int, tuple]:

@@ -499,11 +499,11 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
     newcomer = cluster.sides["n3"]
     [call] = [item for item in asked(newcomer, cluster.living()) if item.node_id == "n1"]
     wanted = [key_slot(key) for key in KEYS if ring("n1", "n2", "n3", replicas=1).owners(key_slot(key)) == ("n3",)]
-    broken_off = next(iter(newcomer.catch_up._sources["n1"].slots))
-    newcomer.catch_up._sources["n1"].slots.pop(broken_off)
+    broken_off = next(iter(newcomer.catch_up._sources.members["n1"].slots))
+    newcomer.catch_up._sources.members["n1"].slots.pop(broken_off)
     answer = PeerAnswered(call.call_id, Status.OK, ((), 0, b"mark", bytes(16), b""))
     newcomer.catch_up.on_answered(answer, at(2))
-    assert newcomer.catch_up._sources["n1"].request().cursor == b""
+    assert newcomer.catch_up._sources.members["n1"].request().cursor == b""
     cluster.settle()
     kept = [key for key in KEYS if key_slot(key) in wanted and key_slot(key) != broken_off]
     assert [key for key in kept if newcomer.value(key) is None] == []

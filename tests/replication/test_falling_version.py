@@ -8,7 +8,7 @@ from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
 from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull, ReadRecord
 from zephyr.protocol.peer import Operation
-from zephyr.replication.repair.transfer import pack_slots
+from zephyr.replication.repair.slot_pages import pack_slots
 from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
@@ -57,7 +57,7 @@ def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, ask
         source.take(key, record)
     source.transfers.calls.cluster_version = lambda: version
     if asked == "keys":
-        page = source.transfers.serve_fetch(Fetch(tuple(ENTRIES)))
+        page = source.transfers.pairs.serve_fetch(Fetch(tuple(ENTRIES)))
     else:
         page = source.catch_up.serve(Pull(pack_slots([slot]), bytes([asked == "versions"]), b""))
     assert [key for key, _ in page.pairs] == sent
@@ -91,7 +91,7 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
         source = Side("n1")
         source.take(key, record)
         source.transfers.calls.cluster_version = lambda: version
-        [(_, sent)] = source.transfers.serve_fetch(Fetch((key,))).pairs
+        [(_, sent)] = source.transfers.pairs.serve_fetch(Fetch((key,))).pairs
     else:
         coordinator = build("n1", "n2", cluster_version=version)
         if way == "hint":

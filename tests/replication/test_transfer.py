@@ -8,7 +8,8 @@ from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
 from zephyr.protocol.operations import Fetch, call_of
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.transfer import LISTS_MAX, Transfer
+from zephyr.replication.repair.slot_pages import LISTS_MAX
+from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key, just_below
 from zephyr.store.record import record_is_tombstone, record_version
@@ -116,7 +117,7 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
         nonlocal forgotten
         if arguments.cursor and not forgotten:
             forgotten = True
-            source.transfers._lists.clear()
+            source.transfers.pairs._lists.clear()
         return serve(arguments)
 
     source.store.keys = counted
@@ -134,7 +135,7 @@ def test_lists_are_bounded():
     for _ in range(LISTS_MAX + 10):
         status, payload = source.serve_pull((SLOT.to_bytes(2, "big"), b"\0", b""))
         assert (status, payload[1]) == (Status.OK, 0)
-    assert len(source.transfers._lists) == LISTS_MAX
+    assert len(source.transfers.pairs._lists) == LISTS_MAX
 
 
 @pytest.mark.parametrize(
@@ -156,7 +157,7 @@ def test_a_question_of_another_form_is_refused(arguments):
 @pytest.mark.parametrize("keys", [(), (b"",), ("key",), (b"k",) * (PULL_PAGE_KEYS_MAX + 1)])
 def test_keys_of_another_form_are_refused(keys):
     with pytest.raises(ValidationError):
-        Side("n1").transfers.serve_fetch(Fetch.decode(keys))
+        Side("n1").transfers.pairs.serve_fetch(Fetch.decode(keys))
 
 
 def test_an_answer_of_another_form_raises_an_error():

@@ -175,9 +175,9 @@ def test_a_restarted_node_is_not_ready_while_another_member_copies_slowly(monkey
     on_answered = slow.on_answered
 
     def pause_after_each_page(event, now):
-        source = next(item for item in slow._sources.values() if item.call_id == event.call_id)
+        source = next(item for item in slow._sources.members.values() if item.call_id == event.call_id)
         on_answered(event, now)
-        source.due_s += STALLED_MAX_S / 4
+        source.due_s += STALLED_MAX_S / 2
 
     monkeypatch.setattr(slow, "on_answered", pause_after_each_page)
     cluster.wait(STALLED_MAX_S + 10)

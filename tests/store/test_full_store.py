@@ -6,7 +6,7 @@ import random
 import pytest
 
 from zephyr.ring.slots import key_slot
-from zephyr.store import slru
+from zephyr.store import queues
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.store.store import Store
 from zephyr.store.uses import PERIOD_MAX_MS, Uses
@@ -19,7 +19,7 @@ ROOM = 250
 
 @pytest.fixture(autouse=True)
 def short_segments(monkeypatch):
-    monkeypatch.setattr(slru, "SEGMENT_KEYS", 8)
+    monkeypatch.setattr(queues, "SEGMENT_KEYS", 8)
 
 
 class Cache:

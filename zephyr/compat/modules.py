@@ -99,7 +99,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "replication.replica": ("protocol.operations",),
     "replication.requests": ("replication.jobs", "replication.updates.rounds", "protocol.model", "compat.node"),
     "replication.survey": ("replication.scan", "replication.explain"),
-    "replication.transfer": ("replication.repair.transfer",),
+    "replication.transfer": ("replication.repair.transfer", "replication.repair.slot_pages"),
     "replication.updates": (
         "updates.updater", "updates.http", "replication.updates.rounds", "updates.codec", "protocol.operations",
     ),

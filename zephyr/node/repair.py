@@ -13,7 +13,7 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
-from zephyr.protocol.operations import Compare, Fetch, Pull, ReportUses, RestoreCopies
+from zephyr.protocol.operations import Compare, Fetch, Pull, PullRanges, ReportUses, RestoreCopies
 from zephyr.replication.repair.anti_entropy import Comparisons
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
@@ -36,7 +36,8 @@ class Repair:
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
         services.add(Pull, lambda request, _version, _now: self.catch_up.serve(request))
-        services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.serve_fetch(request))
+        services.add(PullRanges, lambda request, _version, _now: self.catch_up.serve_ranges(request))
+        services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.pairs.serve_fetch(request))
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
         services.add(Compare, lambda request, _version, now: self.comparisons.serve(request, now))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterator
+from heapq import heapify, heappop, heappush, heapreplace
 from itertools import compress
 from operator import itemgetter
 from typing import Final
@@ -21,6 +22,26 @@ _SIZE_BITS: Final = 20
 _SIZE_MASK: Final = (1 << _SIZE_BITS) - 1
 _UNIT_BITS: Final = 4
 _first: Final = itemgetter(0)
+
+RUN_KEYS_MIN: Final = 64
+"""Fewer keys are not worth the memory of a run."""
+MERGED_MAX: Final = 500
+"""Limit of keys that one slice moves from the runs into a queue, in about 2 ms."""
+
+
+def stamp_of(at_ms: int, size_bytes: int) -> int:
+    """Return the stamp of an entry."""
+    return at_ms << _SIZE_BITS | min(size_bytes >> _UNIT_BITS, _SIZE_MASK)
+
+
+def stamp_ms(stamp: int) -> int:
+    """Return the time in a stamp."""
+    return stamp >> _SIZE_BITS
+
+
+def stamp_bytes(stamp: int) -> int:
+    """Return the size in a stamp."""
+    return (stamp & _SIZE_MASK) << _UNIT_BITS
 
 
 class TimedQueue:
@@ -144,3 +165,93 @@ class TimedQueue:
                 self.keys[number] = move([move_key(key) for key in self.keys[number]])
                 self.stamps[number] = move(self.stamps[number])
                 yield
+
+
+class Runs:
+    """Keys that belong into a queue, but wait beside it: one sorted run for each page of copies.
+
+    The times in a page lie anywhere in the past, so inserting its keys would touch as many segments. A key enters the
+    queue only when it is the oldest of all (`lift`). In a cache that never fills up, that does not happen.
+    """
+
+    def __init__(self, queue: TimedQueue) -> None:
+        self.size_bytes = 0
+        self._queue = queue
+        self._heap: list[tuple[int, int, TimedQueue]] = []
+        """(a time not after the run's front, a unique number, the run). A run may have become empty."""
+        self._count = 0
+        self._collected = 0
+
+    def add(self, keys: list[Key], stamps: list[int]) -> None:
+        """Accept keys in any order, with their stamps."""
+        if len(keys) < RUN_KEYS_MIN:
+            for at, key in enumerate(keys):
+                self._queue.insert(key, stamp_ms(stamps[at]), stamp_bytes(stamps[at]))
+            return
+        run, order = TimedQueue(), sorted(range(len(keys)), key=stamps.__getitem__)
+        for first in range(0, len(order), SEGMENT_KEYS):
+            segment = order[first : first + SEGMENT_KEYS]
+            run.keys.append([keys[at] for at in segment].copy())  # The copy has no spare room to grow.
+            run.stamps.append(array("Q", [stamps[at] for at in segment]))
+        for stamp in stamps:
+            run.units += stamp & _SIZE_MASK
+        self.size_bytes += run.size_bytes()
+        self._count += 1
+        heappush(self._heap, (run.front_ms(), self._count, run))
+
+    def lift(self) -> None:
+        """Make sure that the front of the queue is the oldest of all keys."""
+        heap, queue = self._heap, self._queue
+        while heap:
+            at_ms, number, run = heap[0]
+            if queue.keys and queue.front_ms() <= at_ms:
+                return
+            if run.front_ms() == at_ms and run.keys:
+                self._move_front(run)
+            if run.keys:
+                heapreplace(heap, (run.front_ms(), number, run))
+            else:
+                heappop(heap)
+
+    def merge(self) -> bool:
+        """Move a slice of the keys into the queue. Return whether all are there."""
+        for _ in range(MERGED_MAX):
+            if not self._heap:
+                break
+            run = self._heap[-1][2]
+            if run.keys:
+                self._move_front(run)
+            else:
+                self._heap.pop()
+        return not self._heap
+
+    def _move_front(self, run: TimedQueue) -> None:
+        at_ms, size_bytes = run.front_ms(), run.front_bytes()
+        self.size_bytes -= size_bytes
+        self._queue.insert(run.pop(), at_ms, size_bytes)
+
+    def collect(self, is_empty: Callable[[Key], bool]) -> None:
+        """Remove the empty keys of one segment of one run, and give up a run that has become short."""
+        if not self._heap:
+            return
+        number = self._collected = (self._collected + 1) % len(self._heap)
+        run = self._heap[number][2]
+        self.size_bytes -= run.size_bytes()
+        run.collect(is_empty)
+        self.size_bytes += run.size_bytes()
+        while len(run.keys) == 1 and len(run.keys[0]) < RUN_KEYS_MIN:
+            self._move_front(run)
+        if not run.keys:
+            del self._heap[number]
+            heapify(self._heap)
+
+    def rewind(self, now_ms: int) -> None:
+        """Replace all times after `now_ms` by it."""
+        for _, _, run in self._heap:
+            run.rewind(now_ms)
+        self._heap = sorted([(run.front_ms(), number, run) for _, number, run in self._heap])
+
+    def relocate(self, move: Move, move_key: Move) -> Iterator[None]:
+        """Move the runs for compaction."""
+        for _, _, run in self._heap.copy():
+            yield from run.relocate(move, move_key)

@@ -34,7 +34,8 @@ from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Compare, Differences, Refusal
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.catch_up import CatchUp
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, pack_slots, unpack_slots
+from zephyr.replication.repair.slot_pages import pack_slots, unpack_slots
+from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer
 
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""

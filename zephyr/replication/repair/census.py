@@ -18,7 +18,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.replication.repair.holders import Holders, Stage
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, Transfer, TransferContext
+from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, TransferContext
 
 SCAN_SLOTS: Final = 2048
 """Slots that one slice assigns to the members to ask."""
@@ -59,6 +59,8 @@ class Census:
         self._cursor = 0
         """The next slot to assign."""
         self._listings: dict[NodeId, _Listing] = {}
+        self._is_merged = False
+        """Whether the eviction order has taken in all pages of copies, so that it can give up any surplus one."""
 
     @property
     def is_running(self) -> bool:
@@ -67,7 +69,7 @@ class Census:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work, while the census is running."""
-        if self._number != self._holders.census_number or self._cursor < SLOTS:
+        if self._number != self._holders.census_number or self._cursor < SLOTS or not self._is_merged:
             return -inf
         return min((listing.due_s for listing in self._listings.values()), default=-inf)
 
@@ -78,6 +80,7 @@ class Census:
         if self._cursor < SLOTS:
             self._scan()
             return []
+        self._is_merged = self._transfers.store.values.policy.merge_copies()
         effects: list[Effect] = []
         for node_id, listing in list(self._listings.items()):
             is_due = now.monotonic_s >= listing.due_s
@@ -89,7 +92,7 @@ class Census:
                 listing.call_id = call.call_id
                 listing.tries += 1
                 effects.append(call)
-        if not self._listings:
+        if not self._listings and self._is_merged:
             self._holders.end_census()
         return effects
 
@@ -108,5 +111,5 @@ class Census:
             return
         listing.call_id, listing.due_s = 0, now.monotonic_s + RETRY_S
         if listing.take_listed(event, self._holders.version, now):
-            listing.tries, listing.due_s = 0, now.monotonic_s + max(PAUSE_S, now.monotonic_s - listing.asked_s)
+            listing.tries, listing.due_s = 0, now.monotonic_s + listing.pause_s(now.monotonic_s - listing.asked_s)
             self._transfers.progress += 1

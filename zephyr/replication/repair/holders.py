@@ -21,13 +21,11 @@ kind may displace.
 from __future__ import annotations
 
 from enum import Enum
-from itertools import groupby
 from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NO_RING, NodeId, RingVersion
-from zephyr.protocol.operations import Pairs
-from zephyr.ring.slots import key_slot
+from zephyr.protocol.pages import SlotPart
 from zephyr.ring.transition import AnyRing
 from zephyr.store.record import VERSION_BYTES
 from zephyr.store.store import Store
@@ -104,18 +102,19 @@ class Holders:
         self._surplus.fix_cold()
         self.stage, self._store.memory.surplus = Stage.KNOWN, self._surplus
 
-    def admits(self, pairs: Pairs) -> bool:
+    def admits(self, parts: list[SlotPart]) -> bool:
         """Return whether a page of copies may be stored now. Otherwise, it must be fetched again after the census."""
-        if self.stage is Stage.ROOMY and pairs and not self._store.memory.has_ample_room(pairs):
+        entries = [part.entries for part in parts if part.entries]
+        if self.stage is Stage.ROOMY and entries and not self._store.memory.has_ample_room(entries):
             self._begin_census()
         return self.stage is not Stage.COUNTING
 
-    def see(self, source: NodeId, version: RingVersion, pairs: Pairs) -> None:
+    def see(self, source: NodeId, version: RingVersion, parts: list[SlotPart]) -> None:
         """Note the entries that a member holds. `version` is that of its ring."""
         if self.stage is Stage.ROOMY or version < self.version:
             return
-        for slot, group in groupby(pairs, lambda pair: key_slot(pair[0])):
-            versions = {key: found[:VERSION_BYTES] for key, found in group}
+        for part in parts:
+            slot, versions = part.slot, {key: found[:VERSION_BYTES] for key, found in part.entries.items()}
             if source in self.owners_ahead(slot):
                 self._surplus.add(slot, versions, is_third=self.is_third(slot))
             if self.stays(source, slot) and self._is_heir(slot):

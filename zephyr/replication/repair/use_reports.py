@@ -22,7 +22,7 @@ from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
 from zephyr.replication.repair.catch_up import CatchUp
-from zephyr.replication.repair.transfer import Page
+from zephyr.replication.repair.slot_pages import Page
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid
 from zephyr.store.uses import UNREPORTED_MAX

@@ -1,0 +1,218 @@
+"""Pages of pairs: `Pull`, by which slots travel at cluster versions 1 and 2, and `Fetch`, for single records.
+
+If the caller of `Pull` has no entries in a slot, the source sends the records. Otherwise it sends the versions. Ghosts
+follow the pairs of their slot, and complete it.
+
+The source lists the keys of a slot once if the slot needs several pages, and all pages follow that list. Later writes
+need no place in it, because they go to every owner anyway. If the source has forgotten the list, it restarts the slot
+with a new one.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections import OrderedDict
+from collections.abc import Callable, Collection
+from itertools import count, groupby, islice
+from operator import itemgetter
+from typing import Final
+
+from msgspec import ValidationError
+
+from zephyr.config import SLOTS
+from zephyr.protocol.calls import Calls
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX
+from zephyr.protocol.model import RingVersion
+from zephyr.protocol.operations import Fetch, FetchPage, Pull, PullPage, ReportUses
+from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
+from zephyr.store.ranges import range_slot
+from zephyr.store.record import VERSION_BYTES, entry_cluster_version, record_to_send, record_version
+from zephyr.store.store import Store
+
+LOOKED_MAX: Final = 1000
+"""Limit of keys examined for one page. Keys whose entries were removed meanwhile add nothing to it."""
+LISTS_MAX: Final = 256
+"""Limit of slots with a kept list of keys. Each member that fetches needs one list."""
+
+_GHOST: Final = struct.Struct(f">HQ{VERSION_BYTES}s")
+_MARK: Final = struct.Struct(">QI")
+"""The mark of a page: the number of the list, and the position in it."""
+assert GHOSTS_OF_SLOT_MAX * _GHOST.size <= PULL_PAGE_BYTES_MAX, "the ghosts of a slot fit into one page"
+
+_NOTHING_BEGUN: Final[tuple[tuple[int, ...], bytes, bytes]] = (), b"", b""
+
+
+def pack_slots(slots: Collection[int]) -> bytes:
+    """Return slots as 2 bytes each."""
+    return struct.pack(f">{len(slots)}H", *slots)
+
+
+def unpack_slots(packed: bytes) -> tuple[int, ...]:
+    """Return the slots that `pack_slots` packed. Raises ValidationError."""
+    slots = struct.unpack(f">{len(packed) // 2}H", packed[: len(packed) & ~1])
+    if len(packed) % 2 or max(slots, default=0) >= SLOTS:
+        raise ValidationError("slots")
+    return slots
+
+
+class PairSource:
+    """Answers `Pull` and `Fetch`."""
+
+    def __init__(self, store: Store, calls: Calls) -> None:
+        self.store = store
+        self.calls = calls
+        self._lists: OrderedDict[int, tuple[int, list[Key]]] = OrderedDict()
+        """Number of the list -> (slot, its keys when the first page was filled)."""
+        self._numbers = count(1)
+
+    def serve_pull(self, request: Pull, version: RingVersion, has_ghosts: Callable[[int], bool]) -> PullPage:
+        """Answer a peer with a page. Raises ValidationError.
+
+        `version` is the version of this node's ring. `has_ghosts` returns whether the ghosts of a slot count, even if
+        this node has no entries there.
+        """
+        slots, held, mark = unpack_slots(request.slots), request.held, request.cursor
+        if not 0 < len(slots) == len(held) <= PULL_PAGE_SLOTS_MAX or len(mark) not in (0, _MARK.size):
+            raise ValidationError("slots, whether they are empty, and a mark")
+        page = Page()
+        done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
+        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._use_times(page))
+
+    def _use_times(self, page: Page) -> tuple[int, ...]:
+        if not self.calls.supports(ReportUses):
+            return ()
+        return tuple([self.store.uses.last_ms(key) for key, _ in page.pairs])
+
+    def _fill(
+        self, page: Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
+    ) -> tuple[int, bytes]:
+        """Fill a page. Return the number of complete slots, and the mark for the next page."""
+        number, first = _MARK.unpack(mark) if mark else (0, 0)
+        looked = 0
+        is_blank = self.store.is_blank
+        for done, slot in enumerate(slots):
+            if done and is_blank(slot):
+                continue
+            listed = self._lists.pop(number, None) if done == 0 else None
+            keys, first = (listed[1], first) if listed and listed[0] == slot else (self.store.keys(slot), 0)
+            for index in range(first, len(keys)):
+                record = self._sendable(slot, keys[index])
+                looked += 1
+                is_taken = not record or page.takes(keys[index], record_version(record) if held[done] else record)
+                if looked > LOOKED_MAX or not is_taken:
+                    return done, self._remember(slot, keys, index + is_taken)
+            ghosts = self.store.slot_ghosts(slot)
+            if ghosts and (keys or has_ghosts(slot)):
+                if not page.has_room(len(ghosts) * _GHOST.size):
+                    return done, self._remember(slot, keys, len(keys))
+                page.ghosts += b"".join([_GHOST.pack(slot, *ghost) for ghost in ghosts.items()])
+        return len(slots), b""
+
+    def _sendable(self, slot: int, key: Key) -> bytes | None:
+        """Return the entry of a key, or discard it if this node has brought it into a cluster of a lower version.
+
+        An older release would reject the whole page. If the entry stayed here, the slot would differ for ever.
+        """
+        record = self.store.stored(slot, key)
+        if record and entry_cluster_version(key, record) > self.calls.cluster_version():
+            self.store.discard(slot, key, record_version(record))
+            return None
+        return record_to_send(record, self.calls.cluster_version()) if record else None
+
+    def _remember(self, slot: int, keys: list[Key], index: int) -> bytes:
+        """Keep the list of a slot that needs another page, and return the mark for that page."""
+        number = next(self._numbers)
+        self._lists[number] = slot, keys
+        if len(self._lists) > LISTS_MAX:
+            self._lists.popitem(last=False)
+        return _MARK.pack(number, index)
+
+    def serve_fetch(self, request: Fetch) -> FetchPage:
+        """Answer a peer with the records of some keys."""
+        page, done = Page(), 0
+        for key in request.keys:
+            record = self._sendable(key_slot(key), key)
+            if record and not page.takes(key, record):
+                break
+            done += 1
+        return FetchPage(tuple(page.pairs), done, self._use_times(page))
+
+
+class Page:
+    """A page that is being filled. It accepts items up to its limits, and a first item of any size."""
+
+    def __init__(self) -> None:
+        self.pairs: list[tuple[Key, bytes]] = []
+        self.ghosts = bytearray()
+        self._size_bytes = 0
+
+    def takes(self, key: Key, found: bytes) -> bool:
+        """Add a pair if it fits, and return whether it did."""
+        if len(self.pairs) >= PULL_PAGE_KEYS_MAX or not self.has_room(len(key) + len(found)):
+            return False
+        self.pairs.append((key, found))
+        return True
+
+    def has_room(self, size_bytes: int) -> bool:
+        """Return whether an item fits, and count it if it does."""
+        if self._size_bytes and self._size_bytes + size_bytes > PULL_PAGE_BYTES_MAX:
+            return False
+        self._size_bytes += size_bytes
+        return True
+
+
+class SlotPager:
+    """The place of a caller of `Pull` in its slots."""
+
+    def __init__(self, store: Store) -> None:
+        self.asked: tuple[int, ...] = ()
+        """The slots in the current page."""
+        self._store = store
+        self._held = b""
+        """One byte for each of these slots: whether this node had entries in it at its first page."""
+        self._begun = _NOTHING_BEGUN
+        """The slot that continues on the next page, its byte of `_held`, and the cursor."""
+
+    def request(self, ranges: dict[int, None], *, has_room: bool) -> Pull:
+        """Return the request for the next page. A part of a slot stands for all of it."""
+        self.asked = tuple(islice(ranges, PULL_PAGE_SLOTS_MAX))
+        # The slot may have been removed from the transfer since its last page.
+        begun, first, cursor = self._begun if self._begun[0] == self.asked[:1] else _NOTHING_BEGUN
+        slots = [range_slot(key_range) for key_range in self.asked]
+        self._held = first + bytes([not has_room or self._store.size(slot) > 0 for slot in slots[len(begun) :]])
+        return Pull(pack_slots(slots), self._held, cursor)
+
+    def check(self, page: PullPage) -> None:
+        """Raise ValidationError unless a page answers the last request."""
+        if page.done > len(self.asked) or len(page.ghosts) % _GHOST.size:
+            raise ValidationError("slots or ghosts")
+
+    def advance(self, page: PullPage) -> list[int]:
+        """Move past a checked page, and return the slots that it completes."""
+        done = page.done
+        self._begun = self.asked[done : done + 1], self._held[done : done + 1], page.cursor
+        return list(self.asked[:done])
+
+    def restart(self) -> None:
+        """Ask for the first slot from its start."""
+        self._begun = _NOTHING_BEGUN
+
+
+def parts_of(page: PullPage | FetchPage) -> list[SlotPart]:
+    """Return the pairs and ghosts of a page in the form that packed pages have. Raises ValidationError."""
+    if len(page.used_ms) not in (0, len(page.pairs)):
+        raise ValidationError("times of use")
+    parts: list[SlotPart] = []
+    for at, (key, found) in enumerate(page.pairs):
+        slot = key_slot(key)
+        if not parts or parts[-1].slot != slot or key in parts[-1].entries:
+            parts.append(SlotPart(slot, {}, []))
+        parts[-1].entries[key] = found
+        parts[-1].used_ms += page.used_ms[at : at + 1]
+    packed = page.ghosts if isinstance(page, PullPage) else b""
+    for slot, ghosts in groupby(_GHOST.iter_unpack(packed), itemgetter(0)):
+        parts.append(SlotPart(slot, {}, [], b"".join([GHOST.pack(*ghost[1:]) for ghost in ghosts])))
+    return parts

@@ -1,0 +1,181 @@
+"""The sources of a new owner, and whose turn it is to send each slot.
+
+Every other owner of a slot must send it, but only one at a time, so that no record travels twice. The first turns are
+spread over all sources. The order is:
+
+1. owners that stay, because only their entries show which records of a departing owner are last copies
+   (`zephyr.replication.repair.holders`)
+2. departing owners
+3. members that do not reply, and then those that gossip calls dead, so that they delay no copy from the others
+
+At cluster version 1, the staying owners send a slot at the same time. Their copies have no recency, so a node that
+fills up leaves out those that come last, and these must not be the ones that another owner has left out before.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container, Iterable
+from itertools import chain, islice
+from math import inf
+from typing import Final
+
+from zephyr.config import SLOTS
+from zephyr.protocol.model import NodeId
+from zephyr.replication.repair.holders import Holders
+from zephyr.replication.repair.transfer import Transfer, TransferContext
+
+BLOCK_SLOTS: Final = 128
+"""Number of slots for which the same source is tried first."""
+_REPLYING: Final = 0
+_SILENT: Final = 1
+_DEAD: Final = 2
+
+
+class Source(Transfer):
+    """A member that sends this node the slots that it lacks. `slots` has those in which it is the member's turn."""
+
+    def __init__(
+        self, transfers: TransferContext, owns: Callable[[int], bool], holders: Holders, node_id: NodeId
+    ) -> None:
+        super().__init__(transfers, owns, is_refetch=True, holders=holders)
+        self.source = node_id
+        self.later: set[int] = set()
+        """Slots in which the member waits for its turn."""
+        self.begun: list[int] = []
+        """Those of `slots` that another source has sent, in that order."""
+        self.staying: set[int] = set()
+        """Slots that the member owns by the current ring."""
+        self.state = _REPLYING
+        self.call_id = 0
+        """Id of the call in flight; 0 without one."""
+        self.due_s = -inf
+        """Monotonic second of the next request. While a call is in flight, it is the call's timeout."""
+        self.asked_s = -inf
+        self.silent_since_s = inf
+        """Monotonic second of the first call after the last valid reply."""
+
+    def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
+        """Take the turn in those of the slots that the member still has to send, and return them."""
+        taken = slots & self.later
+        self.later -= taken
+        ordered = sorted(taken)
+        self.slots.update(dict.fromkeys(ordered))
+        if is_begun:
+            self.begun += ordered
+        return taken
+
+    def put_begun_first(self) -> None:
+        """Finish slots before others are begun. The first slot stays first, because a page may have ended in it."""
+        self.begun = [slot for slot in self.begun if slot in self.slots]
+        if self.begun:
+            self.slots = dict.fromkeys(chain(islice(self.slots, 1), self.begun)) | self.slots
+
+    def give_back(self) -> None:
+        """Give up all turns, and the page that is under way."""
+        self.later.update(self.slots)
+        self.slots.clear()
+        if self.call_id:
+            self.call_id, self.due_s = 0, -inf
+        self.restart()
+
+
+class Sources:
+    """The members that still have to send slots."""
+
+    def __init__(self, make: Callable[[NodeId], Source], cluster_version: Callable[[], int]) -> None:
+        self.members: dict[NodeId, Source] = {}
+        self._make = make
+        self._cluster_version = cluster_version
+        self._free: list[int] = []
+        """Slots in which it is nobody's turn, the most urgent first."""
+        self._sent: list[int] = []
+        """Likewise, those that a source has just sent."""
+        self._rotation = 0
+
+    def is_pending(self, slot: int) -> bool:
+        """Return whether a slot still has to be sent by any source."""
+        return any(slot in source.slots or slot in source.later for source in self.members.values())
+
+    def pending(self) -> set[int]:
+        """Return all such slots."""
+        return set().union(*[slots for item in self.members.values() for slots in (item.slots, item.later)])
+
+    def deadline(self) -> float:
+        """Return the monotonic second of the next request, or -inf if `assign` has work."""
+        due_s = -inf if self._free or self._sent else inf
+        for source in self.members.values():
+            due_s = min(due_s, source.due_s if source.slots else inf if source.later else -inf)
+        return due_s
+
+    # --- which slots --------------------------------------------------------------------------------------
+
+    def begin_again(self) -> None:
+        """End all turns, because the owners have changed. `note_staying` for all slots and `order` must follow."""
+        self._free, self._sent = [], []
+        for source in self.members.values():
+            source.give_back()
+            source.staying.clear()
+
+    def add(self, node_ids: Iterable[NodeId], slots: list[int]) -> None:
+        """Note that these members have to send slots in which it is nobody's turn."""
+        for node_id in node_ids:
+            if node_id not in self.members:
+                self.members[node_id] = self._make(node_id)
+            self.members[node_id].later.update(slots)
+
+    def note_staying(self, node_ids: Iterable[NodeId], slots: list[int]) -> None:
+        """Note the owners of slots by the current ring."""
+        for node_id in node_ids:
+            if node_id in self.members:
+                self.members[node_id].staying.update(slots)
+
+    def remove(self, slots: set[int]) -> None:
+        """Forget slots in which it is nobody's turn."""
+        for source in self.members.values():
+            source.later -= slots
+
+    def order(self, first: int) -> None:
+        """Begin with the slots that have the fewest sources, and among those with the slot `first`."""
+        counts = Counter(chain.from_iterable([source.later for source in self.members.values()]))
+        slots = filter(counts.__contains__, chain(range(first, SLOTS), range(first)))
+        self._free = sorted(slots, key=counts.__getitem__)
+
+    # --- whose turn ---------------------------------------------------------------------------------------
+
+    def pass_on(self, slots: list[int]) -> None:
+        """Note that a source has sent these slots."""
+        self._sent += slots
+
+    def assign(self, in_ring: Container[NodeId], living: Container[NodeId], silent_s: float) -> None:
+        """Remove the sources that are done or out of the ring, and give each free slot to its next source.
+
+        A member counts as silent if it has left all calls since the monotonic second `silent_s` without a reply.
+        """
+        has_changed = False
+        for node_id, source in list(self.members.items()):
+            state = _DEAD if node_id not in living else _SILENT if source.silent_since_s <= silent_s else _REPLYING
+            has_changed, source.state = has_changed or state != source.state, state
+            if node_id not in in_ring or not (source.slots or source.later):
+                self._free += self.members.pop(node_id).slots
+        for source in self.members.values():
+            if has_changed and source.state != _REPLYING:
+                self._free += source.slots
+                source.give_back()
+        for slots, is_begun in ((self._sent, True), (self._free, False)):
+            for first in range(0, len(slots) if self.members else 0, BLOCK_SLOTS):
+                self._assign_block(set(slots[first : first + BLOCK_SLOTS]), is_begun=is_begun)
+            slots.clear()
+
+    def _assign_block(self, slots: set[int], *, is_begun: bool) -> None:
+        sources = list(self.members.values())
+        self._rotation = first = (self._rotation + 1) % len(sources)
+        sources = sorted(sources[first:] + sources[:first], key=lambda source: source.state)
+        replying = [source for source in sources if source.state == _REPLYING]
+        for source in replying:
+            slots -= source.slots.keys() & slots
+        offered = slots if self._cluster_version() > 1 else slots.copy()
+        for source in replying:
+            slots -= source.take_turn(offered & source.staying, is_begun=is_begun)
+        for source in sources:
+            slots -= source.take_turn(slots, is_begun=is_begun)
