@@ -15,7 +15,7 @@ from zephyr.api.admission import Caller
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
 from zephyr.api.http.roles import ROUTE_ROLES
-from zephyr.api.keyspace import Selection, all_keys
+from zephyr.api.keyspace import Selection, count_keys
 from zephyr.api.scan import BEGINNING, Scan
 from zephyr.config import parse_setting
 from zephyr.protocol.model import ReadRequest, ScanRequest
@@ -159,7 +159,7 @@ async def test_the_command_layer_checks_roles_without_any_front_end(files):
         for command in (
             lambda: commands.outcome(caller, ReadRequest(b"k")),
             lambda: commands.scan(caller, Scan(ScanRequest(b"", 10, BEGINNING), 60)),
-            lambda: all_keys(commands, caller, Selection(0)),
+            lambda: count_keys(commands, caller, Selection(0)),
             lambda: commands.flush(caller, b"", 1),
         ):
             with pytest.raises(RefusedError, match="needs the role"):

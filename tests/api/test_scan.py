@@ -51,7 +51,9 @@ def document(answered: Scan) -> dict:
         st.binary(min_size=1, max_size=1024).map(after), st.integers(0, SLOTS - 1).map(lambda n: ScanCursor(n, b""))
     )
 )
-def test_every_cursor_is_read_back(cursor):
+@pytest.mark.parametrize("rank", [0, 1, 1 << 32])
+def test_every_cursor_is_read_back(rank, cursor):
+    cursor = cursor._replace(rank=rank)
     text = cursor_text(cursor)
     assert parse_cursor(text) == cursor
     assert len(text) <= scan.CURSOR_CHARACTERS_MAX
@@ -79,7 +81,11 @@ RAW = b"\x01" + key_slot(KEY).to_bytes(2, "big") + KEY
         "AQA",
         "AAAA",
         base64url(b"\x00" + RAW[1:]),
+        base64url(b"\x03" + RAW[1:]),
         base64url(b"\x02" + RAW[1:]),
+        base64url(b"\x02" + RAW[1:3] + bytes(5) + KEY),
+        base64url(b"\x02" + RAW[1:3] + b"\x01\0\0\0\x01" + KEY),
+        base64url(b"\x02" + RAW[1:3] + b"\x01"),
         base64url(b"\x01\x40\x00"),
         base64url(b"\x01\xff\xff"),
         base64url(RAW + b"!"),
@@ -102,6 +108,7 @@ def test_a_cursor_that_no_node_gave_is_refused(text):
 
 def test_a_cursor_stands_for_one_place_in_every_program():
     assert cursor_text(ScanCursor(258, b"")) == "AQEC"
+    assert cursor_text(ScanCursor(258, b"", 259)) == base64url(b"\x02\x01\x02\0\0\0\x01\x03")
     assert cursor_text(ScanCursor(key_slot(KEY), KEY)) == base64url(RAW)
 
 

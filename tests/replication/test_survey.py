@@ -9,7 +9,8 @@ from zephyr.protocol.model import ExplainRequest, Failure, ScanCursor, ScanReque
 from zephyr.protocol.operations import Explain, ListKeys
 from zephyr.protocol.peer import Status
 from zephyr.replication.explain import TIMEOUT_S, explain, serve_explain
-from zephyr.replication.scan import scan, serve_list
+from zephyr.replication.scan import scan
+from zephyr.replication.scan_part import serve_list
 from zephyr.replication.survey import SURVEYS_MAX, Surveys
 
 NOW = at(1)

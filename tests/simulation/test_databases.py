@@ -62,6 +62,16 @@ def through(cluster, node_id):
     return SimpleNamespace(page=page), SimpleNamespace(is_closed=False)
 
 
+async def all_keys(commands, caller, selection):
+    names = []
+
+    async def take(page):
+        names.extend(page)
+
+    await keyspace.list_keys(commands, caller, selection, take)
+    return names
+
+
 def assert_on_all_owners(cluster, key, record):
     owners = cluster.node("n1").ring.owners(key_slot(key))
     assert [cluster.node(owner).store.stored(key_slot(key), key) for owner in owners] == [record] * 3
@@ -119,7 +129,7 @@ def test_each_database_is_flushed_alone_and_never_meets_the_limit_on_prefixes(se
     assert len(cluster.node("n5").record.orders.flushes) == 1
 
 
-async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(cluster, monkeypatch):
+async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(cluster):
     names = [b"%b%d" % (tag, number) for tag in (b"", b"{one slot}") for number in range(250)]
     fill(cluster, [7], names)
     fill(cluster, [0, 8], NAMES)
@@ -131,11 +141,8 @@ async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(clust
     assert sorted(name for page in pages for name in page) == sorted(names)
     node = through(cluster, "n3")
     assert await keyspace.scan_slots(*node, Selection(7), 1 << 63, 10) == (0, [])
-    assert sorted(await keyspace.all_keys(*node, Selection(0))) == sorted(NAMES)
-    assert await keyspace.all_keys(*node, Selection(7, b"1", matches=lambda name: name.endswith(b"99"))) == [b"199"]
-    monkeypatch.setattr(keyspace, "NAMES_BYTES_MAX", 1000)
-    with pytest.raises(RefusedError, match="use SCAN"):
-        await keyspace.all_keys(*node, Selection(7))
+    assert sorted(await all_keys(*node, Selection(0))) == sorted(NAMES)
+    assert await all_keys(*node, Selection(7, b"1", matches=lambda name: name.endswith(b"99"))) == [b"199"]
 
 
 async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_counted(cluster):
@@ -145,8 +152,8 @@ async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_coun
     cluster.wait(0.1)
     put_hash(cluster, changed, cluster.node("n1").live_owners(key_slot(changed))[1:])
     node = through(cluster, "n2")
-    assert await keyspace.all_keys(*node, Selection(2, value_type=ValueType.HASH)) == NAMES[:1]
-    assert {*await keyspace.all_keys(*node, Selection(2, value_type=ValueType.STRING))} == {*NAMES[3:]}
+    assert await all_keys(*node, Selection(2, value_type=ValueType.HASH)) == NAMES[:1]
+    assert {*await all_keys(*node, Selection(2, value_type=ValueType.STRING))} == {*NAMES[3:]}
     assert [await keyspace.count_keys(*node, Selection(number)) for number in (0, 2)] == [0, len(NAMES) - 2]
 
 
@@ -157,7 +164,7 @@ async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster)
     cluster.wait(1.5)
     selection, found = Selection(1, is_primary_only=True), []
     for node_id in IDS[:4]:
-        names = await keyspace.all_keys(*through(cluster, node_id), selection)
+        names = await all_keys(*through(cluster, node_id), selection)
         assert {cluster.node("n1").live_owners(key_slot(name))[0] for name in names} <= {node_id}
         assert await keyspace.count_keys(*through(cluster, node_id), selection) == len(names)
         found += names

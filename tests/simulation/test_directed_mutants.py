@@ -9,6 +9,7 @@ from zephyr.chaos.checks.history import Run
 from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.recorded import RecordedSimulation
+from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.protocol.operations import Differences, Found
 from zephyr.replication import flush_versions, reads, scan
@@ -116,7 +117,7 @@ MUTANTS = {
         flush_versions, "version_after", lambda _: b"", flushes_follow_writes_from_a_clock_that_is_ahead,
     ),
     "a scan needs no quorum": (
-        scan, "_counted_end", lambda _context, _start, end, *_: end, scans_go_through_a_node_that_reaches_no_other,
+        scan, "_first_unanswered", lambda *_: SLOTS, scans_go_through_a_node_that_reaches_no_other,
     ),
 }  # fmt: skip
 

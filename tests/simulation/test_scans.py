@@ -4,6 +4,7 @@ import pytest
 from simulated_cluster import Cluster
 
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest, WriteRequest
+from zephyr.replication.scan_part import key_rank
 from zephyr.ring.slots import key_slot
 
 FIRST_PAGE = ScanRequest(b"", 20, ScanCursor(0, b""))
@@ -12,7 +13,10 @@ KEYS = [b"key-%d" % number for number in range(1500)]
 
 def omitted(page: ScanPage, keys: list[bytes]) -> set[bytes]:
     """Return the keys that lie before the cursor of a page, and are not in it."""
-    return {key for key in keys if page.failure is None and (key_slot(key), key) <= page.cursor} - set(page.keys)
+    if page.failure is not None:
+        return set()
+    end = page.cursor.slot, page.cursor.rank, page.cursor.after_key
+    return {key for key in keys if (key_slot(key), key_rank(key), key) <= end} - set(page.keys)
 
 
 def scan(cluster: Cluster, node_id: str) -> ScanPage:

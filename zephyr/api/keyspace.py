@@ -1,13 +1,15 @@
 """Commands on all keys of a database: a scan with a numeric cursor, a complete list, and a count.
 
-The cursor is the next slot, and each page holds whole slots. So the cursor needs no state, any node can continue it,
-and it stays valid when the ring changes. A key that exists during the whole scan is returned exactly once.
+The cursor is `slot + SLOTS * rank` of the next key (`zephyr.replication.scan`), and a page holds all keys of a rank. So
+the cursor needs no state, any node can continue it, and it stays valid when the ring changes. A key that exists during
+the whole scan is returned exactly once.
 
 All functions raise `RefusedError` rather than return an incomplete result.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
@@ -16,17 +18,24 @@ from zephyr.api.admission import Caller
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.scan import BEGINNING, ROUNDS_MAX
-from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
+from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
+from zephyr.replication.scan_part import LAST_RANK, key_rank
 from zephyr.ring.slots import key_slot
 
-NAMES_BYTES_MAX: Final = 16 << 20
-"""Limit of the memory of the keys in one result: about 200,000 short keys."""
+PAGE_BYTES_USUAL: Final = 1 << 20
+PAGE_BYTES_MAX: Final = 16 << 20
+"""Limit of the memory of a scan's page. Only the keys of one rank can exceed the usual size by much."""
 NAME_OVERHEAD_BYTES: Final = 56
 """Memory of a key in a list, beyond its length."""
 COUNT_MIN: Final = 100
 """Each page asks all members, so smaller pages would only cost more. As in Redis, the count is a hint."""
+EXACT_KEYS_MAX: Final = 1000
+"""Up to this many keys are counted by listing, because the members' counts can miss a write that some still lack."""
+_ALL_LISTED: Final = MEMBERS_MAX * LIST_PAGE_KEYS_MAX
+"""A limit that drops nothing of the members' parts."""
 
 
 class Selection(NamedTuple):
@@ -46,17 +55,31 @@ async def scan_slots(
     commands: Commands, caller: Caller, selection: Selection, cursor: int, count: int
 ) -> tuple[int, list[bytes]]:
     """Look at about `count` keys from a cursor on. Return the next cursor, which is 0 at the end, and the names."""
-    names = _Names(selection, "too many keys share one hash tag for a page: use a narrower pattern")
-    position = ScanCursor(cursor, b"") if 0 <= cursor < SLOTS else None
-    missing, rounds = max(count, COUNT_MIN), 0
+    rank, slot = divmod(cursor, SLOTS)
+    position = ScanCursor(slot, b"", rank) if 0 <= rank <= LAST_RANK else None
+    names: list[bytes] = []
+    missing, rounds, size_bytes = max(count, COUNT_MIN), 0, 0
     while position is not None:
-        is_enough = missing <= 0 or rounds >= ROUNDS_MAX or names.size_bytes > NAMES_BYTES_MAX // 16
-        if is_enough and position.slot > cursor:
-            return position.slot, names.before(position.slot)
-        page = await _page(commands, caller, _request(selection, position, missing if missing > 0 else None))
-        names.add(page)
+        is_enough = missing <= 0 or rounds >= ROUNDS_MAX or size_bytes > PAGE_BYTES_USUAL
+        if is_enough and (position.slot, position.rank) > (slot, rank):
+            _drop_last_rank(names, selection.database, position)
+            return position.slot + SLOTS * position.rank, names
+        limit = missing if 0 < missing < LIST_PAGE_KEYS_MAX else LIST_PAGE_KEYS_MAX
+        page = await _page(commands, caller, _request(selection, position, limit))
+        found = [*filter(selection.matches, page.keys)]
+        names += found
+        size_bytes += sum(map(len, found)) + NAME_OVERHEAD_BYTES * len(found)
+        if size_bytes > PAGE_BYTES_MAX:
+            detail = "too many keys share one hash tag for a page: use a narrower pattern, or finish the upgrade"
+            raise RefusedError(errors.ANSWER_TOO_LARGE, detail)
         position, missing, rounds = page.cursor, missing - page.count, rounds + 1
-    return 0, names.before(SLOTS)
+    return 0, names
+
+
+def _drop_last_rank(names: list[bytes], database: int, end: ScanCursor) -> None:
+    """Remove the names of the rank at which a page ends, because the next page begins with all of it."""
+    while names and key_slot(names[-1]) == end.slot and end.rank in (0, key_rank(in_database(database, names[-1]))):
+        names.pop()
 
 
 async def list_keys(
@@ -70,39 +93,48 @@ async def list_keys(
         position = page.cursor
 
 
-async def all_keys(commands: Commands, caller: Caller, selection: Selection) -> list[bytes]:
-    """Return the names of all selected keys."""
-    names = _Names(selection, "too many keys match for one reply: use SCAN")
-    position: ScanCursor | None = BEGINNING
-    while position is not None:
-        page = await _page(commands, caller, _request(selection, position))
-        names.add(page)
-        position = page.cursor
-    return names.before(SLOTS)
-
-
 async def count_keys(commands: Commands, caller: Caller, selection: Selection) -> int:
-    """Return the number of selected keys. It is an estimate while their replicas differ."""
+    """Return the number of selected keys.
+
+    Beyond `EXACT_KEYS_MAX`, it is an estimate while replicas differ, and includes expired keys that are still stored.
+    """
     assert selection.matches is None, "members count without sending names"
     total = 0
+    slots: list[int] = []
     position: ScanCursor | None = BEGINNING
     while position is not None:
-        page = await _page(commands, caller, _request(selection, position, is_counting=True))
-        position, total = page.cursor, total + page.count
+        request = _request(selection, position)
+        request.is_counting = True
+        page = await _page(commands, caller, request)
+        if page.cursor == position:
+            total += await _count_listed(commands, caller, selection, (position.slot,))
+            slots.append(position.slot)
+            position = ScanCursor(position.slot + 1, b"") if position.slot + 1 < SLOTS else None
+        else:
+            position, total = page.cursor, total + page.count
+            slots += page.slots
+    return total if total > EXACT_KEYS_MAX else await _count_listed(commands, caller, selection, tuple(slots))
+
+
+async def _count_listed(commands: Commands, caller: Caller, selection: Selection, slots: tuple[int, ...]) -> int:
+    """List the selected keys of some slots, which are in ascending order. Return their number."""
+    total, position = 0, BEGINNING
+    while slots := slots[bisect_left(slots, position.slot) :]:
+        request = _request(selection, position if position.slot == slots[0] else ScanCursor(slots[0], b""))
+        request.slots = slots
+        page = await _page(commands, caller, request)
+        total, position = total + page.count, page.cursor or ScanCursor(SLOTS, b"")
     return total
 
 
-def _request(
-    selection: Selection, position: ScanCursor, limit: int | None = None, *, is_counting: bool = False
-) -> ScanRequest:
+def _request(selection: Selection, position: ScanCursor, limit: int = _ALL_LISTED) -> ScanRequest:
     return ScanRequest(
         selection.prefix[: KEY_BYTES_MAX + 1],
-        min(limit or LIST_PAGE_KEYS_MAX, LIST_PAGE_KEYS_MAX),
+        limit,
         position,
         database=selection.database,
         value_type=selection.value_type,
         is_primary_only=selection.is_primary_only,
-        is_counting=is_counting,
     )
 
 
@@ -113,26 +145,3 @@ async def _page(commands: Commands, caller: Caller, request: ScanRequest) -> Sca
     if page.failure is not None:
         raise RefusedError(errors.FAILURES[page.failure], page.detail)
     return page
-
-
-class _Names:
-    """The matching names of several pages, in the order of their slots."""
-
-    def __init__(self, selection: Selection, too_many: str) -> None:
-        self.size_bytes = 0
-        self._names: list[bytes] = []
-        self._matches = selection.matches
-        self._too_many = too_many
-
-    def add(self, page: ScanPage) -> None:
-        names = [*filter(self._matches, page.keys)]
-        self._names += names
-        self.size_bytes += sum(map(len, names)) + NAME_OVERHEAD_BYTES * len(names)
-        if self.size_bytes > NAMES_BYTES_MAX:
-            raise RefusedError(errors.ANSWER_TOO_LARGE, self._too_many)
-
-    def before(self, slot: int) -> list[bytes]:
-        """Return the names without those of an incomplete last slot, with which the next page begins."""
-        while self._names and key_slot(self._names[-1]) >= slot:
-            self._names.pop()
-        return self._names

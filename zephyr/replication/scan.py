@@ -1,7 +1,7 @@
 """Scans: the keys of the cluster, page by page.
 
 A page covers a range of slots, from a cursor on. Each member lists its keys in the slots that it owns, until its part
-of the page is full. The combined page ends where the first of these parts ended.
+of the page is full (`zephyr.replication.scan_part`). The combined page ends where the first of these parts ended.
 
 Each slot of the page needs answers from as many owners in sync as a quorum read does. The page ends before the first
 slot with fewer answers. A key that exists during the whole scan is therefore never left out. The newest version of a
@@ -10,46 +10,33 @@ key decides whether it is listed.
 A reply does not name the slots that it covers: they follow from the ring. So a member lists keys only for a caller with
 the same ring, and only while that ring is confirmed.
 
-To count keys, members send only a number for each slot. The median of a slot's owners counts, which hides one replica
-that lags behind or has evicted more.
+Within a slot, keys are in the order of their *rank*, which is a hash, and then of their bytes. So a member finds a page
+without reading the whole slot, and a number can stand for a place in it. Before cluster version 3, all ranks are 0. A
+cursor from that time finishes its slot in that order.
+
+To count keys, members send only a number for each slot. The median of a slot's owners in sync counts, which hides one
+replica that lags behind or has evicted more.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Callable
 from functools import partial
-from statistics import median_high
-from typing import Final
+from typing import Final, TypeAlias
 
 from zephyr.config import SLOTS
-from zephyr.protocol.keys import (
-    DatabaseKey,
-    Key,
-    in_database,
-)
-from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
-from zephyr.protocol.model import (
-    Failure,
-    Instant,
-    NodeId,
-    Outcome,
-    RingVersion,
-    ScanCursor,
-    ScanPage,
-    ScanRequest,
-    Version,
-)
-from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
-from zephyr.protocol.peer import Status
+from zephyr.protocol.keys import in_database
+from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ScanCursor, ScanPage, ScanRequest, Version
+from zephyr.protocol.operations import KeyList, ListKeys
 from zephyr.replication.jobs import Context
+from zephyr.replication.scan_part import FIRST_RANK, key_rank
 from zephyr.replication.survey import Survey
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
-from zephyr.store.store import Store
 
-LOOKED_MAX: Final = 5000
-"""Limit of examined entries in a page, which then ends with the current slot. Few of them may match a prefix."""
+Place: TypeAlias = tuple[int, int, bytes]
+"""(slot, rank, key), which sorts in the order of a scan."""
+_NOWHERE: Final = (0, 0, b"")
 
 
 def scan_refusal(context: Context, request: ScanRequest) -> Outcome | None:
@@ -62,152 +49,112 @@ def scan_refusal(context: Context, request: ScanRequest) -> Outcome | None:
 def scan(context: Context, request: ScanRequest, is_routable: Callable[[NodeId], bool], now: Instant) -> Survey:
     """Return the survey that asks each reachable member of the ring for its part of a page."""
     deadline_s = now.monotonic_s + (request.timeout_s or context.settings.request_timeout)
-    return Survey(_question(context, request), deadline_s, partial(_page, context, request), is_routable)
+    question = _question(request, context.calls.cluster_version())
+    return Survey(question, deadline_s, partial(_page, context, request, question), is_routable)
 
 
-def _question(context: Context, request: ScanRequest) -> ListKeys:
+def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
     """Encode a request. Version 1 has only strings in database 0, and counts by listing."""
-    slot, after_key = request.cursor
-    end_slot = min(slot + LIST_PAGE_SLOTS_MAX, SLOTS)
+    slot, after_key, rank = request.cursor
+    end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else SLOTS)
     question = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
-    if context.calls.cluster_version() >= 2:
+    if cluster_version >= 2:
         question.database, question.value_type = request.database, request.value_type
-        question.is_counting = request.is_counting
+        question.is_counting = request.is_counting and not request.prefix and request.value_type is None
+    if cluster_version < 3:
+        question.after_key = b"" if rank else after_key  # Keys may come twice then, but none is left out.
+    elif after_key and not rank:
+        question.end = slot + 1
+    else:
+        question.rank = rank or FIRST_RANK
+        question.slots = tuple([wanted for wanted in request.slots if wanted < end_slot])
     return question
 
 
-def _page(context: Context, request: ScanRequest, replies: dict[NodeId, KeyList]) -> ScanPage:
-    cursor, replica = request.cursor, context.replica
-    end = min((ScanCursor(reply.slot, reply.after_key) for reply in replies.values()), default=cursor)
-    end = min(end, _counted_end(context, cursor, end, replies))
-    if end <= cursor:
+def _page(context: Context, request: ScanRequest, question: ListKeys, replies: dict[NodeId, KeyList]) -> ScanPage:
+    start: Place = (question.first, question.rank, question.after_key)
+    ends: list[Place] = [(reply.slot, reply.rank, reply.after_key) for reply in replies.values()]
+    end = min(min(ends, default=_NOWHERE), (question.end, 0, b""))
+    answered_slot = _first_unanswered(context, question.first, min(end[0] + 1, question.end), replies)
+    end = min(end, (answered_slot, 0, b""))
+    if end <= start:
+        if replies and question.is_counting and question.rank and answered_slot > question.first:
+            return ScanPage(cursor=request.cursor)
+        replica = context.replica
         detail = "too few replicas of some keys answered" if replica.ring.members else replica.no_ring_detail()
         return ScanPage(Failure.UNAVAILABLE, detail)
-    newest: dict[tuple[int, bytes], tuple[Version, bool]] = {}
-    for reply in replies.values():
-        for key, version, is_tombstone in reply.entries:
-            place = (key_slot(key), key)
-            if cursor < place <= end and (place not in newest or newest[place][0] < version):
-                newest[place] = (version, is_tombstone)
-    places = sorted(place for place, (_, is_tombstone) in newest.items() if not is_tombstone)
-    places = [place for place in places if _is_covered(context, request, place[0])]
+    places = [place for place in _live_places(question, replies) if start < place <= end]
+    counts = _counts(context, question.first, end[0], replies)
+    if request.is_primary_only or request.slots:
+        covered = _covered(context, request, {place[0] for place in places}.union(counts))
+        places = [place for place in places if place[0] in covered]
+        counts = {slot: count for slot, count in counts.items() if slot in covered}
+    places.sort()
     if len(places) > request.limit:
         places = places[: request.limit]
-        end = ScanCursor(*places[-1])
-    count = len(places) + _count(context, request, end.slot, replies)
-    return ScanPage(keys=tuple(key for _, key in places), cursor=end if end.slot < SLOTS else None, count=count)
+        end = places[-1]
+    cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < SLOTS else None
+    page = ScanPage(keys=tuple([place[2] for place in places]), cursor=cursor, count=len(places) + sum(counts.values()))
+    if request.is_counting:
+        page.slots = tuple(sorted({place[0] for place in places}.union(counts)))
+    return page
 
 
-def _is_covered(context: Context, request: ScanRequest, slot: int) -> bool:
-    return not request.is_primary_only or context.placements.of(slot).reachable[:1] == (context.id,)
+def _live_places(question: ListKeys, replies: dict[NodeId, KeyList]) -> list[Place]:
+    """Return the places of the keys whose newest version is a value, in no order."""
+    versions: dict[bytes, Version] = {}
+    hidden: set[bytes] = set()
+    for reply in replies.values():
+        for name, version, is_hidden in reply.entries:
+            known = versions.get(name)
+            if known is None or (known != version and known < version):
+                versions[name] = version
+                if is_hidden:
+                    hidden.add(name)
+                elif hidden:
+                    hidden.discard(name)
+    database, is_ranked = question.database, question.rank > 0
+    return [
+        (key_slot(name), key_rank(in_database(database, name)) if is_ranked else 0, name)
+        for name in versions
+        if name not in hidden
+    ]
 
 
-def _count(context: Context, request: ScanRequest, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
-    """Add up the counts that members have sent for the slots of a page."""
+def _covered(context: Context, request: ScanRequest, slots: set[int]) -> set[int]:
+    """Return those of the slots that a request is about."""
+    if request.slots:
+        slots = slots.intersection(request.slots)
+    if request.is_primary_only:
+        slots = {slot for slot in slots if context.placements.of(slot).reachable[:1] == (context.id,)}
+    return slots
+
+
+def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:
+    """Return the count of each slot in which any member has counted a value."""
     counts = {node_id: dict(reply.counts) for node_id, reply in replies.items()}
     out_of_sync = {node_id: {*reply.out_of_sync} for node_id, reply in replies.items()}
-    total = 0
-    for slot in {slot for by_slot in counts.values() for slot in by_slot}:
-        if request.cursor.slot <= slot < end_slot and _is_covered(context, request, slot):
-            owners = [owner for owner in context.placements.of(slot).owners if owner in replies]
-            total += median_high([counts[owner].get(slot, 0) for owner in owners if slot not in out_of_sync[owner]])
-    return total
+    slots: set[int] = set()
+    for by_slot in counts.values():
+        slots.update(by_slot)
+    medians: dict[int, int] = {}
+    for slot in slots:
+        if first_slot <= slot < end_slot:
+            owners = context.placements.of(slot).owners
+            found = [counts[item].get(slot, 0) for item in owners if item in counts and slot not in out_of_sync[item]]
+            found.sort()
+            medians[slot] = found[len(found) // 2] if found else 0
+    return medians
 
 
-def _counted_end(context: Context, start: ScanCursor, end: ScanCursor, replies: dict[NodeId, KeyList]) -> ScanCursor:
-    """Return the place up to which enough owners in sync have answered for each slot."""
+def _first_unanswered(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
+    """Return the first of these slots for which too few owners in sync have answered. `SLOTS` if there is none."""
     out_of_sync = {node_id: {*reply.out_of_sync} for node_id, reply in replies.items()}
     if len(replies) == len(context.replica.member_ids()) and not any(out_of_sync.values()):
-        return end
-    for slot in range(start.slot, min(end.slot + 1, SLOTS)):
+        return SLOTS
+    for slot in range(first_slot, end_slot):
         placement = context.placements.of(slot)
-        if (
-            sum(owner in replies and slot not in out_of_sync[owner] for owner in placement.owners)
-            < placement.read_need()
-        ):
-            return ScanCursor(slot, b"")
-    return end
-
-
-# --- one member's part ------------------------------------------------------------------------------
-
-
-def serve_list(context: Context, request: ListKeys, version: RingVersion, now: Instant) -> KeyList | Refusal:
-    """Return this node's part of a page."""
-    replica = context.replica
-    if not request.first < request.end <= request.first + LIST_PAGE_SLOTS_MAX:
-        return bad_request("no range of slots")
-    return _objection(context, version, now) or _list(context, request, replica.clock.now_unix_ms(now.unix_ms))
-
-
-def _objection(context: Context, version: RingVersion, now: Instant) -> Refusal | None:
-    if version != context.replica.version:
-        return context.replica.other_ring(version)
-    return Refusal(Status.UNCONFIRMED) if now.monotonic_s >= context.replica.confirmed_until_s else None
-
-
-def _list(context: Context, request: ListKeys, unix_ms: int) -> KeyList:
-    replica = context.replica
-    part = _Part(replica.store, request, unix_ms)
-    for slot in range(request.first, request.end):
-        if context.id not in replica.ring.owners(slot):
-            continue
-        if not replica.is_in_sync(slot):
-            part.out_of_sync.append(slot)
-        if part.looked >= LOOKED_MAX:
-            return part.ending_at(slot, b"")
-        keys = replica.store.keys(slot)
-        if keys and (after_key := part.add(slot, keys)) is not None:
-            return part.ending_at(slot, after_key)
-    return part.ending_at(request.end, b"")
-
-
-class _Part:
-    """A member's part of a page, while it is being filled."""
-
-    def __init__(self, store: Store, request: ListKeys, unix_ms: int) -> None:
-        self.looked = 0
-        self.out_of_sync: list[int] = []
-        self._store = store
-        self._request = request
-        self._unix_ms = unix_ms
-        self._entries: list[tuple[bytes, Version, bool]] = []
-        self._counts: list[tuple[int, int]] = []
-        self._size_bytes = 0
-
-    def ending_at(self, slot: int, after_key: bytes) -> KeyList:
-        return KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), tuple(self._counts))
-
-    def add(self, slot: int, keys: list[Key]) -> bytes | None:
-        """Add a slot. If the part is full before its end, return the key after which the slot continues."""
-        request, database = self._request, self._request.database
-        self.looked += len(keys)
-        after = request.after_key if slot == request.first else b""
-        names = [name for name in _names_in(database, keys) if name > after and name.startswith(request.prefix)]
-        if request.is_counting:
-            records = [self._store.stored(slot, in_database(database, name)) for name in names]
-            if count := sum(self._is_listed(record) for record in records if record):
-                self._counts.append((slot, count))
-            return None
-        room = request.limit - len(self._entries)
-        # A slot may be far larger than a page, and sorting all its keys would block the node.
-        for number, name in enumerate(heapq.nsmallest(room + 1, names)):
-            if number == room or self._size_bytes > LIST_PAGE_BYTES_MAX:
-                return after
-            after = name
-            if record := self._store.stored(slot, in_database(database, name)):
-                self._entries.append((name, record_version(record), not self._is_listed(record)))
-                self._size_bytes += len(name) + VERSION_BYTES
-        return None
-
-    def _is_listed(self, record: bytes) -> bool:
-        """Return whether a record is a live value of the wanted type. Any other one hides older versions of its key."""
-        if record_is_tombstone(record) or 0 < record_expires_unix_ms(record) <= self._unix_ms:
-            return False
-        return self._request.value_type is None or self._request.value_type == record_type(record)
-
-
-def _names_in(database: int, keys: list[Key]) -> list[bytes]:
-    if not database:
-        return [key for key in keys if type(key) is bytes]
-    return [key.name for key in keys if type(key) is DatabaseKey and key.database == database]
+        answered = sum(owner in replies and slot not in out_of_sync[owner] for owner in placement.owners)
+        if answered < placement.read_need():
+            return slot
+    return SLOTS

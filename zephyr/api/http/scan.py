@@ -2,9 +2,10 @@
 
 A cursor is base64url, without padding, of
 
-    0       1: the version of this layout
-    1..3    the slot, big-endian
-    3..     the key after which it goes on; nothing: at the beginning of the slot
+    1 byte    the layout: 2 if a rank follows the slot, otherwise 1
+    2 bytes   the slot, big-endian
+    5 bytes   the rank (`zephyr.replication.scan`), big-endian
+    the rest  the key after which it goes on; nothing: at the beginning of the slot or the rank
 
 It names a place among all keys, and nothing about a node. Every node therefore accepts it, now and in later releases.
 """
@@ -24,15 +25,17 @@ from zephyr.api.http.targets import key_text
 from zephyr.api.scan import BEGINNING, Scan
 from zephyr.config import KEY_BYTES_MAX, SLOTS
 from zephyr.protocol.model import ScanCursor, ScanRequest
+from zephyr.replication.scan_part import LAST_RANK
 from zephyr.ring.slots import key_slot
 
-CURSOR_VERSION: Final = 1
-CURSOR_CHARACTERS_MAX: Final = (3 + KEY_BYTES_MAX) * 4 // 3 + 1
+RANK_BYTES: Final = 5
+CURSOR_CHARACTERS_MAX: Final = (3 + RANK_BYTES + KEY_BYTES_MAX) * 4 // 3 + 1
 
 
 def cursor_text(cursor: ScanCursor) -> str:
     """Return a cursor as text for clients."""
-    raw = b"%c%b%b" % (CURSOR_VERSION, cursor.slot.to_bytes(2, "big"), cursor.after_key)
+    layout, rank = (2, cursor.rank.to_bytes(RANK_BYTES, "big")) if cursor.rank else (1, b"")
+    raw = b"%c%b%b%b" % (layout, cursor.slot.to_bytes(2, "big"), rank, cursor.after_key)
     return urlsafe_b64encode(raw).rstrip(b"=").decode()
 
 
@@ -42,9 +45,11 @@ def parse_cursor(text: str) -> ScanCursor:
         raw = urlsafe_b64decode(text + "=" * (-len(text) % 4)) if len(text) <= CURSOR_CHARACTERS_MAX else b""
     except ValueError:
         raw = b""
-    slot, after_key = int.from_bytes(raw[1:3], "big"), raw[3:]
-    cursor = ScanCursor(slot, after_key)
-    is_ours = len(raw) >= 3 and slot < SLOTS and (not after_key or key_slot(after_key) == slot)
+    key_at = 3 + RANK_BYTES if raw.startswith(b"\x02") else 3
+    slot, rank, after_key = int.from_bytes(raw[1:3], "big"), int.from_bytes(raw[3:key_at], "big"), raw[key_at:]
+    cursor = ScanCursor(slot, after_key, rank)
+    is_in_range = slot < SLOTS and rank <= LAST_RANK and len(after_key) <= KEY_BYTES_MAX
+    is_ours = is_in_range and (not after_key or key_slot(after_key) == slot)
     # The second check refuses other layout versions, and other spellings of the same bytes.
     if not is_ours or cursor_text(cursor) != text:
         raise RefusedError(errors.BAD_PARAMETER, "cursor: it is none that a node has given")

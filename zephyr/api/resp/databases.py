@@ -7,7 +7,7 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.api.keyspace import Selection, all_keys, count_keys, list_keys, scan_slots
+from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
 from zephyr.api.resp.encoding import Pieces
@@ -18,8 +18,6 @@ from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
 
-EXACT_KEYS_MAX: Final = 1000
-"""DBSIZE lists up to this many keys, because a count can miss a write that has not reached all replicas."""
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 _CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
 _TYPES: Final = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
@@ -101,9 +99,7 @@ class _KeysReply:
 
 async def dbsize(session: Session) -> object:
     """DBSIZE."""
-    selection = await _selection(session)
-    count = await count_keys(session.commands, session.caller, selection)
-    return count if count > EXACT_KEYS_MAX else len(await all_keys(session.commands, session.caller, selection))
+    return await count_keys(session.commands, session.caller, await _selection(session))
 
 
 async def flushdb(session: Session, *options: bytes) -> object:
