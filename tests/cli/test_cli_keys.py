@@ -121,3 +121,15 @@ def test_del_refuses_other_formats_on_stdin_with_a_hint(data, hint, node, capfdb
 def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbinary):
     node.will_answer(404)
     assert "--encoded" in refused(run(capfdbinary, command, "u%3Aa"), 3)
+
+
+def test_a_flush_by_what_looks_like_a_pattern_ends_with_the_warning_unless_it_is_meant(node, capfdbinary):
+    for _ in range(2):
+        node.will_answer(200, {"prefix": "u%3A%2A", "flushed": True, "version": "0"})
+    done, warning = run(capfdbinary, "flush", "--prefix", "u:*")[2].splitlines()
+    assert (done, "not a pattern" in warning) == ("removed all keys that begin literally with u:*", True)
+    assert run(capfdbinary, "flush", "--prefix", "u:*", "--literal") == (
+        0,
+        b"",
+        "removed all keys that begin with u:*\n",
+    )

@@ -123,3 +123,15 @@ async def test_a_kill_under_load_fails_no_read_or_plain_write_and_counts_no_step
     assert steps - set(stored) <= set(unknown)
     figure("counter steps", len(steps), "")
     figure("steps with an unknown outcome", len(unknown), "")
+
+
+async def test_a_prefix_that_looks_like_a_pattern_stays_literal_and_gets_a_warning(lone_node):
+    async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as cache:
+        await cache.set_many({"user:1": "v", "user:*": "v"})
+        assert [key async for key in cache.scan(b"user:*")] == [b"user:*"]
+        with pytest.warns(UserWarning, match="not a pattern") as flushing:
+            await cache.flush("user:*")
+        with pytest.warns(UserWarning, match="not a pattern") as scanning:
+            assert [key async for key in cache.scan("user:*")] == []
+        assert [warning.filename for warning in (*flushing, *scanning)] == [__file__] * 2
+        assert await cache.get("user:1") == b"v"

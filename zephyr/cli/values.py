@@ -348,21 +348,25 @@ def _null_terminated(encoded: str) -> bytes:
 
 @click.command()
 @click.option("--prefix", metavar="TEXT", help="Literal key prefix, not a pattern. '' selects all keys.")
+@click.option("--literal", "is_literal", is_flag=True, help="Do not warn of a prefix that looks like a pattern.")
 @database_option
 @client_options
-def flush(*, prefix: str | None, database: int, urls: list[str], timeout_s: float, output: str) -> None:
+def flush(
+    *, prefix: str | None, is_literal: bool, database: int, urls: list[str], timeout_s: float, output: str
+) -> None:
     """Remove all keys with a prefix, and wait until no member serves them."""
     if prefix is None:
         raise CommandError("set the keys to remove: --prefix TEXT, or --prefix '' for all keys", EXIT_USAGE)
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
     path = f"/kv/?{query_of([('prefix', prefix), ('database', database or None)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
-    print_warnings(prefix_warnings(prefix))
+    warnings = [] if is_literal else prefix_warnings(prefix)
     if output == "json":
         print_json(document)
     else:
-        which = f" that begin with {printable(prefix)}" if prefix else ""
+        which = f" that begin {'literally ' if warnings else ''}with {printable(prefix)}" if prefix else ""
         click.echo(f"removed all keys{which}{f' of database {database}' if database else ''}", err=True)
+    print_warnings(warnings)
 
 
 @click.command()

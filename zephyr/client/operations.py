@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import sys
+import warnings
 from base64 import b64decode, b64encode
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import timedelta
@@ -184,6 +186,8 @@ class Operations:
         """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""
         target = self._target("/scan", prefix=_bytes(prefix) or None, limit=PAGE_KEYS_MAX, cursor=cursor or None)
         page = checked((yield from self.request("GET", target))).json()
+        if not cursor:
+            _warn_of_pattern(prefix)
         return [unquote_to_bytes(key) for key in page["keys"]], page["cursor"]
 
     def flush(self, prefix: Key) -> Steps[None]:
@@ -191,6 +195,7 @@ class Operations:
         target = self._target("/kv/", prefix=_bytes(prefix), timeout=FLUSH_DEADLINE_S)
         request = Request("DELETE", target, None, {}, FLUSH_DEADLINE_S + self._timeout_s, is_write=True)
         checked((yield from self._send(request)))
+        _warn_of_pattern(prefix)
 
     # --- any endpoint -------------------------------------------------------------------------------
 
@@ -300,3 +305,13 @@ def _batches(operations: Iterable[tuple[AnyKey, dict[str, str]]]) -> Iterator[di
         size_bytes += len(text)
     if batch:
         yield batch
+
+
+def _warn_of_pattern(prefix: Key) -> None:
+    """Warn at the line that called the client. Bytes are taken to be meant literally."""
+    if isinstance(prefix, str) and "*" in prefix:
+        frame, level = sys._getframe(), 1  # noqa: SLF001
+        while frame.f_back is not None and frame.f_globals.get("__package__") == __package__:
+            frame, level = frame.f_back, level + 1
+        advice = 'for all keys like "user:*", pass "user:"; for keys with a star, pass bytes'
+        warnings.warn(f"a prefix is literal text, not a pattern: {advice}", stacklevel=level)
