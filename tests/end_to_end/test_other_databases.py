@@ -55,3 +55,12 @@ def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
 @pytest.mark.parametrize("command", ["get", "explain", "del"])
 def test_a_database_that_does_not_exist_is_refused(zephyr, command):
     assert "between 0 and 15" in zephyr(command, "-n", "16", "key", code=1)
+
+
+def test_a_hash_has_a_ttl_like_any_value(served, zephyr):
+    served[2].hset("hash", "field", "value")
+    assert zephyr("ttl", "-n", "1", "hash") == "none\n"
+    served[2].expire("hash", 3600)
+    assert int(zephyr("ttl", "-n", "1", "hash")) > 3000
+    assert "holds a hash" in zephyr("get", "-n", "1", "hash", code=1)
+    served[2].delete("hash")

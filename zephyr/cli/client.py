@@ -141,11 +141,14 @@ def ask(
     *,
     body: bytes | None = None,
     headers: Mapping[str, str] | None = None,
+    accepts: Callable[[Response], bool] = lambda _refusal: False,
 ) -> Response:
-    """Return a node's successful response. Raises CommandError with the matching exit code."""
+    """Return a node's successful response, or a refusal that the caller `accepts`. Raises CommandError."""
     with exit_codes():
         client = connect(urls, timeout_s)
         response = client.request(method, path, body, headers)
+        if accepts(response):
+            return response
         if method == "HEAD" and response.status in REFUSALS_WITH_REASONS:
             response = client.request("GET", path, body, headers)
         if error := response.error():

@@ -279,9 +279,14 @@ def ttl(
         _print_change(key, "kept" if is_word(duration, *NO_TTL_WORDS) else "expires", answer)
 
 
+def _describes_hash(answer: Response) -> bool:
+    """Return whether a read was refused for the value's type, but has its ETag and TTL. Release 0.2 sends neither."""
+    return answer.status == 409 and "etag" in answer.headers
+
+
 def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     try:
-        answer = ask(urls, timeout_s, "HEAD", _path(key, database))
+        answer = ask(urls, timeout_s, "HEAD", _path(key, database), accepts=_describes_hash)
     except CommandError as error:
         if error.exit_code == EXIT_NOT_FOUND:  # An answer to HEAD has no body with the reason.
             raise CommandError("no value is stored under this key", EXIT_NOT_FOUND) from None
