@@ -366,6 +366,18 @@ def test_settings_are_tab_separated_when_piped(capsys):
     assert len(lines) == len(SPECS) + 1
 
 
+def test_a_file_without_settings_gets_a_warning(capsys, tmp_path):
+    (path := tmp_path / "node.toml").write_text("\n")
+    code, _, err = run(capsys, "config", "show", "--config", str(path))
+    assert (code, f"{path} holds no setting" in err) == (0, True)
+
+
+def test_mapped_addresses_may_be_a_list_in_the_file(capsys, tmp_path):
+    (path := tmp_path / "node.toml").write_text('advertise = ["http=a:1", "peer=a:2", "gossip=a:3"]')
+    as_flag = shown(capsys, "--advertise", "http=a:1,peer=a:2,gossip=a:3")
+    assert shown(capsys, "--config", str(path))["advertise"]["value"] == as_flag["advertise"]["value"]
+
+
 # --- the state folder ---------------------------------------------------------------------------------
 
 

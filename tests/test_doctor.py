@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import re
 import socket
@@ -9,6 +10,7 @@ from datetime import UTC, datetime
 
 import pytest
 from client_secrets import ClientSecrets
+from stand_in import server_tls
 
 from zephyr.cli import main
 from zephyr.cli.doctor import _print
@@ -150,3 +152,10 @@ async def test_the_state_folder_is_tried_but_not_created(tmp_path, monkeypatch):
     assert await results(tmp_path / "file/state") == [("failed", "directory")]
     monkeypatch.setattr("zephyr.runtime.doctor.is_in_memory", lambda _folder: True)
     assert await results(tmp_path) == [("warning", "memory")]
+
+
+async def test_the_advice_mentions_tls_when_a_plain_node_meets_an_etcd_with_tls(tmp_path):
+    server = await asyncio.start_server(lambda *_: None, "127.0.0.1", 0, ssl=server_tls(tmp_path)[0])
+    async with server:
+        [item] = await found("etcd", etcd=(f"127.0.0.1:{server.sockets[0].getsockname()[1]}",))
+    assert "set --etcd-ca" in item.advice

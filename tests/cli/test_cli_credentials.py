@@ -105,3 +105,9 @@ def test_the_chaos_scripts_send_the_token_and_stop_if_it_is_refused(flags, statu
     locked.will_answer(status)
     assert subprocess.run(["bash", "-c", program, "script", "--ca", locked.ca, *flags], check=False).returncode == code
     assert tokens(locked) == ["Bearer one" if flags else None]
+
+
+def test_the_name_of_a_file_in_place_of_a_token_is_recognised(node, capfdbinary, tmp_path):
+    (path := tmp_path / "admin.token").write_text("secret")
+    node.will_answer(401, {"detail": "wrong token"})
+    assert "not the name of its file" in refused(run(capfdbinary, "members", "--token", str(path)), 1)

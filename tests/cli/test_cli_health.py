@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import lone_process
 import pytest
+from client_secrets import ClientSecrets
 from stand_in import refused, run
+from waiting import block_until
 
 from zephyr.cli import main
 
@@ -90,3 +93,10 @@ def test_a_cluster_that_left_copies_out_does_not_claim_that_all_are_made(node, f
     node.will_answer(200, {"healthy": True, "problems": [], "ring": {"epoch": "7", "owners": 3}, "copies_left_out": 9})
     result = run(capfdbinary, "health", "--cluster", "--http", str(node.server.server_port))
     assert result == (0, b"healthy: ring 7 has 3 owners, but 9 copies were left out for lack of memory\n", "")
+
+
+@pytest.mark.thorough
+def test_a_node_with_tls_is_healthy_without_its_flags(first_process, capfdbinary, tmp_path):
+    with lone_process.node(*ClientSecrets(tmp_path).tls_flags) as process:
+        block_until(lambda: run(capfdbinary, "health", "--ready", "--http", process.http)[0] == 0)
+        assert "the node's flags" in refused(run(capfdbinary, "health", "--cluster", "--http", process.http), 1)

@@ -25,6 +25,7 @@ from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
 from zephyr.cli.doctor import doctor
 from zephyr.cli.environment import unknown_variable_warnings
+from zephyr.cli.group import Commands
 from zephyr.cli.lists import DEFERRED_WARNINGS
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -98,11 +99,15 @@ def _complain(line: str, exit_code: int) -> int:
     return exit_code
 
 
-@click.group(no_args_is_help=False, context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120})
+@click.group(
+    cls=Commands,
+    no_args_is_help=False,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 120},
+)
 @click.version_option(__version__, prog_name="zephyr", message=f"%(prog)s %(version)s ({BUILD})")
 @click.pass_context
 def zephyr(context: click.Context) -> None:
-    """ZephyrCache: a self-healing distributed cache."""
+    """ZephyrCache: a self-healing distributed cache for HTTP and Redis clients."""
     if context.invoked_subcommand == "node":  # A node warns in the format of its log.
         context.meta[DEFERRED_WARNINGS] = []
     else:

@@ -115,6 +115,8 @@ def exit_codes() -> Iterator[None]:
             raise CommandError(str(error), EXIT_TIME_OUT) from None
         options = [item.opts[0] for item in click.get_current_context().command.params]
         hint = f"; see {' and '.join(name for name in options if name.endswith('-token'))}"
+        if error.status == 401 and os.path.isfile(credentials()[0]):  # noqa: PTH113  # It raises for no name.
+            hint = '; --token takes the secret itself, not the name of its file: use --token "$(cat FILE)"'
         detail = f"{error}{hint if error.status == 401 else ''}"
         raise CommandError(detail, EXIT_OF_STATUS.get(error.status or 0, EXIT_ERROR)) from None
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 from zephyr.cli.client import credentials, exit_codes
@@ -12,6 +13,7 @@ from zephyr.protocol.tokens import parse_tokens
 from zephyr.text.readers import FILE_BYTES_MAX
 
 PROBES = ("/healthz", "/readyz")
+TLS_REQUIRED = b"urn:zephyr:problem:tls-required"
 
 
 def ask_local_node(settings: Settings, timeout_s: float, path: str) -> Response:
@@ -40,6 +42,11 @@ def ask_local_node(settings: Settings, timeout_s: float, path: str) -> Response:
                 context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
         with Client([url], token=token, ca=context, timeout=timeout_s, retries=0, max_wait=timeout_s) as client:
             response = client.request("GET", path)
+        if response.status == 400 and TLS_REQUIRED in response.body:
+            if path not in PROBES:
+                raise ValueError("this node requires TLS: give this command the node's flags, or --url and --ca")
+            if not settings.tls_cert:  # A probe reads no file.
+                return ask_local_node(replace(settings, tls_cert="unknown"), timeout_s, path)
         if error := response.error():
             raise error
         return response

@@ -47,6 +47,8 @@ def _expanded(path: str) -> str:
 def _use_settings_file(context: click.Context, _parameter: click.Parameter, path: str | None) -> str | None:
     if path := _expanded(unquoted(path or "")):
         context.default_map = read_settings_file(path)
+        if not context.default_map:
+            warn(context, [f"--config: {path} holds no setting"])
     return path
 
 

@@ -99,6 +99,8 @@ def _text(spec: Spec, key: str, value: Any, source: str) -> str:
             return "none"
         case list() if spec.kind in LIST_KINDS and all(type(item) in (str, int) for item in value):
             return ",".join(map(str, value)) or "none"
+        case list() if spec.kind == "advertised" and all(isinstance(item, str) for item in value):
+            return ",".join(value)
         case dict() if spec.kind == "advertised" and all(isinstance(item, str) for item in value.values()):
             return ",".join(f"{listener}={address}" for listener, address in value.items())
         case bool() | list() | dict() if spec.choices != SWITCH:

@@ -115,6 +115,8 @@ async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
             advice = "start etcd, open its port for this machine, or correct --etcd; --etcd none runs on gossip alone"
             if settings.etcd_tls:
                 advice = f"TLS is on: for a plain etcd, drop https://, --etcd-ca and --etcd-cert. Otherwise {advice}"
+            elif event.reason.endswith("connection closed"):
+                advice = f"if this etcd requires TLS, set --etcd-ca, --etcd-cert and --etcd-key. Otherwise {advice}"
             yield Finding("etcd", "failed", event.reason, advice)
         await client.close()
 

@@ -1,0 +1,30 @@
+"""The group of all commands: how it lists them, and what it says to a name from another program."""
+
+from __future__ import annotations
+
+import click
+
+NAMES_ELSEWHERE = {
+    "set": "put", "keys": "scan", "ls": "scan", "list": "scan", "delete": "del", "rm": "del", "expire": "ttl",
+    "flushdb": "flush", "flushall": "flush", "status": "health", "info": "health", "ping": "health",
+    "nodes": "members", "start": "node", "serve": "node", "server": "node",
+}  # fmt: skip
+"""Our commands by the names that redis-cli and other tools have for them."""
+_SUMMARY_CHARACTERS_MAX = 200
+
+
+class Commands(click.Group):
+    """The `zephyr` command."""
+
+    def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
+        """Return a command. Raises UsageError for a name that stands for one of ours."""
+        command = super().get_command(ctx, cmd_name)
+        if command is None and cmd_name.lower() in NAMES_ELSEWHERE and not ctx.resilient_parsing:
+            ctx.fail(f"No such command {cmd_name!r}. Did you mean {NAMES_ELSEWHERE[cmd_name.lower()]!r}?")
+        return command
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
+        """List each command with its whole first sentence, which click would cut at the end of the line."""
+        shown = sorted((name, command) for name, command in self.commands.items() if not command.hidden)
+        with formatter.section("Commands"):
+            formatter.write_dl([(name, command.get_short_help_str(_SUMMARY_CHARACTERS_MAX)) for name, command in shown])
