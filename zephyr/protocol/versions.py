@@ -9,7 +9,11 @@ The ring record holds the cluster's version. Each member announces the highest v
 up to that one, and sends those of the cluster's version (`zephyr.protocol.identity`).
 """
 
+from typing import Final
+
 from zephyr.protocol.model import Member
+
+UPGRADE_ADVICE: Final = "run zephyr upgrade finish"
 
 
 def release_of(member: Member) -> str:
@@ -19,4 +23,4 @@ def release_of(member: Member) -> str:
 
 def needs_version(version: int, feature: str) -> str:
     """Return the error for a feature that the cluster's version lacks."""
-    return f"{feature} needs cluster version {version}: run zephyr upgrade finish"
+    return f"{feature} needs cluster version {version}: {UPGRADE_ADVICE}"

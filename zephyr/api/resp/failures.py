@@ -1,7 +1,8 @@
 """The node's failures as error replies.
 
 Clients resend a command after TRYAGAIN, and go-redis resends its whole pipeline. So that code is only for a command
-that applied nothing and came alone. An unknown outcome is a plain ERR, which no client repeats.
+that applied nothing, came alone, and waits for no operator. An unknown outcome is a plain ERR, which no client
+repeats.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import structlog
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.protocol.model import Outcome
+from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import CommandError, Error, one_line
 
 UNKNOWN_STATUS: Final = 504
@@ -50,7 +52,7 @@ def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
         return Error(f"ERR outcome unknown: {detail}")
     if problem is errors.UNKNOWN_PAGE:  # To HTTP, an empty key is a wrong path.
         return Error(f"ERR {detail}")
-    code = "TRYAGAIN" if problem.retryable and may_repeat else "ERR"
+    code = "TRYAGAIN" if problem.retryable and may_repeat and not detail.endswith(UPGRADE_ADVICE) else "ERR"
     return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}")
 
 

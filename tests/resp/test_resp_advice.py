@@ -1,0 +1,21 @@
+"""Errors that tell a client what to do next."""
+
+from resp_wire import serving
+
+from zephyr.api.resp.failures import error_reply, refusal_of
+from zephyr.protocol.model import Failure, Outcome
+from zephyr.protocol.versions import needs_version
+
+
+async def test_a_command_that_only_redis_has_differs_from_a_typing_mistake():
+    async with serving() as served:
+        redis = await served.connect()
+        assert await redis("LPSH l") == "-ERR unknown command 'LPSH', with args beginning with: 'l' "
+        lacking = "-ERR unknown command 'LPUSH', with args beginning with: 'l' (ZephyrCache has no lists)"
+        assert await redis("LPUSH l") == lacking
+
+
+def test_no_client_is_told_to_repeat_what_waits_for_an_upgrade():
+    for detail, code in (("no replica answers", "TRYAGAIN"), (needs_version(2, "DEL"), "ERR")):
+        reply = error_reply(refusal_of(Outcome(Failure.UNAVAILABLE, detail)), may_repeat=True)
+        assert reply.text.startswith(f"{code} unavailable")
