@@ -13,6 +13,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.parameters import lenient_parameter
 from zephyr.api.http.requests import Requests
+from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
 from zephyr.config import Settings
 from zephyr.protocol.model import ReadRequest, WriteRequest
@@ -173,3 +174,9 @@ async def test_a_flush_without_its_slash_is_pointed_to_the_right_path():
         answer = await client.ask("DELETE", "/kv?prefix=x")
         assert answer.status == 404
         assert b"DELETE /kv/?prefix=" in answer.body
+
+
+def test_the_error_for_a_number_as_ttl_shows_it_without_added_digits():
+    batch = JsonBatch(Requests(Settings()), Target(b"/batch", b""), 1)
+    batch.read(b'[{"op": "put", "key": "a", "text": "v", "ttl": 0}]')
+    assert b"ttl: '0' is not" in batch.response(Responses(Settings())).body

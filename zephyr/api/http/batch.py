@@ -272,7 +272,7 @@ def _json_text(value: bytes) -> bytes | None:
 
 def _ttl_ms(ttl: Any) -> int | None:
     """Read a TTL: a text as in a query, or a number of seconds."""
-    text = f"{float(ttl.text):.9f}" if isinstance(ttl, _Number) else ttl
+    text = f"{float(ttl.text):.9f}".rstrip("0").removesuffix(".") if isinstance(ttl, _Number) else ttl
     if not isinstance(text, str):
         raise RefusedError(BAD_OPERATION, "ttl is a text such as 500ms, or a number of seconds")
     return parse_optional_ttl_ms(text)
