@@ -17,7 +17,12 @@ from http_served import PATIENT, reloading, serving, stored, until
 from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
+from zephyr.api.http.server import HttpApi
+from zephyr.config import Settings
 from zephyr.errors import ConfigError
+from zephyr.etcd.tls import Certificates
+from zephyr.runtime.client_security import ClientSecurity
+from zephyr.telemetry.metrics import Metrics
 
 PROBE = b"GET /healthz HTTP/1.1\r\nHost: h\r\n\r\n"
 
@@ -201,6 +206,23 @@ async def test_a_renewed_certificate_serves_new_connections_and_a_broken_one_doe
         await until(lambda: not served.security.status("")["notices"], "the files are good again")
         assert first != await serial() == int(served.security.status("")["certificate_serial"], 16)
         assert await early.is_usable()
+
+
+async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no_reload(files):
+    expiry = datetime(2001, 1, 1, tzinfo=UTC)
+    expired = files.ca.issue_cert("intermediate", not_after=expiry).cert_chain_pems[0].bytes()
+    settings = Settings(**files.tls_settings, etcd_cert=str(files.cert), etcd_key=str(files.key))
+    api = HttpApi(settings, backend=None, dispatch=id, now=id, metrics=Metrics())
+    security = ClientSecurity(settings, api)
+    watch = asyncio.create_task(security.watch())
+    files.cert.write_bytes(files.cert.read_bytes() + expired)
+    security.reload()
+    await until(lambda: security.status("")["notices"], "the file is read again")
+    [notice] = security.status("")["notices"]
+    watch.cancel()
+    assert notice == "a certificate in the chain of --tls-cert expired on 2001-01-01 00:00 UTC"
+    assert security.metrics()["zephyr_certificate_expires_timestamp_seconds"] == {"tls-cert": expiry.timestamp()}
+    assert Certificates(settings).expiries == {"etcd-cert": expiry.timestamp()}
 
 
 def test_pem_files_are_read_as_editors_save_them(files):

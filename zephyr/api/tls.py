@@ -41,12 +41,15 @@ class Certificate(NamedTuple):
     context: ssl.SSLContext
     serial: str
     expires_unix_s: int
+    chain_expires_unix_s: int
+    """When the first certificate of the chain expires. A client that knows another path does not need all of them."""
 
 
 def parse_certificate(chain: bytes, key: bytes) -> Certificate:
     """Check and load a certificate chain and its key. Raises ConfigError or ValueError."""
     chain, key = _tidy(chain), _tidy(key)
-    own, *_ = parse_certificates("the certificate file", chain)
+    certificates = parse_certificates("the certificate file", chain)
+    own, expiries = certificates[0], [int(item.not_valid_after_utc.timestamp()) for item in certificates]
     check_key("the key file", key, own, "the first certificate")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -56,7 +59,7 @@ def parse_certificate(chain: bytes, key: bytes) -> Certificate:
             context.load_cert_chain(chain_path, key_path, password="")
     except OSError as error:
         raise ConfigError(f"OpenSSL cannot use them: {error}") from None
-    return Certificate(context, f"{own.serial_number:X}", int(own.not_valid_after_utc.timestamp()))
+    return Certificate(context, f"{own.serial_number:X}", expiries[0], min(expiries))
 
 
 def _tidy(pem: bytes) -> bytes:

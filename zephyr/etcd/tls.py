@@ -109,14 +109,14 @@ def _read(flag: str, path: str | None) -> bytes | None:
 def _checked_expiries(settings: Settings, pem: Pem) -> dict[str, float]:
     """Return the expiries by setting. Raises ConfigError for files that are incomplete or do not belong together.
 
-    Of several authorities, the last one to expire counts, because any of them may be in use.
+    Of several authorities, the last one to expire counts, because any of them may be in use. Of a chain, the first.
     """
     expiries = {}
     if settings.etcd_ca and pem.authorities:
         authorities = parse_certificates(f"--etcd-ca: {settings.etcd_ca}", pem.authorities)
         expiries["etcd-ca"] = max(authority.not_valid_after_utc.timestamp() for authority in authorities)
     if pem.chain and pem.key:
-        own, *_ = parse_certificates(f"--etcd-cert: {settings.etcd_cert}", pem.chain)
-        check_key(f"--etcd-key: {settings.etcd_key}", pem.key, own, "--etcd-cert")
-        expiries["etcd-cert"] = own.not_valid_after_utc.timestamp()
+        chain = parse_certificates(f"--etcd-cert: {settings.etcd_cert}", pem.chain)
+        check_key(f"--etcd-key: {settings.etcd_key}", pem.key, chain[0], "--etcd-cert")
+        expiries["etcd-cert"] = min(item.not_valid_after_utc.timestamp() for item in chain)
     return expiries

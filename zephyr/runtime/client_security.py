@@ -62,6 +62,8 @@ class ClientSecurity:
         notices = [f"{file.problem}; the earlier content stays in use" for file in self._files if file.problem]
         if certificate is not None and is_expired(certificate):
             notices.append(f"the TLS certificate expired on {expiry_text(certificate)}")
+        elif certificate is not None and (problem := chain_problem(certificate)):
+            notices.append(problem)
         if certificate is not None and self._settings.tls_mode == "optional":
             notices.append("plaintext is still accepted from clients: --tls-mode is optional")
         return {
@@ -79,7 +81,7 @@ class ClientSecurity:
             "zephyr_access_denied": self._api.commands.access.denied,
             "zephyr_client_secret_files_unusable": sum(bool(file.problem) for file in self._files),
             "zephyr_certificate_expires_timestamp_seconds": (
-                {"tls-cert": self._certificate.value.expires_unix_s} if self._certificate else {}
+                {"tls-cert": self._certificate.value.chain_expires_unix_s} if self._certificate else {}
             ),
             "zephyr_plaintext_connections": len(self._api.listener.open if tls is None else tls.plaintext),
         }
@@ -131,6 +133,14 @@ def is_expired(certificate: Certificate) -> bool:
     return certificate.expires_unix_s <= time.time()
 
 
-def expiry_text(certificate: Certificate) -> str:
-    """Return the end of the certificate's validity for a message."""
-    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(certificate.expires_unix_s))
+def chain_problem(certificate: Certificate) -> str:
+    """Return a sentence if a certificate of the chain has expired."""
+    if certificate.chain_expires_unix_s > time.time():
+        return ""
+    return f"a certificate in the chain of --tls-cert expired on {expiry_text(certificate, of_chain=True)}"
+
+
+def expiry_text(certificate: Certificate, *, of_chain: bool = False) -> str:
+    """Return the end of the certificate's validity, or of its whole chain's, for a message."""
+    unix_s = certificate.chain_expires_unix_s if of_chain else certificate.expires_unix_s
+    return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(unix_s))

@@ -28,7 +28,14 @@ from zephyr.etcd.client import EtcdClient
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
 from zephyr.installation import HAS_LUA, IS_COMPILED, LUA_ADVICE
 from zephyr.protocol.events import EtcdCallFailed, EtcdEvent, GrantLease, LeaseGranted, RevokeLease
-from zephyr.runtime.client_security import expiry_text, exposures, is_expired, open_certificate, open_tokens
+from zephyr.runtime.client_security import (
+    chain_problem,
+    expiry_text,
+    exposures,
+    is_expired,
+    open_certificate,
+    open_tokens,
+)
 from zephyr.runtime.cluster_keys import read_keyring
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
 from zephyr.system.addresses import announce, open_socket, preferred
@@ -182,10 +189,12 @@ def _tls(settings: Settings) -> Iterator[Finding]:
         return
     if is_expired(files.value):
         yield Finding("tls", "failed", f"{settings.tls_cert} expired on {expiry_text(files.value)}", "renew it")
+    elif problem := chain_problem(files.value):
+        yield Finding("tls", "warning", problem, "renew it, or remove it from the file if no client needs it")
     elif settings.tls_mode == "optional":
         yield Finding("tls", "warning", "clients may still use plaintext", "drop --tls-mode once all of them use TLS")
     else:
-        yield Finding("tls", "ok", f"{settings.tls_cert} is valid until {expiry_text(files.value)}")
+        yield Finding("tls", "ok", f"{settings.tls_cert} is valid until {expiry_text(files.value, of_chain=True)}")
 
 
 def _exposure(settings: Settings) -> Iterator[Finding]:
