@@ -63,6 +63,10 @@ def test_systemd_waits_for_the_drain():
     assert int(assignments(UNIT)["TimeoutStopSec"]) > parse_duration_s(tomllib.loads(SETTINGS)["drain-timeout"])
 
 
+def test_etcd_can_start_before_the_machine_has_its_address():
+    assert re.findall(r"^ETCD_LISTEN_\w+=https://(.*):", ETCD, re.MULTILINE) == ["0.0.0.0"] * 2
+
+
 def test_the_state_folder_that_the_settings_offer_is_the_one_that_the_unit_may_write():
     assert "state-dir" not in tomllib.loads(SETTINGS)
     offered = tomllib.loads(SETTINGS.replace("# state-dir", "state-dir"))["state-dir"]
@@ -90,7 +94,8 @@ def test_three_machines_form_a_locked_cluster(tmp_path):
         own, common = ETCD.split("\n\n", 1)
         for number, name in enumerate(names, 1):
             edited = own.replace("e1", f"e{number}").replace("10.0.0.1", f"10.0.0.{number}")
-            environment = assignments(local(f"{edited}\n{common}")) | {"ETCD_DATA_DIR": str(tmp_path / name)}
+            edited += f"\n{common}".replace("//0.0.0.0", f"//10.0.0.{number}")
+            environment = assignments(local(edited)) | {"ETCD_DATA_DIR": str(tmp_path / name)}
             processes.start_etcd(f"e{number}", environment=environment)
             processes.start_node(name, [*map(local, assignments(UNIT)["ExecStart"].split()[1:]), "--shutdown-delay=0s"])
         for name in names:
