@@ -52,7 +52,7 @@ tls:
   clusterDomain: cluster.local
 
 etcd:
-  # An existing etcd. Without endpoints, the chart runs its own.
+  # An existing etcd. Without endpoints, the chart runs its own, as one pod: flushes fail while that is replaced.
   endpoints: []
   caSecret: ""  # With the key `ca.crt`.
   certSecret: ""  # With the keys `tls.crt` and `tls.key`.

@@ -1,6 +1,6 @@
 {{- /*
-The keyring and the certificates are created when they are missing. As hooks they are not part of the release, so no
-upgrade or rollback can replace them, or undo a rotation.
+The keyring and the certificates are created when they are missing. They are hooks, so no upgrade or rollback can
+replace them, or undo a rotation. Helm still stores their first content with the revision: see `helm get hooks`.
 */}}
 {{- define "zephyr.createdOnce" -}}
 apiVersion: v1
