@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 import pytest
 import trustme
 from client_secrets import ClientSecrets
-from http_served import PATIENT, reloading, serving, stored, until
+from http_served import PATIENT, now, reloading, serving, stored, until
 from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
@@ -212,7 +212,7 @@ async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no
     expiry = datetime(2001, 1, 1, tzinfo=UTC)
     expired = files.ca.issue_cert("intermediate", not_after=expiry).cert_chain_pems[0].bytes()
     settings = Settings(**files.tls_settings, etcd_cert=str(files.cert), etcd_key=str(files.key))
-    api = HttpApi(settings, backend=None, dispatch=id, now=id, metrics=Metrics())
+    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics())
     security = ClientSecurity(settings, api)
     watch = asyncio.create_task(security.watch())
     files.cert.write_bytes(files.cert.read_bytes() + expired)

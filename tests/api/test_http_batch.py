@@ -133,6 +133,7 @@ async def test_a_key_is_explained():
         assert answer.headers["cache-control"] == "no-store"
         assert json.loads(answer.body) == {
             "key": "a%2Fb%00",
+            "database": 0,
             "slot": key_slot(b"a/b\x00"),
             "owners": ["n2", "n3"],
             "replicas": [

@@ -76,8 +76,9 @@ def _size(size_bytes: int | None) -> str | None:
 @ring.command("owner")
 @key_argument()
 @client_options
-def ring_owner(key: bytes, urls: list[str], timeout_s: float, output: str) -> None:
+def ring_owner(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
     """List the owners of one key in order of preference."""
+    del database  # It only decides which stored key the argument names.
     document = document_of(ask(urls, timeout_s, "GET", f"/debug/ring?key={quoted(key)}"), "key", "slot", "owners")
     if output == "json":
         print_json(document)
