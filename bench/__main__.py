@@ -26,6 +26,7 @@ from bench import (
     detection,
     eviction,
     failover,
+    growth,
     http,
     idle,
     memory,
@@ -34,19 +35,21 @@ from bench import (
     replication,
     resp,
     ring,
+    size,
     store,
 )  # fmt: skip
 from bench.builds import program_of
 from bench.compare import Comparison
 from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import DOCUMENT, OPTIONS, RELEASE, NotMeasurableError, Row, selected
+from bench.rows import DOCUMENT, KEYS, OPTIONS, RELEASE, NotMeasurableError, Row, selected
 from bench.servers import stop_servers
 from zephyr.installation import IS_COMPILED
 
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, http, commits, replication, failover, others, overload, ring, store, memory, eviction, detection, idle,
+        resp, http, commits, replication, size, growth, failover, others, overload, ring, store, memory, eviction,
+        detection, idle,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
@@ -91,11 +94,14 @@ def _measure(row: Row, console: Console) -> Finding:
 @click.option("--against", default=RELEASE, show_default=True, help="A commit or a wheel; implies --no-document.")
 @click.option("--quick", is_flag=True, help="Use fewer rounds and processes, for tuning. Implies --no-document.")
 @click.option("--rounds", type=click.IntRange(1), help=f"Rounds of each request row. Default: {OPTIONS.rounds}.")
+@click.option(
+    "--keys", default=KEYS, type=click.IntRange(10_000), help="Scales size and growth; implies --no-document."
+)
 def main(
-    names: tuple[str, ...], json_path: Path, against: str, rounds: int | None, *, document: bool, quick: bool
+    names: tuple[str, ...], json_path: Path, against: str, rounds: int | None, keys: int, *, document: bool, quick: bool
 ) -> None:
     """Measure the cost of ZephyrCache against baselines of the same run."""
-    OPTIONS.against, OPTIONS.is_quick = against, quick
+    OPTIONS.against, OPTIONS.is_quick, OPTIONS.keys = against, quick, keys
     OPTIONS.rounds = rounds or (QUICK_ROUNDS if quick else OPTIONS.rounds)
     only = [part for name in names for part in name.replace(",", " ").split()]
     try:
@@ -103,6 +109,7 @@ def main(
     except LookupError as error:
         raise click.UsageError(str(error)) from None
     rows = [replace(row, baseline=against) if row.baseline == RELEASE else row for row in rows]
+    OPTIONS.rows = frozenset(row.name for row in rows)
     # SIGTERM becomes an exception, so that the servers of the rows are stopped.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(128 + signal.SIGTERM))
     if against != RELEASE:
@@ -121,7 +128,7 @@ def main(
     if only:
         json_path = json_path.with_name("results-part.json") if json_path == Path("bench/results.json") else json_path
     write_json(findings, json_path)
-    if document and IS_COMPILED and not quick and against == RELEASE:
+    if document and IS_COMPILED and not quick and against == RELEASE and keys == KEYS:
         update_document(findings, DOCUMENT)
     sys.exit(1 if any(finding.measured is None for finding in findings) else 0)
 

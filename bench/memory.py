@@ -22,9 +22,11 @@ import time
 from base64 import b64encode
 from pathlib import Path
 
+from bench.builds import Code
 from bench.keys import key_of, value_of
-from bench.rows import ROUNDS, Measured, NotMeasurableError, median, rounded, row
-from bench.servers import START_MAX_S, cores
+from bench.redis_client import fill
+from bench.rows import RELEASE, ROUNDS, Measured, NotMeasurableError, median, rounded, row
+from bench.servers import START_MAX_S, Nodes, cores, running, stop_servers
 from bench.store import UNIX_MS, make_store
 from zephyr.local.etcd import free_port
 from zephyr.local.process import NodeProcess
@@ -157,6 +159,22 @@ def memory_long_keys() -> Measured:
 def memory_short_keys() -> Measured:
     """Compare with a dict, with sizes for which malloc's rounding favours the dict."""
     return _memory("short-keys", "slru")
+
+
+def _node_bytes_per_entry(code: Code) -> float:
+    [node] = running(Nodes(code=code, memory="1GiB", arguments=("--redis", "127.0.0.1:{redis}")))
+    empty_bytes = node.memory_bytes()
+    fill([node], range(ENTRIES), bytes(SIZES["long-keys"][1]))
+    grown_bytes = node.memory_bytes() - empty_bytes
+    stop_servers()
+    return grown_bytes / ENTRIES
+
+
+@row("memory-change", "RSS of a node for each of 1M entries", baseline=RELEASE, unit=" B more", high=8)
+def memory_change() -> Measured:
+    """Compare with the code that `--against` names."""
+    ours, earlier = _node_bytes_per_entry("installed"), _node_bytes_per_entry("against")
+    return Measured(ours - earlier, f"{ours:.1f} B an entry", f"{earlier:.1f} B an entry")
 
 
 @row("memory-lru", "RSS of 1M entries with LRU, keys of 20 and values of 32 bytes", baseline="a plain dict")

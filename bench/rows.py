@@ -17,6 +17,8 @@ from tools import releases
 
 ROUNDS = 5
 """Interleaved rounds of a ratio. The median of five is right even if two rounds are disturbed."""
+KEYS = 2_000_000
+"""Keys in the cluster of the group `size`."""
 RELEASE = releases.PREVIOUS
 DOCUMENT = releases.ROOT / "docs/performance.md"
 SUCCESSORS = {
@@ -36,6 +38,9 @@ class Options:
     against: str = RELEASE
     rounds: int = 7
     is_quick: bool = False
+    keys: int = KEYS
+    rows: frozenset[str] = frozenset()
+    """Names of the selected rows."""
 
 
 OPTIONS = Options()

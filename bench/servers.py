@@ -26,7 +26,7 @@ from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
 
 START_MAX_S = 90.0
-POLL_S = 0.2
+POLL_S = 0.05
 RESPONSE_MAX_S = 60.0
 _SECRET = base64.b64encode(os.urandom(32)).decode()
 
@@ -46,9 +46,11 @@ def require(program: str, package: str) -> str:
 
 
 class Server:
-    """One process. In its command, `{http}` and `{redis}` stand for its ports."""
+    """One process. In its command, `{http}` and `{redis}` stand for its ports, and `{folder}` for one of its own."""
 
-    def __init__(self, command: Sequence[str], headers: Sequence[tuple[str, str]] = ()) -> None:
+    def __init__(
+        self, command: Sequence[str], headers: Sequence[tuple[str, str]] = (), *, is_pinned: bool = True
+    ) -> None:
         self.http_port, self.redis_port = free_port(), free_port()
         self.headers = dict(headers)
         """Headers that every request needs, such as credentials."""
@@ -56,9 +58,15 @@ class Server:
         """The data sets that were written through this server."""
         self._directory = tempfile.TemporaryDirectory(prefix="zephyr-bench-")
         self._log = Path(self._directory.name, "log")
-        words = [word.format(http=self.http_port, redis=self.redis_port) for word in command]
+        self._command = [require("taskset", "util-linux"), "-c", str(cores()[0])] if is_pinned else []
+        places = {"http": self.http_port, "redis": self.redis_port, "folder": self._directory.name}
+        self._command += [word.format_map(places) for word in command]
+        self.start()
+
+    def start(self) -> None:
+        """Start the process, or a new one after it has ended."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
-        self.process = launch([require("taskset", "util-linux"), "-c", str(cores()[0]), *words], environment, self._log)
+        self.process = launch(self._command, environment, self._log)
 
     def request(self, method: str, path: str, body: bytes | None = None, timeout_s: float = RESPONSE_MAX_S) -> bytes:
         """Send a request on a new connection, and return the body. Raises NotMeasurableError unless it succeeds."""
@@ -79,15 +87,27 @@ class Server:
         """Return the JSON of an admin endpoint."""
         return json.loads(self.request("GET", path))
 
-    def wait(self, condition: Callable[[], bool]) -> None:
+    def wait(self, condition: Callable[[], bool], max_s: float = START_MAX_S) -> None:
         """Wait until a condition about this server holds. Raises NotMeasurableError with the end of its log."""
-        deadline_s = time.monotonic() + START_MAX_S
+        deadline_s = time.monotonic() + max_s
         while self.process.poll() is None and time.monotonic() < deadline_s:
-            with contextlib.suppress(NotMeasurableError):
+            with contextlib.suppress(NotMeasurableError, ConnectionError):
                 if condition():
                     return
             time.sleep(POLL_S)
         raise NotMeasurableError(f"a server did not get ready: {self._log.read_text(errors='replace')[-500:]}")
+
+    def wait_ended(self, max_s: float) -> None:
+        """Wait until the process has exited. Raises NotMeasurableError."""
+        try:
+            self.process.wait(max_s)
+        except subprocess.TimeoutExpired:
+            raise NotMeasurableError(f"a server did not exit: {self._log.read_text(errors='replace')[-500:]}") from None
+
+    def memory_bytes(self, name: str = "VmRSS") -> int:
+        """Return the resident memory of the process, or its peak with `VmHWM`."""
+        status = Path(f"/proc/{self.process.pid}/status").read_text(encoding="utf-8")
+        return int(status.partition(f"{name}:")[2].split()[0]) << 10
 
     def stop(self) -> None:
         """Kill the process."""
@@ -131,6 +151,8 @@ class Nodes:
     has_tokens: bool = False
     arguments: tuple[str, ...] = ()
     headers: tuple[tuple[str, str], ...] = ()
+    is_pinned: bool = True
+    """Whether all nodes share one core."""
 
     @property
     def is_single(self) -> bool:
@@ -151,7 +173,7 @@ class Nodes:
                 "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
                 "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *locks, *self.arguments,
             ]  # fmt: skip
-            servers.append(Server(command, [*self.headers, *token]))
+            servers.append(Server(command, [*self.headers, *token], is_pinned=self.is_pinned))
         _wait_healthy(servers)
         for _ in range(self.departed):
             servers[-1].process.terminate()
