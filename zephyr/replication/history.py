@@ -43,11 +43,38 @@ class RecentVersions:
             self._old, self._young = self._young, set()
 
 
+class AcceptedVersions:
+    """Like `RecentVersions`, for versions that are added with each write, and rarely looked up."""
+
+    def __init__(self) -> None:
+        self._young: list[Version] = []
+        self._old: list[Version] = []
+        self._young_index: set[Version] = set()
+        self._old_index: set[Version] = set()
+        """A lookup moves the versions from the lists into these sets."""
+        self._count = 0
+
+    def has(self, version: Version) -> bool:
+        """Return whether a version is remembered."""
+        self._young_index.update(self._young)
+        self._old_index.update(self._old)
+        self._young, self._old = [], []
+        return version in self._young_index or version in self._old_index
+
+    def add(self, version: Version) -> None:
+        """Remember a version."""
+        self._young.append(version)
+        self._count += 1
+        if self._count >= GENERATION_VERSIONS_MAX:
+            self._old, self._old_index = self._young, self._young_index
+            self._young, self._young_index, self._count = [], set(), 0
+
+
 class History:
     """The plain writes that one replica has accepted, and those that rounds have built on."""
 
     def __init__(self) -> None:
-        self.accepted = RecentVersions()
+        self.accepted = AcceptedVersions()
         self.origins = RecentVersions()
         self._began: Version = b""
 
