@@ -157,7 +157,48 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
         assert scene.unfit() == [scene.first]
         scene.wait(PROBE_S + 0.1)
         assert scene.unfit() == []
-    assert scene.updates(scene.second).rounds.update_count == scene.value() == 2
+    assert scene.value() == 2
+    assert scene.updates(scene.second).rounds.update_count == 3  # Its first read was slow, which caused a probe.
+
+
+def test_an_update_ends_when_its_owner_is_declared_dead():
+    scene = Scene()
+    scene.simulation.stop(scene.first)
+    result = scene.begin(scene.outsider, increment(timeout_s=60))
+    while scene.first not in scene.node(scene.outsider).coordinator.routes.unreachable:
+        scene.wait(0.1)
+    scene.wait(0.3)
+    assert scene.ended(result).failure is Failure.UNKNOWN
+    assert "is dead" in scene.ended(result).detail
+
+
+def count_during_stalls(scene, stalls, stall_s, period_s):
+    """Count every 25 ms while the first owner stalls. Return for each increment whether it ended within that time."""
+    simulation, results, prompt = scene.simulation, [], []
+    for number in range(stalls):
+        simulation.at(simulation.now_s + number * period_s, lambda: simulation.pause(scene.first, stall_s))
+    for number in range(round(stalls * period_s / 0.025)):
+        scene.begin(scene.outsider, WriteRequest(b"other-%d" % number, b""))
+        results.append(scene.begin(scene.outsider, increment()))
+        scene.wait(0.025)
+        prompt.append(results[-1] in simulation.outcomes)
+    return prompt
+
+
+@pytest.mark.parametrize("period_s", [0.25, 0.29])
+def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s):
+    scene = Scene()
+    prompt = count_during_stalls(scene, 36, period_s - 0.02, period_s)
+    assert not any(prompt[:5])
+    assert all(prompt[200:])
+    scene.wait((PASSES_MIN + 2) * PROBE_S)
+    assert scene.unfit() == []
+
+
+def test_an_owner_is_not_passed_over_for_rare_stalls():
+    scene = Scene()
+    count_during_stalls(scene, 4, 0.3, 2)
+    assert not [entry for entry in scene.node(scene.outsider).timeline if entry.kind == "owner-unfit"]
 
 
 def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():

@@ -5,8 +5,12 @@ update of a key of its own, in a frame that needs full-sized packets. It deletes
 
     state         updates go to     and the owner becomes
     fit           the owner         doubted, after a slow or refused update
-    doubted       the owner         fit or unfit, by one probe
+    doubted       the owner         unfit by one failed probe, or when late probes lead by `LATE_MAX`; otherwise fit
     unfit         the next owner    fit, after `PASSES_MIN` good probes in a row; twice as many after each relapse
+
+An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
+distance and this node's own load explain. One stall is no reason to pass it over, because two nodes then compete for
+its keys.
 """
 
 from __future__ import annotations
@@ -24,7 +28,12 @@ from zephyr.ring.slots import key_slot
 from zephyr.updates.codec import encode_update
 
 SLOW_S: Final = 0.25
-"""A forwarded update without an answer raises a doubt after this time."""
+"""An owner that has not answered for this long may be silent."""
+DOUBT_S: Final = 0.06
+"""A forwarded update without an answer raises a doubt after this time. A probe is late if it takes this much longer
+than `LATE_ROUND_TRIPS`."""
+LATE_ROUND_TRIPS: Final = 4
+LATE_MAX: Final = 3
 PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
 PROBE_BYTES: Final = 16 << 10
@@ -41,6 +50,7 @@ _PASSED: Final = ("", Failure.PRECONDITION.value)
 
 @dataclass(slots=True)
 class _Probe:
+    sent_s: float
     ends_s: float
     has_verdict: bool = False
 
@@ -63,6 +73,9 @@ class Fitness:
         self._context = context
         self._probes: dict[NodeId, _Probe] = {}
         self._histories: dict[NodeId, _History] = {}
+        self._late: dict[NodeId, int] = {}
+        """Doubted owner -> by how many its late probes lead."""
+        self._sent_count = 0
         self._news: list[TimelineEntry] = []
 
     def doubt(self, node_id: NodeId, now: Instant) -> None:
@@ -73,8 +86,11 @@ class Fitness:
         if key is None:  # The owner has died or left. If it returns, all coordinators should agree on it at once.
             self.unfit.discard(node_id)
             self._histories.pop(node_id, None)
+            self._late.pop(node_id, None)
             return
-        probe = self._probes[node_id] = _Probe(now.monotonic_s + PROBE_S)
+        self._sent_count += 1
+        uneven_s = DOUBT_S * (self._sent_count % 5) if node_id in self._late else 0.0  # Or all could meet a burst.
+        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + PROBE_S + uneven_s)
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), PROBE_S)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
@@ -99,13 +115,25 @@ class Fitness:
             return  # Another ring or a missing connection says nothing, and makes no update fail.
         if reply.failure not in _PASSED:
             self._failed(node_id, reply.detail, now)
-        elif node_id in self.unfit:
-            history = self._histories[node_id]
-            history.passes += 1
-            if history.passes >= history.passes_needed:
-                history.recovered_s = now.monotonic_s
-                self.unfit.remove(node_id)
-                self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
+            return
+        took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
+        if took_s > DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.usual_s(node_id):
+            self._late[node_id] = min(late + 1, LATE_MAX)
+            if late + 1 >= LATE_MAX or node_id in self.unfit:
+                self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
+            return
+        if late > 1:
+            self._late[node_id] = late - 1
+        if node_id in self.unfit:
+            self._passed(node_id, now)
+
+    def _passed(self, node_id: NodeId, now: Instant) -> None:
+        history = self._histories[node_id]
+        history.passes += 1
+        if history.passes >= history.passes_needed:
+            history.recovered_s = now.monotonic_s
+            self.unfit.remove(node_id)
+            self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
 
     def _failed(self, node_id: NodeId, reason: str, now: Instant) -> None:
         if node_id not in self.unfit:
@@ -123,11 +151,11 @@ class Fitness:
         return min(probe.ends_s for probe in self._probes.values()) if self._probes else inf
 
     def poll(self, now: Instant) -> None:
-        """End overdue probes, probe unfit owners again, and add the verdicts to the timeline."""
+        """End overdue probes, probe unfit and late owners again, and add the verdicts to the timeline."""
         for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
             if not self._probes.pop(node_id).has_verdict:
                 self._failed(node_id, f"no answer within {PROBE_S} s", now)
-            if node_id in self.unfit:
+            if node_id in self.unfit or node_id in self._late:
                 self.doubt(node_id, now)
         while self._news:
             self._context.requests.emit(Note(self._news.pop(0)))
