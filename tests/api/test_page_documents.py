@@ -149,6 +149,7 @@ def show(new_page):
 
 THREE = (member("n1"), member("n2"), member("n3"))
 KILLED = (member("n1"), member("n2"), dead("n3"))
+RESTARTING = (member("n1"), member("n2"), dead("n3", verdict="restarting", reason="it is restarting"))
 AWAY = {"state": "unreachable", "revision": 7, "lease_ttl_s": 2.0, "reason": "etcd:2379: connection refused"}
 OFF = {"state": "off", "revision": 0, "lease_ttl_s": None, "reason": ""}
 UNCONFIRMED = "gossip says alive, etcd cannot be reached from here; the ring stands"
@@ -183,6 +184,11 @@ VERDICTS = {
         "alarm",
         [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
          "All 2 nodes that answer report this.")],
+    ),
+    "restarting": (
+        cluster(answer(views("n1", *RESTARTING)), answer(views("n2", *RESTARTING)), silence("n3", "restarting")),
+        "watch",
+        ["n3: it is restarting."],
     ),
     "not known to all": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *THREE)), silence("n3", "connection refused")),

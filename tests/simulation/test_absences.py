@@ -266,7 +266,7 @@ def test_processes_of_one_machine_go_together_and_are_ready_together(monkeypatch
     assert cluster.restarting() == ["n4", "n5"]
     cluster.start("n4")
     cluster.wait(3)
-    assert cluster.node("n4").readiness() == ("waiting until n5 have restarted",)
+    assert cluster.node("n4").readiness() == ("waiting for the restart of n5",)
     cluster.start("n5")
     cluster.settles(IDS, 3)
     assert cluster.kept_places()

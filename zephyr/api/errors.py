@@ -48,6 +48,7 @@ TOO_SLOW: Final = Problem("too-slow", 408, "The request arrived too slowly", ret
 CANNOT_EVICT: Final = Problem("cannot-evict", 409, "This node cannot propose the eviction")
 CANNOT_DRAIN: Final = Problem("cannot-drain", 409, "That member cannot be drained now")
 CANNOT_UPGRADE: Final = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
+CANNOT_STOP: Final = Problem("cannot-stop", 409, "The cluster cannot save and stop now")
 WRONG_TYPE: Final = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
 NO_STRING: Final = (
     "the key holds a hash or another type of Redis: read it with a Redis client, or overwrite or delete it"

@@ -19,7 +19,7 @@ from pathlib import Path
 import click
 
 from zephyr import __version__
-from zephyr.cli import faults, health, members, operators, ring, upgrade, values
+from zephyr.cli import faults, health, members, operators, ring, stop, upgrade, values
 from zephyr.cli.chaos import chaos
 from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
@@ -175,7 +175,7 @@ def config_show(context: click.Context, /, output: str, **_texts: str) -> None:
 for command in (
     values.get, values.put, values.delete, values.increment, values.ttl, values.scan, values.flush, copy,
     values.explain, members.members, ring.ring, health.health, operators.views, operators.evict, operators.drain,
-    operators.events, operators.certificate, top, doctor, demo,
+    stop.stop, operators.events, operators.certificate, top, doctor, demo,
 ):  # fmt: skip
     zephyr.add_command(command)
 zephyr.add_command(upgrade.upgrade)

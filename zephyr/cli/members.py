@@ -82,7 +82,9 @@ def _direct_infos(rows: Sequence[Mapping[str, Any]], views: Response, timeout_s:
 
 
 def _state_cell(row: Mapping[str, Any]) -> str | None:
-    """Return the state that a member announced, unless gossip knows that the member is gone."""
+    """Return the state that a member announced, unless it is restarting, or gossip knows that it is gone."""
+    if row.get("verdict") == "restarting":
+        return "restarting"
     gossip = row.get("gossip", {}).get("state")
     return gossip if gossip in ("dead", "left") else row.get("state")
 

@@ -219,7 +219,8 @@ class Table:
         rows, room = self.shown(), max(1, height - 5)
         for row in rows[:room]:
             if row.silence:
-                yield f"{row.node[:ID_WIDTH]:<{ID_WIDTH}} {row.silence}"[:width], "red"
+                style = "yellow" if row.silence == "restarting" else "red"
+                yield f"{row.node[:ID_WIDTH]:<{ID_WIDTH}} {row.silence}"[:width], style
             else:
                 yield " ".join(_cells(row)), "yellow" if row.copies_missing or row.ring == "none" else ""
         if len(rows) > room:

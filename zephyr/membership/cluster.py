@@ -471,6 +471,8 @@ class Cluster:
         reason = reason.replace("{absent_max}", f"{absent_max_s(self.settings):g} s")
         if rule.proposal == "add" and self.record is not None and len(self.record.places) >= MEMBERS_MAX:
             reason = f"alive; the ring has reached its limit of {MEMBERS_MAX} members, so it joins when one leaves"
+        if node_id in self.absences.away and self.record is not None and self.record.absence is not None:
+            reason += f" for up to {self.record.absence.grace:g} s"
         is_cut = rule.routed and not is_self and not connected.get(node_id, True)
         if is_cut:
             verdict = "unreachable" if verdict == "agree" else verdict

@@ -50,8 +50,8 @@ class Comeback:
     @property
     def full_stop(self) -> RingRecord | None:
         """The file's record, if it is that of a full stop and this node knows no other yet."""
-        absence = None if self._saved is None else self._saved.absence
-        return self._saved if self.outlook.kind == "unknown" and absence is not None and absence.is_full_stop else None
+        saved = self._saved
+        return saved if self.outlook.kind == "unknown" and saved is not None and saved.full_stop is not None else None
 
     def on_found(self, departure: Departure, now: Instant) -> None:
         """Take note of the file that this node starts with."""
@@ -82,7 +82,7 @@ class Comeback:
 
     def observe(self, record: RingRecord) -> None:
         """Follow a record that this node has adopted."""
-        departure, outlook, absence = self._departure, self.outlook, record.absence
+        departure, outlook, absence = self._departure, self.outlook, record.full_stop
         if departure is None or outlook.kind not in ("unknown", "full"):
             return
         if record.cluster_id != departure.cluster_id:
@@ -92,7 +92,7 @@ class Comeback:
             self.outlook = outlook._replace(given_up=outlook.given_up | gone)
             if self._settings.id in gone:
                 self._refuse("the cluster has gone on without this node")
-        elif absence is not None and absence.is_full_stop and absence.stop == departure.stop:
+        elif absence is not None and absence.stop == departure.stop:
             self.outlook = Outlook("full", stop=absence.stop, last=record)
         else:
             self.outlook = Outlook("single")

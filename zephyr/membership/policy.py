@@ -36,6 +36,8 @@ from __future__ import annotations
 from functools import cache
 from typing import Literal, NamedTuple, TypeAlias
 
+from zephyr.protocol.model import VERDICT_RESTARTING
+
 EtcdWord: TypeAlias = Literal["registered", "leaving", "drained", "away", "absent", "lost", "silent", "off"]
 GossipWord: TypeAlias = Literal["alive", "suspect", "dead", "gone", "left", "unknown", "overdue"]
 Proposal: TypeAlias = Literal["", "add", "remove", "remove by any", "let go"]
@@ -74,8 +76,8 @@ class Rule(NamedTuple):
 
 POLICY = (
     # in the ring, etcd, gossip -> proposal, routed, verdict, sentence
-    Rule(True, "away", "", "", False, "restarting",
-         "it has stopped for a restart, and keeps its place"),
+    Rule(True, "away", "", "", False, VERDICT_RESTARTING,
+         "it is restarting, and keeps its place"),
     Rule(True, "registered", "alive", "", True, "agree",
          "registered and alive"),
     Rule(True, "registered", "suspect", "", True, "gossip-first",

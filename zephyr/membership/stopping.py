@@ -64,7 +64,7 @@ def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -
     record, settings, away = cluster.record, cluster.settings, cluster.absences.away
     if (obstacle := lasting_obstacle(record, settings.id)) or record is None:
         return Plan(obstacle=obstacle)
-    if record.absence is not None and record.absence.is_full_stop:
+    if record.full_stop is not None:
         return Plan(obstacle="the last full stop is not over", may_pass=not away)
     if record.step != "settled" or record.version != view.version:
         return Plan(obstacle="the ring is changing", may_pass=True)
@@ -103,7 +103,7 @@ def stop_objection(cluster: Cluster, view: ClusterView) -> str:
         return cluster.no_ring_detail()
     if record.cluster_version < ABSENCE_VERSION:
         return needs_version(ABSENCE_VERSION, "a full stop")
-    if record.absence is not None and record.absence.is_full_stop:
+    if record.full_stop is not None:
         return "the last full stop is not over"
     if record.step != "settled" or record.version != view.version:
         return "the ring is changing: try again when zephyr health --cluster passes"

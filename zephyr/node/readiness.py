@@ -116,14 +116,13 @@ class Readiness:
         if not self._catch_up.is_done:
             return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
         if self._awaits_return(view) and self._cluster.absences.away:
-            return f"waiting until {', '.join(sorted(self._cluster.absences.away))} have restarted"
+            return f"waiting for the restart of {', '.join(sorted(self._cluster.absences.away))}"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"
 
     def _awaits_starts(self) -> bool:
         """Return whether members are still away after a full stop."""
         record = self._cluster.record
-        is_full_stop = record is not None and record.absence is not None and record.absence.is_full_stop
-        return is_full_stop and bool(self._cluster.absences.away)
+        return record is not None and record.full_stop is not None and bool(self._cluster.absences.away)
 
     def _awaits_return(self, view: ClusterView) -> bool:
         """Return whether the record has an absence, and etcd is able to end it."""

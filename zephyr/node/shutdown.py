@@ -226,8 +226,7 @@ class Shutdown:
             return [] if plan.may_pass and not is_late else self._hand_over(plan.obstacle, now)
         if plan.obstacle and not is_late:
             return []
-        is_full_stop = record.absence is not None and record.absence.is_full_stop
-        if is_full_stop and (is_late or cluster.objection()):
+        if record.full_stop is not None and (is_late or cluster.objection()):
             return self._control.impose(record, now)  # No member stays that could want another record.
         return self._hand_over("etcd did not accept the record", now) if is_late else self._propose(record, now)
 
@@ -268,7 +267,7 @@ class Shutdown:
     def _is_being_copied(self, view: ClusterView) -> bool:
         """Return whether other members are copying this node's data, or will do so soon."""
         record, etcd, own = self._control.cluster.record, self._control.etcd, self._settings.id
-        if record is None or (record.absence is not None and record.absence.is_full_stop):
+        if record is None or record.full_stop is not None:
             return False
         others = [row for row in view.members if row.in_ring and row.member.id != own and row.gossip == "alive"]
         stay = any(row.member.state != "leaving" and not row.is_restarting for row in others)

@@ -205,6 +205,11 @@ class RingRecord:
             return self.ids
         return tuple(place.id for place in self.former.places if place.id not in self.former.lost) or self.ids
 
+    @property
+    def full_stop(self) -> Absence | None:
+        """The absence, if it is that of all members."""
+        return self.absence if self.absence is not None and self.absence.is_full_stop else None
+
     @cached_property
     def _by_id(self) -> dict[NodeId, Place]:
         return {place.id: place for place in self.places}

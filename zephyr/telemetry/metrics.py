@@ -277,7 +277,7 @@ Value: TypeAlias = Number | Mapping[Any, Number]
 
 def disagreements(view: ClusterView) -> int:
     """Return the number of members on which the witnesses disagree."""
-    return sum(row.verdict != VERDICT_AGREED for row in view.members)
+    return sum(row.verdict != VERDICT_AGREED and not row.is_restarting for row in view.members)
 
 
 class Metrics(Collector):

@@ -34,7 +34,7 @@ from zephyr.api.admin.health import doubts
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.http.openapi import CERTIFICATE, INFO, VIEWS
 from zephyr.config import format_address, parse_address
-from zephyr.protocol.model import Address, ClusterView, Member, MemberView, NodeId
+from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
 from zephyr.system.clock import monotonic_s
 
@@ -118,7 +118,7 @@ class Gatherer:
         asked, left_out = _chosen(view, self._node_id)
         mine = {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
         try:
-            said = await asyncio.gather(*(self._ask(row.member) for row in asked))
+            said = await asyncio.gather(*(self._ask(row) for row in asked))
             # Each part became JSON when it arrived. With many members, all at once would block the loop.
             said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
             now_unix_ms, took_ms = mine["views"]["now_unix_ms"], _ms_since(began_s)
@@ -131,10 +131,13 @@ class Gatherer:
         finally:
             self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * len(asked))
 
-    async def _ask(self, member: Member) -> tuple[Document, str, str]:
+    async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
         """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
-        began_s = monotonic_s()
+        began_s, member = monotonic_s(), row.member
         said = _silence(member.id, member.http)
+        if row.is_restarting and row.gossip != "alive":
+            said["reason"] = VERDICT_RESTARTING
+            return said, *_texts(said)
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
                 views = await self._get(member, "/debug/views", VIEWS)
@@ -149,7 +152,7 @@ class Gatherer:
         texts = _texts(said)
         if said["answered"]:
             doubted = doubts(said)
-            views["members"] = [row for row in views["members"] if row["id"] in doubted]
+            views["members"] = [item for item in views["members"] if item["id"] in doubted]
         return said, *texts
 
     async def _get(self, member: Member, path: str, schema: Document) -> Document:

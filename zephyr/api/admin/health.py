@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
-from zephyr.protocol.model import NodeId
+from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 from zephyr.ring.record import NewerRecordError
 from zephyr.telemetry.metrics import VERDICT_AGREED
 
@@ -38,6 +38,7 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "copies_left_out": sum(_info(node).get("copies_left_out") or 0 for node in answered),
         "copying": copying,
         "drained": ring["drained"],
+        "restarting": _restarting(own),
         "answered": [node["id"] for node in answered],
         "silent": [node["id"] for node in nodes if not node["answered"]],
         "not_asked": list(not_asked),
@@ -52,6 +53,10 @@ def doubts(node: Said) -> dict[NodeId, str]:
         for row in node["views"]["members"]
         if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
     }
+
+
+def _restarting(node: Said) -> list[NodeId]:
+    return [row["id"] for row in node["views"]["members"] if row["verdict"] == VERDICT_RESTARTING]
 
 
 def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
@@ -141,6 +146,7 @@ def _of_members(own: Said, answered: Iterable[Said]) -> Iterable[str]:
 
 def _of_nodes(own: Said, nodes: Iterable[Said]) -> Iterable[str]:
     gone = {row["id"] for row in own["views"]["members"] if row["gossip"]["state"] in ("dead", "left")}
+    gone.update(_restarting(own))
     for node in nodes:
         name, info = node["id"], _info(node)
         if not node["answered"]:

@@ -32,7 +32,7 @@ from zephyr.api.http import openapi
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.page import Page
-from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms
+from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_unix_ms, read_parameter
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
@@ -42,14 +42,22 @@ from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
-from zephyr.protocol.events import DrainRequested, EvictionRequested, OperatorEvent, SendPeer, UpgradeRequested
+from zephyr.node.shutdown import ORDER_KEPT_S
+from zephyr.protocol.events import (
+    DrainRequested,
+    EvictionRequested,
+    OperatorEvent,
+    SendPeer,
+    StopRequested,
+    UpgradeRequested,
+)
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import ExplainRequest, Failure, Instant, NodeId
 from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
 from zephyr.telemetry.request_counts import OTHER, PAGE
-from zephyr.text.readers import split_list
+from zephyr.text.readers import parse_boolean, split_list
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -57,6 +65,8 @@ EXPLAIN_PREFIX = "/cluster/explain/"
 """Path of explanations. A key follows, as under `/kv/`."""
 PATH_BYTES_MAX = len(EXPLAIN_PREFIX) + 3 * KEY_BYTES_MAX
 """The longest path of any page. aiohttp's router takes quadratic time in the number of slashes."""
+STOP_LOOK_S = 0.02
+"""Interval at which a request for a full stop looks at the ring record."""
 _EVENT_STREAM = {
     "Content-Type": "text/event-stream",
     "Cache-Control": "no-store",
@@ -120,6 +130,7 @@ class Pages:
                 web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
                 web.get("/cluster/upgrade", self._upgrade),
                 web.post("/cluster/upgrade", self._finish_upgrade),
+                web.post("/cluster/stop", self._stop),
                 web.post(old_routes.RELEASE_PATH, old_routes.release),
                 web.post("/cluster/evict/{id:[^/]*}", self._evict),
                 web.post("/cluster/drain/{id:[^/]*}", self._drain),
@@ -213,9 +224,12 @@ class Pages:
             missing.append("draining")
         if missing:
             raise RefusedError(errors.NOT_READY, "; ".join(missing))
-        is_drained = self.served_node().is_drained
-        text = b"ready; drained: this node coordinates requests and owns nothing\n" if is_drained else b"ready\n"
-        return self._page(text, b"text/plain; charset=utf-8")
+        node, remark = self.served_node(), ""
+        if node.full_stop is not None:
+            remark = "; in a full stop: this node serves when the other members are back"
+        elif node.is_drained:
+            remark = "; drained: this node coordinates requests and owns nothing"
+        return self._page(f"ready{remark}\n".encode(), b"text/plain; charset=utf-8")
 
     async def _asset(self, request: web.Request) -> web.Response:
         """Serve a file of the debug page. The page loads its data itself, so it works while the node starts."""
@@ -402,6 +416,23 @@ class Pages:
         if is_new:
             self.dispatch(DrainRequested(node_id, is_drained))
         return self._json({"member": node_id, "drained": is_drained, "proposed": is_new}, 202)
+
+    async def _stop(self, request: web.Request) -> web.Response:
+        """Answer only when the ring record has the full stop, because soon afterwards no node is left to ask."""
+        if unknown := sorted(set(request.query) - {"hold"}):
+            raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; the only one is hold")
+        hold = read_parameter(parse_boolean, "hold", request.query.get("hold", "false"), "true or false")
+        node = self.served_node()
+        if objection := node.stop_objection():
+            raise RefusedError(errors.CANNOT_STOP, objection)
+        self.dispatch(StopRequested(hold))
+        until_s = monotonic_s() + ORDER_KEPT_S
+        while (absence := node.full_stop) is None:
+            if monotonic_s() >= until_s:
+                reason = node.stop_objection() or "etcd has not confirmed it, and may still do so"
+                raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")
+            await asyncio.sleep(STOP_LOOK_S)
+        return self._json({"members": list(absence.ids), "hold": absence.hold}, 202)
 
     async def _upgrade(self, _request: web.Request) -> web.Response:
         return self._json(debug.upgrade_page(self.served_node().status(self.now()).upgrade))

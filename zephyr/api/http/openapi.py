@@ -276,12 +276,18 @@ def _orders() -> dict[str, Json]:
         "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
         errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
     )  # fmt: skip
+    stopping = _json("The ring record has the full stop.", _object(members=list[_Id], hold=bool))
+    stop = _operation(
+        "orders", "stop", "Let all members save their data and stop", {"202": stopping},
+        errors.BAD_PARAMETER, errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_STOP, parameters=("hold",),
+    )  # fmt: skip
     refusals = (errors.CROSS_ORIGIN, old_routes.NOTHING_HELD)
     release = _operation("orders", "release", "Obsolete: a ring is never held", {}, *refusals, deprecated=True)
     return {
         old_routes.RELEASE_PATH: {"post": release},
         "/cluster/evict/{id}": {"post": evict},
         "/cluster/drain/{id}": {"post": drain, "delete": end_drain},
+        "/cluster/stop": {"post": stop},
         "/cluster/upgrade": {**status, "post": finish},
     }
 
@@ -395,6 +401,9 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "database": _parameter("query", Annotated[int, Meta(ge=0, le=DATABASES - 1)], "Redis database. Default: 0."),
         "add": _parameter("query", Annotated[int, Meta(ge=1, le=MEMBERS_MAX)], "How many new members of weight 1."),
         "remove": _parameter("query", list[_Id], "Ids of members that leave; one or both are needed."),
+        "hold": _parameter(
+            "query", {"type": "boolean", "default": False}, "Each member waits for SIGTERM after it has saved.",
+        ),
         "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),
         "ringKey": _parameter("query", key, "A key.", name="key"),
         "If-Match": _parameter("header", tags, "The current value must have one of these tags (RFC 9110, 13.1.1)."),
@@ -560,7 +569,7 @@ def _schemas() -> dict[str, Json]:
         "Health": _object(
             node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
-            copies_left_out=int, not_asked=list[_Id], notices=list[str],
+            copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id],
         ),
         "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipWitness, **versions)]),
         "Plan": _object(

@@ -23,7 +23,9 @@ _PATHS: Final = {
     ("POST", Role.WRITE): (KEY_ROUTE,),
     ("PATCH", Role.WRITE): (KEY_ROUTE,),
     ("DELETE", Role.WRITE): (KEY_ROUTE, "/kv/"),
-    ("POST", Role.ADMIN): ("/cluster/upgrade", "/cluster/evict/{id}", "/cluster/drain/{id}", RELEASE_PATH),
+    ("POST", Role.ADMIN): (
+        "/cluster/upgrade", "/cluster/stop", "/cluster/evict/{id}", "/cluster/drain/{id}", RELEASE_PATH,
+    ),
     ("DELETE", Role.ADMIN): ("/cluster/drain/{id}",),
 }  # fmt: skip
 ROUTE_ROLES: Final = {(method, path): role for (method, role), paths in _PATHS.items() for path in paths}

@@ -74,6 +74,8 @@ const EVENTS = {
   "ring-record": ["#", "new ring"],
   "ring-changed": ["◯", "ring changed"],
   authority: ["a", "other witnesses"],
+  "handing-off": ["H", "cannot keep its place"],
+  "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
   "peer-connected": ["+", "connection made"],
   "peer-disconnected": ["-", "connection ended"],
@@ -157,6 +159,11 @@ export function clock(unixMs) {
 /** Whether a member is of the past: no witness and no ring has it. */
 export function isGone(row) {
   return ["dead", "left"].includes(row.gossip.state) && !row.in_ring && row.etcd.state !== "registered";
+}
+
+/** Whether a member has stopped in good order, and keeps its place in the ring. */
+function isRestarting(row) {
+  return row.verdict === "restarting";
 }
 
 /**
@@ -255,9 +262,9 @@ function memberLines(views, then, nodes) {
   const lines = [];
   for (const row of views.members) {
     const opinions = opinionsOn(row.id, nodes);
-    const isSplit = opinions.size > 1 && !isGone(row);
+    const isSplit = opinions.size > 1 && !isGone(row) && !isRestarting(row);
     if (!isSplit && (row.verdict === "agree" || isToldOfAll(row, views))) continue;
-    const isGrave = row.in_ring && ["dead", "left"].includes(row.gossip.state);
+    const isGrave = row.in_ring && ["dead", "left"].includes(row.gossip.state) && !isRestarting(row);
     const said = stateOf(row.id, then);
     const what = row.verdict === "agree" ? "the members do not agree." : sentence(row.reason);
     const who = isSplit ? ` ${bySide(opinions, views.node, said)}` : isGrave ? knownBy(opinions.get(said)) : "";
@@ -300,9 +307,9 @@ function knownBy(ids = []) {
 }
 
 function silenceLines(views, nodes) {
-  const dead = new Set(views.members.filter((row) => ["dead", "left"].includes(row.gossip.state)).map((row) => row.id));
-  // That a dead member is silent is no news.
-  const silent = nodes.filter((node) => !node.answered && !dead.has(node.id));
+  const down = views.members.filter((row) => ["dead", "left"].includes(row.gossip.state) || isRestarting(row));
+  // That such a member is silent is no news.
+  const silent = nodes.filter((node) => !node.answered && !down.some((row) => row.id === node.id));
   return [...grouped(silent, (node) => node.reason || "no reason is known")].map(([reason, ids]) => {
     return { level: "watch", subject: listed(ids), text: ` did not answer ${views.node}: ${reason}.` };
   });

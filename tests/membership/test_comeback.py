@@ -1,0 +1,109 @@
+"""An absence in the ring record, and what a state file is worth by the records that its node sees."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from zephyr.config import MEMBERS_MAX, Settings
+from zephyr.membership.comeback import Comeback
+from zephyr.protocol.events import Departure
+from zephyr.protocol.member import EPOCH_MAX
+from zephyr.protocol.model import Instant
+from zephyr.ring.absence import Absence, Life
+from zephyr.ring.record import ClusterShape, Place, decode_record, first_record
+
+IDS = ("n1", "n2", "n3")
+NOW = Instant(0.0, 10_000_000)
+
+
+def ring(ids=IDS, cluster_id="0123456789abcdef"):
+    places = [Place(item, 1.0, "", 0) for item in ids]
+    return first_record(1000, places, ClusterShape(3, 16), "n1", "first", cluster_version=3, cluster_id=cluster_id)
+
+
+def stopped(record, epoch=7):
+    return record.with_absence("n1", "full stop", Absence(tuple(Life(item, epoch) for item in record.ids), 60))
+
+
+STOPPED = stopped(ring())
+FILE = Departure("n1", STOPPED.cluster_id, STOPPED.absence.stop, STOPPED.text, NOW.unix_ms - 1000)
+
+
+def found(departure=FILE, *records):
+    comeback = Comeback(Settings(id="n1"))
+    comeback.on_found(departure, NOW)
+    for record in records:
+        comeback.observe(record)
+    return comeback
+
+
+def test_the_text_of_an_absence_and_the_identity_of_its_stop_are_fixed():
+    lives = [{"id": item, "epoch": 7} for item in IDS]
+    assert json.loads(STOPPED.text)["away"] == {"lives": lives, "grace": 60}
+    assert STOPPED.absence.stop == "6ebd1ce41d032f38"
+    assert decode_record(STOPPED.text) == STOPPED
+    assert b"away" not in STOPPED.with_absence("n1", "back", None).text
+
+
+def test_the_largest_full_stop_fits_into_a_record():
+    record = stopped(ring([f"{number:064}" for number in range(MEMBERS_MAX)]), EPOCH_MAX)
+    assert decode_record(record.text) == record
+
+
+def test_only_a_change_of_the_ring_ends_an_absence():
+    assert STOPPED.next("n1", "etcd had lost it").absence == STOPPED.absence
+    assert STOPPED.amend("n1", "drain", STOPPED.orders._replace(drained=("n9",))).absence == STOPPED.absence
+    assert decode_record(STOPPED.next("n1", "removed", lost=["n3"]).text).absence is None
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"cluster_version": 2},
+        {"away": {"lives": [{"id": "n1", "epoch": 7}], "grace": 60}},
+        {"away": {"lives": [{"id": "n9", "epoch": 7}], "grace": 60, "machine": "m"}},
+        {"away": {"lives": [{"id": "n1", "epoch": 7}] * 2, "grace": 60, "machine": "m"}},
+        {"away": {"lives": [], "grace": 60, "machine": "m"}},
+    ],
+)
+def test_an_absence_that_does_not_fit_its_record_is_damage(fields):
+    with pytest.raises(ValueError, match=r"absence|away"):
+        decode_record(json.dumps(json.loads(STOPPED.text) | fields).encode())
+
+
+@pytest.mark.parametrize(
+    ("changes", "reason"),
+    [
+        ({"node_id": "n2"}, "'n2' saved it"),
+        ({"cluster_id": "f" * 16}, "from cluster id"),
+        ({"saved_unix_ms": NOW.unix_ms - 3_601_000}, "--tombstone-grace"),
+        ({"saved_unix_ms": NOW.unix_ms + 61_000}, "in the future"),
+        ({"record": b"\xff"}, "cannot be read"),
+    ],
+)
+def test_a_file_in_doubt_is_refused_and_brings_no_record(changes, reason):
+    comeback = found(replace(FILE, **changes), STOPPED)
+    assert comeback.outlook.kind == "refused"
+    assert reason in comeback.outlook.reason
+    assert comeback.full_stop is None
+
+
+def test_a_file_votes_only_in_the_full_stop_that_it_comes_from():
+    assert found().outlook.kind == "unknown"
+    assert found(FILE, STOPPED, STOPPED.with_absence("n1", "back", None)).outlook.last == STOPPED
+    assert found(FILE, stopped(ring(), epoch=8)).outlook.kind == "single"
+    assert found(FILE, ring(), STOPPED).outlook.kind == "single"
+
+
+def test_nobody_waits_for_a_member_that_lost_its_place_and_its_own_file_is_void():
+    removed = STOPPED.next("n2", "removed", lost=["n3"])
+    again = removed.advance("n2").advance("n2").next("n2", "joined", put=[Place("n3", 1.0, "", 0)])
+    assert found(FILE, STOPPED, again).outlook.given_up == {"n3"}
+    assert found(FILE, STOPPED, STOPPED.next("n2", "removed", lost=["n1"])).outlook.kind == "refused"
+
+
+def test_the_saved_record_replaces_only_an_earlier_one_of_the_same_ring():
+    assert found().newest(ring()) == STOPPED
+    for other in (ring(IDS[:2]), ring(cluster_id="f" * 16), STOPPED.with_absence("n1", "back", None)):
+        assert found().newest(other) is other
