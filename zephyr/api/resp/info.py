@@ -9,9 +9,9 @@ from collections.abc import Callable
 from typing import Final, TypeAlias
 
 from zephyr import __version__
-from zephyr.api.resp.cluster import hex_id
 from zephyr.api.resp.encoding import verbatim
 from zephyr.api.resp.session import Session
+from zephyr.api.resp.slot_map import hex_id
 from zephyr.config import parse_address
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES

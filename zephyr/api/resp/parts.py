@@ -8,28 +8,15 @@ same part, so they are still one atomic block.
 from __future__ import annotations
 
 import asyncio
-from typing import Final, NamedTuple
+from typing import Final
 
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.queued import Queued
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
 """A part that has reached either size ends as soon as none of its keys is used again."""
 BYTES_PER_TURN_MAX: Final = 256 << 10
 """Splitting lets the event loop turn after commands of this size."""
-
-
-class Queued(NamedTuple):
-    """A command that waits for EXEC."""
-
-    spec: Spec
-    words: list[bytes]
-    size_bytes: int
-
-    def names(self) -> list[bytes]:
-        """Return the keys that it may use, in whichever database."""
-        first, last, step = (3, 3, 1) if self.spec.kind is Kind.SCRIPT else self.spec.keys
-        return self.words[first : last + 1 or None : step] if first else []
 
 
 async def split(commands: list[Queued]) -> list[list[Queued]]:

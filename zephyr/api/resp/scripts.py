@@ -1,27 +1,14 @@
-"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text.
-
-After NOSCRIPT, clients send SCRIPT LOAD and try once more, perhaps on a pooled connection to another node. So a node
-passes SCRIPT LOAD on to its peers, without waiting for them.
-"""
+"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text."""
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from collections.abc import Callable
-from typing import Final
-
 from zephyr.api.admission import TINY_BYTES
+from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
-from zephyr.node import Node
-from zephyr.protocol.model import Instant, NodeId, RingVersion
-from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis.blocks import SCRIPTS_OFF
 from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
 from zephyr.redis.requests import run_without_key
-from zephyr.redis.scripts import Scripts, script_key, script_sha
-
-CACHE_BYTES_MAX: Final = 4 << 20
-SCRIPT_OVERHEAD_BYTES: Final = 256
+from zephyr.redis.scripts import script_key
 
 
 class NoRoom:
@@ -29,71 +16,6 @@ class NoRoom:
 
     def __init__(self, size_bytes: int) -> None:
         self.size_bytes = size_bytes
-
-
-class ScriptCache:
-    """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
-
-    def __init__(self) -> None:
-        self.texts: OrderedDict[bytes, bytes] = OrderedDict()
-        self._size_bytes = 0
-        self._interpreter: Scripts | None = None
-        self.share: Callable[[bytes | None], None] = lambda _text: None
-
-    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
-        """Exchange scripts with peers. `tell` sends them a request that gets no answer."""
-
-        def share(text: bytes | None) -> None:
-            if node.calls.supports(ShareScript):
-                tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
-
-        self.share = share
-        node.services.add(ShareScript, self._receive)
-
-    def _receive(self, message: ShareScript, _version: RingVersion, _now: Instant) -> Done:
-        if message.text is None:
-            self.clear()
-        elif (sha := script_sha(message.text)) not in self.texts:
-            self._keep(sha, message.text)
-        return Done()
-
-    @property
-    def interpreter(self) -> Scripts:
-        """Checks new scripts, and runs those without a key."""
-        if self._interpreter is None:
-            self._interpreter = Scripts()
-        return self._interpreter
-
-    def add(self, text: bytes) -> bytes:
-        """Keep a script, and return its SHA. Raises `CommandError` if it does not compile."""
-        sha = script_sha(text)
-        if self.get(sha) is None:
-            self.interpreter.compile(text)
-            self._keep(sha, text)
-        return sha
-
-    def _keep(self, sha: bytes, text: bytes) -> None:
-        self.texts[sha] = text
-        self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
-        while self._size_bytes > CACHE_BYTES_MAX:
-            self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
-
-    def get(self, sha: bytes) -> bytes | None:
-        """Return the text of a script."""
-        text = self.texts.get(sha.lower())
-        if text is not None:
-            self.texts.move_to_end(sha.lower())
-        return text
-
-    def text_of(self, words: list[bytes]) -> bytes | None:
-        """Return the script that a command calls, if any."""
-        name = words[0].lower() if len(words) > 1 else b""
-        return words[1] if name == b"eval" else self.get(words[1]) if name == b"evalsha" else None
-
-    def clear(self) -> None:
-        """Forget all scripts."""
-        self.texts.clear()
-        self._size_bytes = 0
 
 
 def _cache(session: Session) -> ScriptCache:

@@ -1,31 +1,66 @@
-"""The state that a Redis client builds up on its connection."""
+"""The state that a Redis client builds up on its connection, and the state that all clients share."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from collections import defaultdict
+from collections.abc import Callable
 
 from zephyr.api.admission import Caller
 from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
+from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
+from zephyr.api.resp.queued import Transaction, Watch
+from zephyr.api.resp.script_cache import ScriptCache
+from zephyr.api.resp.slot_map import SlotMap
+from zephyr.api.resp.spec import Spec
 from zephyr.protocol.keys import Key, in_database
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
+from zephyr.protocol.model import Address
 from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.metrics import Value
 
-if TYPE_CHECKING:
-    from zephyr.api.resp.server import RedisApi
-    from zephyr.api.resp.transactions import Transaction, Watch
+
+class Shared:
+    """What all Redis connections of a node share."""
+
+    def __init__(self, listener: Listener) -> None:
+        self.listener = listener
+        self.commands = listener.commands
+        settings = self.commands.settings
+        self.bound_address: Address = settings.redis
+        self.is_cluster: bool = settings.redis_cluster == "on"
+        self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
+        """Limit of the memory of one command, and of one part of a transaction."""
+        self.key_list_bytes_max = key_list_bytes_max(settings)
+        self.started = self.commands.now()
+        self.scripts = ScriptCache()
+        self.slot_map: SlotMap | None = None
+        self.sessions: dict[int, Session] = {}
+        self.session_count = 0
+        self.calls: defaultdict[str, int] = defaultdict(int)
+        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename"), 0)
+        """Commands that Redis would run atomically, and that took several steps here."""
+        self.commands.metrics.sources.append(self._metrics)
+
+    def new_session(self, caller: Caller) -> Session:
+        """Return the state of a new connection."""
+        self.session_count += 1
+        return Session(self, caller, self.session_count)
+
+    def _metrics(self) -> dict[str, Value]:
+        return {
+            "zephyr_redis_commands": dict(self.calls),
+            "zephyr_redis_split_commands": dict(self.splits),
+            "zephyr_redis_connections": len(self.sessions),
+        }
 
 
 class Session:
     """What the handler of a command gets, besides the arguments."""
 
-    __slots__ = (
-        "api", "caller", "commands", "database", "has_quit", "id", "labels", "opened_s", "protocol", "transaction",
-        "watch",
-    )  # fmt: skip
-
-    def __init__(self, api: RedisApi, caller: Caller, client_id: int) -> None:
+    def __init__(self, api: Shared, caller: Caller, client_id: int) -> None:
         self.api = api
         self.commands = api.commands
         self.caller = caller
@@ -34,6 +69,11 @@ class Session:
         self.labels = dict.fromkeys(("name", "lib-name", "lib-ver"), "")
         """Fields of CLIENT INFO."""
         self.has_quit = False
+        self.is_cluster_port = False
+        self.redirect: Callable[[Session, Spec, list[bytes]], None] | None = None
+        """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
+        self.burst = 0
+        """Grows each time the connection has answered all commands that it has received."""
         self.reset()
 
     def reset(self) -> None:

@@ -22,11 +22,12 @@ from zephyr.api.resp.encoding import NULL_ARRAY, Encoded, encode
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.many_keys import ACROSS_KEYS, Blocks, Partial, Pending, Share, refuse
 from zephyr.api.resp.parser import words_bytes
-from zephyr.api.resp.parts import Queued, part_bytes, split
+from zephyr.api.resp.parts import part_bytes, split
+from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
-from zephyr.protocol.keys import Key, key_name
-from zephyr.protocol.model import Condition, ReadRequest
+from zephyr.protocol.keys import key_name
+from zephyr.protocol.model import ReadRequest
 from zephyr.redis.replies import OK, CommandError, Error
 from zephyr.redis.requests import watch_condition
 from zephyr.redis.scripts import script_key
@@ -35,17 +36,7 @@ from zephyr.system.clock import monotonic_s
 TRANSACTION_BYTES_MAX: Final = 32 << 20
 """Limit of the queued commands, unless that of one command is higher."""
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
-_DISCARDED: Final = "EXECABORT Transaction discarded because of"
-_NOT_WATCHABLE: Final = f"{_DISCARDED}: with WATCH, it can watch and use only one key; {ACROSS_KEYS}"
-
-
-class Watch(NamedTuple):
-    """The watched key."""
-
-    key: Key
-    condition: Condition | None
-    """None if the key could not be read. It then counts as changed."""
-    has_other_keys: bool = False
+_NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {ACROSS_KEYS}")
 
 
 class Unfinished(NamedTuple):
@@ -55,43 +46,23 @@ class Unfinished(NamedTuple):
     resume: Callable[[], Coroutine[Any, Any, object]]
 
 
-class Transaction:
-    """The commands between MULTI and EXEC."""
-
-    def __init__(self) -> None:
-        self.commands: list[Queued] = []
-        self.size_bytes = 0
-        self.error = ""
-        """The reply to EXEC, once the transaction is doomed."""
-
-    def add(self, session: Session, spec: Spec, words: list[bytes]) -> str:
-        """Queue a command. Raises `CommandError`."""
-        if spec.handler is refuse:
-            refuse(session)
-        if not self.error:
-            self.commands.append(Queued(spec, words, words_bytes(words)))
-            self.size_bytes += self.commands[-1].size_bytes
-            if self.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
-                error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
-                self.abort(error)
-                raise CommandError(error)
-        return "QUEUED"
-
-    def abort(self, cause: str = "") -> None:
-        """Free the commands, and let EXEC fail."""
-        self.error = self.error or _aborted(cause)
-        self.commands, self.size_bytes = [], 0
-
-
-def _aborted(cause: str) -> str:
-    return f"{_DISCARDED}: {cause.removeprefix('ERR ')}" if cause else f"{_DISCARDED} previous errors."
+def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[bytes]) -> str:
+    """Queue a command for EXEC. Raises `CommandError`."""
+    if spec.handler is refuse:
+        refuse(session)
+    transaction.add(Queued(spec, words, words_bytes(words)))
+    if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
+        error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
+        transaction.abort(error)
+        raise CommandError(error)
+    return "QUEUED"
 
 
 def rejected(session: Session, name: bytes, error: Exception) -> Error | None:
     """Note that a command was rejected before it ran. Return the reply if it is not the error itself."""
     if name == b"exec":
         session.transaction = session.watch = None
-        return Error(_aborted(error_reply(error).text))
+        return Error(aborted(error_reply(error).text))
     if session.transaction is not None:
         session.transaction.abort()
     elif name == b"watch" and isinstance(error, RefusedError):  # An EXEC may follow in the same pipeline.
@@ -145,7 +116,7 @@ async def exec_(session: Session) -> object:
         raise CommandError(transaction.error)
     parts = await split(transaction.commands) if watched is None else [transaction.commands]
     if max(map(part_bytes, parts)) > (bytes_max := session.api.command_bytes_max):
-        raise CommandError(_aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
+        raise CommandError(aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
     if len(parts) > 1:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
@@ -250,7 +221,7 @@ class _Execution:
         if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
             return False
         if isinstance(share.result, Exception) and len(share.block) == 1:  # No command's reply would show it.
-            raise CommandError(_aborted(error_reply(share.result).text))
+            raise CommandError(aborted(error_reply(share.result).text))
         self._session.database = selected
         await self._add_all(lambda spec: not _shapes_blocks(spec))
         return True
