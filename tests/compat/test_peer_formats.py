@@ -107,6 +107,10 @@ VERSION_3 = {
         op.ListKeys(SLOT, b"a", SLOT + 2, b"k", 10, rank=7, slots=(SLOT,)),
         op.KeyList(((KEY, VERSION, False),), SLOT, KEY, (), rank=1 << 32),
     ),
+    "compare tree": (
+        op.CompareTree("n2", (-16384, SLOT)),
+        op.TreeDigests((b"\x03" + (5).to_bytes(8) + (7).to_bytes(8), b"")),
+    ),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
 }
 BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}

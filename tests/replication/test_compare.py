@@ -7,18 +7,14 @@ from msgspec import ValidationError
 from sides import Side, at, ring
 
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.operations import Compare, Refusal
+from zephyr.protocol.operations import Compare, CompareTree, Refusal
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.anti_entropy import (
-    CALL_TIMEOUT_S,
-    LARGE_KEYS,
-    PAUSE_S,
-    ROUND_S,
-    STRETCH_SLOTS,
-    TRIES_MAX,
-    Comparisons,
-)
+from zephyr.replication.repair.anti_entropy import CALL_TIMEOUT_S, ROUND_S, SPARE_ENTRIES, TRIES_MAX, AntiEntropy
+from zephyr.replication.repair.merkle import DIVIDED_MAX, ROOT
+from zephyr.replication.repair.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_version
+from zephyr.store.tree import LEAF_ENTRIES_MAX
 
 KEYS = [b"key-%d" % number for number in range(500)]
 
@@ -26,15 +22,35 @@ KEYS = [b"key-%d" % number for number in range(500)]
 class Pair:
     """Two members of a ring of three, each of which owns every slot."""
 
-    def __init__(self) -> None:
+    def __init__(self, version: int = 1, keys=KEYS) -> None:
         self.ring = ring("n1", "n2", "n3")
-        self.sides = {node_id: Side(node_id) for node_id in ("n1", "n2")}
-        self.machines = {node_id: Comparisons(node_id, side.catch_up, at(0)) for node_id, side in self.sides.items()}
+        self.sides = {node_id: Side(node_id, cluster_version=version) for node_id in ("n1", "n2")}
+        self.machines = {node_id: AntiEntropy(node_id, side.catch_up, at(0)) for node_id, side in self.sides.items()}
         for side in self.sides.values():
             side.catch_up.ring, side.catch_up.rings = self.ring, (self.ring,)  # As if everything had been fetched.
-        for key in KEYS:
-            self.sides["n2"].take(key, self.sides["n1"].put(key, b"value"))
+        self.write(keys)
         self.calls: list[tuple[float, str, Operation]] = []
+        self.rounds = 0
+
+    def write(self, keys, value=b"value", second: float = 0.0) -> None:
+        for key in keys:
+            self.sides["n2"].take(key, self.sides["n1"].put(key, value, second))
+
+    def evict(self, node_id: str, keys) -> None:
+        for key in keys:
+            self.sides[node_id].store.memory._drop(key)
+
+    def fill(self) -> None:
+        """Make both stores nearly full."""
+        for side in self.sides.values():
+            side.store.memory.limit_bytes = int(side.store.bytes_used * 1.05)
+
+    def round(self) -> int:
+        """Run the next round, and return the number of slots that it listed."""
+        self.rounds, self.calls = self.rounds + 1, []
+        before = sum(machine.counts["different"] for machine in self.machines.values())
+        self.run(self.rounds * (ROUND_S + 1), self.rounds * (ROUND_S + 1) + ROUND_S - 1)
+        return sum(machine.counts["different"] for machine in self.machines.values()) - before
 
     def run(self, begin_s: float, end_s: float) -> None:
         """Let both of them work, and answer each other at once."""
@@ -52,6 +68,8 @@ class Pair:
         if call.operation == Operation.COMPARE:
             reply = self.machines[call.node_id].serve(Compare.decode(call.arguments), now)
             return reply if isinstance(reply, Refusal) else (Status.OK, reply.encode())
+        if call.operation == Operation.COMPARE_TREE:
+            return Status.OK, self.machines[call.node_id].serve_tree(CompareTree.decode(call.arguments)).encode()
         return self.sides[call.node_id].serve(call)
 
     def digests(self) -> list[int]:
@@ -60,8 +78,9 @@ class Pair:
         return [[side.store.digest(slot) for slot in slots] for side in self.sides.values()]
 
 
-def test_each_owner_gets_what_it_lacks_within_a_round():
-    pair = Pair()
+@pytest.mark.parametrize("version", [2, 3])
+def test_each_owner_gets_what_it_lacks_within_a_round(version):
+    pair = Pair(version)
     pair.sides["n1"].put(KEYS[0], b"newer", second=5)
     pair.sides["n2"].put(KEYS[1], None, second=5)
     pair.run(0, ROUND_S - 1)
@@ -79,11 +98,12 @@ def test_equal_owners_send_digests_and_nothing_else():
     assert {operation for _, _, operation in pair.calls} == {Operation.COMPARE}
     assert 2 * 8 <= len(pair.calls) <= 2 * 10, "n3 is not alive"
     moments = [second for second, node_id, _ in pair.calls if node_id == "n2"]
-    assert min(later - earlier for earlier, later in itertools.pairwise(moments)) >= PAUSE_S - 0.01
+    assert min(later - earlier for earlier, later in itertools.pairwise(moments)) >= PAUSE_MAX_S - 0.01
 
 
-def test_a_member_that_was_out_of_reach_is_compared_with_at_once():
-    pair = Pair()
+@pytest.mark.parametrize("version", [2, 3])
+def test_a_member_that_was_out_of_reach_is_compared_with_at_once(version):
+    pair = Pair(version)
     pair.sides["n1"].put(KEYS[0], b"newer", second=5)
     pair.machines["n2"].hurry(["n1"], at(7))
     pair.run(7, 9)
@@ -105,11 +125,13 @@ def test_nothing_is_compared_while_a_node_fetches_its_slots():
     pair.sides["n2"].catch_up.ring_changed(ring("n1", "n2"), bytes(16), at(1))
     status, _ = pair.machines["n2"].serve(Compare("n1", 0, STRETCH_SLOTS, b""), at(2))
     assert status == Status.UNCONFIRMED
+    assert pair.machines["n2"].serve_tree(CompareTree("n1", (ROOT,))).status == Status.UNCONFIRMED
     assert pair.machines["n2"].deadline() == float("inf")
 
 
-def test_an_awaited_comparison_starts_again_until_it_is_complete():
-    pair = Pair()
+@pytest.mark.parametrize("version", [2, 3])
+def test_an_awaited_comparison_starts_again_until_it_is_complete(version):
+    pair = Pair(version)
     machine = pair.machines["n1"]
     machine.wait_for(["n1", "n2"], at(5))
     for second in range(5, 4 + TRIES_MAX):
@@ -153,3 +175,136 @@ def test_a_question_of_another_form_is_refused(arguments):
     pair = Pair()
     with pytest.raises(ValidationError):
         pair.machines["n2"].serve(Compare.decode(arguments), at(1))
+
+
+# --- the Merkle tree ----------------------------------------------------------------------------------
+
+TAGGED = [b"{tag}%d" % number for number in range(3 * LEAF_ENTRIES_MAX)]
+
+
+def test_equal_owners_ask_only_for_the_root():
+    pair = Pair(3, KEYS + TAGGED)
+    assert pair.round() == 0
+    assert [operation for _, _, operation in pair.calls] == 2 * [Operation.COMPARE_TREE]
+    assert pair.machines["n1"].counts == {"same": 16384, "different": 0}
+
+
+def test_one_difference_in_a_large_slot_costs_one_small_listing(monkeypatch):
+    pair, listed = Pair(3, TAGGED), []
+    pair.sides["n1"].put(TAGGED[7], None, second=5)
+    serve = pair.serve
+    monkeypatch.setattr(pair, "serve", lambda call, now: listed.append(reply := serve(call, now)) or reply)
+    pair.round()
+    assert pair.sides["n2"].value(TAGGED[7]) is None
+    assert len(repr(listed)) < 20 * len(TAGGED), "less than the versions of the slot"
+    assert [operation for _, _, operation in pair.calls].count(Operation.PULL_RANGES) <= 2
+
+
+@pytest.mark.parametrize("keys", [KEYS, TAGGED], ids=["spread", "tagged"])
+def test_full_owners_that_evict_other_keys_list_only_what_one_has_missed(keys):
+    pair = Pair(3, keys)
+    pair.evict("n1", keys[0::3])
+    pair.evict("n2", keys[1::3])
+    pair.write(keys[:30], b"again", second=1)
+    pair.fill()
+    assert pair.round() == 0
+    missed = keys[302]
+    pair.sides["n1"].put(missed, None, second=70)
+    assert pair.sides["n2"].value(missed)
+    assert pair.round() in (1, 2)
+    assert pair.sides["n2"].value(missed) is None
+
+
+def test_a_gap_that_stays_is_examined_once():
+    pair = Pair(3)
+    for key in KEYS[:20]:
+        pair.sides["n1"].put(key, b"newer", second=1)
+    pair.evict("n1", KEYS[:20])
+    pair.write([b"{%b}other" % key for key in KEYS[:20]], second=1)
+    pair.evict("n2", [b"{%b}other" % key for key in KEYS[:20]])
+    pair.fill()
+    pair.sides["n2"].store.memory.limit_bytes //= 2
+    assert pair.round() >= 20
+    assert not any(pair.sides["n2"].value(key) for key in KEYS[:20])
+    assert pair.round() <= 40, "dropping the values has changed the gaps once more"
+    assert pair.round() == 0
+    assert len(pair.calls) == 2
+
+
+def test_a_value_that_a_ghost_has_removed_at_one_owner_goes_at_the_other():
+    pair = Pair(3)
+    pair.fill()
+    store = pair.sides["n1"].store
+    assert store.drop_outdated(key_slot(KEYS[0]), KEYS[0], record_version(Side("n3").put(KEYS[0], b"newer", 5)))
+    pair.round()
+    assert pair.sides["n2"].value(KEYS[0]) is None
+
+
+def test_a_record_from_a_clock_that_is_ahead_is_fetched_when_its_time_has_come():
+    pair = Pair(3)
+    pair.fill()
+    pair.sides["n1"].put(KEYS[0], b"newer", second=2 * ROUND_S)
+    pair.round()
+    assert pair.sides["n2"].value(KEYS[0]) == b"value"
+    pair.round()
+    assert pair.sides["n2"].value(KEYS[0]) == b"newer"
+
+
+def test_an_awaited_comparison_follows_what_is_held_and_not_what_was_seen(monkeypatch):
+    monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", 0)
+    pair = Pair(3)
+    pair.evict("n2", KEYS[:1])
+    assert pair.round() == 0
+    pair.machines["n2"].wait_for(["n1"], at(130))
+    pair.run(130, 135)
+    assert not pair.machines["n2"].is_awaited
+    assert pair.sides["n2"].value(KEYS[0]) == b"value"
+
+
+def test_a_store_with_room_fetches_all_that_it_once_left_out(monkeypatch):
+    monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", SPARE_ENTRIES // 10)
+    pair = Pair(3)
+    for key in KEYS:
+        pair.sides["n2"].store.drop_slot(key_slot(key))
+    pair.round()
+    assert all(pair.sides["n2"].value(key) for key in KEYS)
+
+
+def test_a_store_with_room_lists_little_in_vain_and_gives_each_slot_its_turn(monkeypatch):
+    monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", SPARE_ENTRIES // 10)
+    pair, last = Pair(3), max(KEYS, key=key_slot)
+    pair.evict("n2", [key for key in KEYS if key != last])
+    pair.sides["n2"].store.drop_slot(key_slot(last))
+    listed = [pair.round() for _ in range(8)]
+    assert max(listed) < len(KEYS) / 2
+    assert pair.sides["n2"].value(last) == b"value"
+
+
+def test_a_comparison_begins_again_when_the_version_of_the_cluster_falls():
+    pair = Pair(3)
+    pair.sides["n1"].put(KEYS[0], b"newer", second=5)
+    pair.run(ROUND_S, ROUND_S + 0.2)
+    for side in pair.sides.values():
+        side.transfers.calls.cluster_version = lambda: 2
+    pair.run(ROUND_S + 0.2, ROUND_S + 10)
+    assert pair.sides["n2"].value(KEYS[0]) == b"newer"
+
+
+@pytest.mark.parametrize("nodes", [(), (-1,), (-3 * 16384,), (-(1 << 62),), (1 << 63,), (1 << 46,), ("1",), (0,) * 129])
+def test_a_node_that_the_tree_does_not_have_is_refused(nodes):
+    with pytest.raises(ValidationError):
+        Pair(3, []).machines["n2"].serve_tree(CompareTree.decode(("n1", nodes)))
+
+
+@pytest.mark.parametrize(("nodes", "count"), [((ROOT,) * 9, 1), ((5,) * 9, DIVIDED_MAX), ((-4,) * 9, 9)])
+def test_a_reply_ends_after_a_slice_of_work(nodes, count):
+    assert len(Pair(3, []).machines["n2"].serve_tree(CompareTree("n1", nodes)).children) == count
+
+
+@pytest.mark.parametrize("payload", [(), ((),), ((b"x",),), ((b"", b""),)])
+def test_a_malformed_reply_ends_the_comparison_until_the_next_round(payload):
+    machine, living = Pair(3).machines["n1"], {"n2": True}
+    [call] = machine.poll(living, at(ROUND_S))
+    machine.on_answered(PeerAnswered(call.call_id, Status.OK, payload), at(ROUND_S))
+    assert machine.poll(living, at(ROUND_S + 1)) == []
+    assert machine.counts == {"same": 0, "different": 0}

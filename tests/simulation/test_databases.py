@@ -99,7 +99,9 @@ def test_hints_rebalancing_and_anti_entropy_keep_database_and_type(cluster):
     assert sum(cluster.node(node_id).store.items for node_id in IDS) == 3 * len(keys)
     records = {key: put_hash(cluster, key, cluster.node("n1").live_owners(key_slot(key))[:1]) for key in keys}
     for node_id in IDS:
-        cluster.node(node_id).comparisons.hurry([item for item in IDS if item != node_id], cluster.simulation.instant())
+        cluster.node(node_id).anti_entropy.hurry(
+            [item for item in IDS if item != node_id], cluster.simulation.instant()
+        )
     for newcomers in ([], ["n6"]):
         for node_id in newcomers:
             cluster.simulation.start(node_id)

@@ -11,11 +11,12 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
-from zephyr.protocol.operations import Differences, Found
+from zephyr.protocol.operations import Found
 from zephyr.replication import flush_versions, reads, scan
 from zephyr.replication.reads import Read
-from zephyr.replication.repair.anti_entropy import ROUND_S, Comparisons
+from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import Hints
+from zephyr.replication.repair.merkle import TreeWalk
 
 KEY = b"key"
 
@@ -111,7 +112,7 @@ MUTANTS = {
         reads, "_is_behind", lambda *_: False, a_write_reaches_one_owner_and_is_read_there_first,
     ),
     "owners find no differences": (
-        Comparisons, "serve", lambda *_: Differences(b""), an_owner_misses_a_value_that_nobody_reads,
+        TreeWalk, "_compare", lambda *_, **__: None, an_owner_misses_a_value_that_nobody_reads,
     ),
     "a flush ignores other clocks": (
         flush_versions, "version_after", lambda _: b"", flushes_follow_writes_from_a_clock_that_is_ahead,

@@ -1,6 +1,7 @@
 """Clusters at their memory limit keep what is in use, through kills, joins and rolling restarts."""
 
 import itertools
+import random
 from dataclasses import replace
 
 import pytest
@@ -10,6 +11,7 @@ from zephyr.node.readiness import STALLED_MAX_S
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.ring.slots import key_slot
+from zephyr.store.record import HybridLogicalClock, pack_record
 
 VALUE = bytes(4000)
 ROOM = 170
@@ -107,6 +109,43 @@ def test_an_owner_that_has_evicted_a_key_gets_it_back_when_it_is_read():
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("prefix", [b"", b"{tag}"])
+def test_owners_that_evict_other_keys_list_nothing_and_still_find_a_missed_deletion(prefix):
+    cluster, rng = FullCluster(IDS[:3]), random.Random(1)
+    keys = [prefix + b"key-%d" % number for number in range(6000)]
+
+    def write(key):
+        cluster.simulation.submit(rng.choice(IDS[:3]), WriteRequest(key, bytes(300)))
+
+    def run_round():
+        """Write for a round, and return the number of listings. Each owner favours other keys."""
+        before = cluster.total(lambda node: node.anti_entropy.counts["different"])
+        for _ in range(600):
+            write(rng.choice(keys[1:]))
+            cluster.wait(ROUND_S / 600)
+            for node_id, key in zip(IDS[:3], rng.sample(keys, 3), strict=True):
+                for used in (key, keys[0]):
+                    now_ms = cluster.simulation.instant().unix_ms
+                    cluster.node(node_id).store.note_use(key_slot(used), used, now_ms, now_ms)
+        return cluster.total(lambda node: node.anti_entropy.counts["different"]) - before
+
+    for key in keys[2000::-1]:
+        write(key)
+        cluster.wait(0.001)
+    cluster.wait(0.1)
+    assert run_round() + run_round() <= 3, "only a write on its way makes a slot look different"
+    assert sum(cluster.copies([key]) in ({1}, {2}) for key in keys) > 100
+    assert cluster.copies(keys[:1]) == {3}
+
+    slot, now_ms = key_slot(keys[0]), cluster.simulation.instant().unix_ms
+    tombstone = pack_record(HybridLogicalClock("n9").stamp(now_ms), b"", tombstone=True)
+    for node_id in ("n1", "n2"):
+        cluster.node(node_id).store.apply(slot, keys[0], tombstone, now_ms)
+    assert 1 <= run_round() + run_round() <= 9
+    assert cluster.node("n3").store.stored(slot, keys[0]) == tombstone
+
+
+@pytest.mark.thorough
 def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends():
     cluster = FullCluster()
     newest = cluster.write(800)[-100:]
@@ -120,7 +159,7 @@ def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends(
 
     before = cluster.total(moved)
     cluster.wait(ROUND_S)
-    assert cluster.total(lambda node: node.comparisons.counts["same"])
+    assert cluster.total(lambda node: node.anti_entropy.counts["same"])
     assert cluster.total(moved) == before
 
 

@@ -174,7 +174,7 @@ def test_repair_sends_at_most_twice_the_bytes_that_differed(monkeypatch):
     assert [key for key in missed if cluster.held("n5", key) != b"b" * 1000] == []
     differed = sum(len(key) + VERSION_BYTES + 1000 for key in missed)
     assert sent[Operation.FETCH] < 1.1 * differed, "each record is sent once"
-    assert sent[Operation.COMPARE] + sent[Operation.PULL] + sent[Operation.FETCH] <= 2 * differed
+    assert sent[Operation.COMPARE_TREE] + sent[Operation.PULL_RANGES] + sent[Operation.FETCH] <= 2 * differed
 
 
 def write_all(cluster: Cluster, keys: list[bytes], value: bytes) -> None:

@@ -13,8 +13,8 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
-from zephyr.protocol.operations import Compare, Fetch, Pull, PullRanges, ReportUses, RestoreCopies
-from zephyr.replication.repair.anti_entropy import Comparisons
+from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, ReportUses, RestoreCopies
+from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.transfer import TransferContext
@@ -29,7 +29,7 @@ class Repair:
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
         self.catch_up = CatchUp(settings.id, ring, transfers, value_max=settings.value_max)
-        self.comparisons = Comparisons(settings.id, self.catch_up, now)
+        self.anti_entropy = AntiEntropy(settings.id, self.catch_up, now)
         self._use_reports = UseReports(self.catch_up)
         self.departed = DepartedSlots(settings.id, transfers.store)
 
@@ -40,18 +40,19 @@ class Repair:
         services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.pairs.serve_fetch(request))
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
-        services.add(Compare, lambda request, _version, now: self.comparisons.serve(request, now))
+        services.add(Compare, lambda request, _version, now: self.anti_entropy.serve(request, now))
+        services.add(CompareTree, lambda request, _version, _now: self.anti_entropy.serve_tree(request))
 
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return not self.catch_up.is_done or self.comparisons.is_awaited
+        return not self.catch_up.is_done or self.anti_entropy.is_awaited
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return min(
             self.catch_up.deadline(),
-            self.comparisons.deadline(),
+            self.anti_entropy.deadline(),
             self.departed.deadline(),
             self._use_reports.deadline(),
         )
@@ -64,14 +65,14 @@ class Repair:
         is_starting = record.step == "copy" and new.has_new_owners
         if is_starting and former is not None and ring.owners_per_slot < former.owners_per_slot:
             staying, earlier = ({member.id for member in item.members} for item in (ring, former))
-            self.comparisons.wait_for(staying | earlier, now, departing=earlier - staying)
+            self.anti_entropy.wait_for(staying | earlier, now, departing=earlier - staying)
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.catch_up.ring_changed(ring, record.version, now, before)
 
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
         """Follow the return of a lost connection. Both sides may have missed writes, or the member has restarted."""
-        self.comparisons.hurry([node_id], now)
+        self.anti_entropy.hurry([node_id], now)
         if not self.catch_up.census.is_running:  # Otherwise, a flapping connection would never let it end.
             self.catch_up.holders.doubt()
 
@@ -87,6 +88,6 @@ class Repair:
                 if left_out := self.catch_up.transfers.left_out:
                     text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
-        elif not self.comparisons.is_awaited:
+        elif not self.anti_entropy.is_awaited:
             self.catch_up.holders.rest()
-        return effects + self.comparisons.poll(living, now) + self._use_reports.poll(living, now)
+        return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)

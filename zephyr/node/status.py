@@ -124,7 +124,7 @@ def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
         bytes_taken=repair.catch_up.transfers.bytes_taken,
         left_out=repair.catch_up.transfers.left_out,
         left_out_total=repair.catch_up.transfers.left_out_total,
-        compared_slots=dict(repair.comparisons.counts),
+        compared_slots=dict(repair.anti_entropy.counts),
         hints=dict(hints.counts),
         hints_pending=hints.pending,
     )

@@ -8,13 +8,13 @@ Each node of the tree has two sums of `record_digest`, which every change keeps 
     held    of the entries that the range has now
     seen    of all records that it has accepted. Eviction and expiry, which each owner decides alone, do not change it.
 
-These are the lower levels of the Merkle tree by which owners compare (`zephyr.replication.repair.anti_entropy`).
+These are the lower levels of the Merkle tree by which owners compare (`zephyr.replication.repair.merkle`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import Key, key_database
@@ -31,6 +31,9 @@ from zephyr.store.ranges import (
     range_positions,
     range_slot,
 )
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 LEAF_ENTRIES_MAX: Final = 1024
 """A leaf with more entries splits, in about 1 ms."""
@@ -50,8 +53,8 @@ class TreeNode:
         self.values: dict[Key, bytes] | None = None
         self.tombstones: dict[Key, bytes] | None = None
         """Only a leaf has dicts, and none without entries."""
-        self.held = 0
-        self.seen = 0
+        self.held: i64 = 0
+        self.seen: i64 = 0
         self.size = 0
         """Number of values and tombstones."""
         self.counts = 0
@@ -76,7 +79,7 @@ class TreeNode:
         """Return the number of values in a database."""
         return self.counts >> database * _COUNT_BITS & (1 << _COUNT_BITS) - 1
 
-    def account(self, added: int, removed: int, size: int, counts: int) -> None:
+    def account(self, added: i64, removed: i64, size: int, counts: int) -> None:
         """Account for a change: the digests of added and removed records, and the growth of `size` and `counts`."""
         self.held = self.held + added - removed & DIGEST_MASK
         self.seen = self.seen + added & DIGEST_MASK
@@ -109,6 +112,8 @@ class TreeNode:
                     child.tombstones = {}
                 child.tombstones[key] = record
                 child.account(record_digest(record), 0, 1, 0)
+        for child in children:
+            child.seen = self.seen  # Nobody knows any longer in which of them the earlier writes were.
         return children
 
     def is_too_large(self) -> bool:
@@ -119,7 +124,7 @@ class TreeNode:
         return end - first > 1
 
     def split(self) -> None:
-        """Pass the entries of this leaf to its children. What it saw before stays in its own digest only."""
+        """Pass the entries of this leaf to its children."""
         self.children = self.divided(self.key_range)
         self.values = self.tombstones = None
 
@@ -169,7 +174,7 @@ class Tree:
             self._key, self._position = key, key_position(key)
         return self._position
 
-    def account(self, slot: int, key: Key, added: int, removed: int, size: int, counts: int) -> TreeNode:  # noqa: PLR0917
+    def account(self, slot: int, key: Key, added: i64, removed: i64, size: int, counts: int) -> TreeNode:  # noqa: PLR0917
         """Account for a change in all ranges of a key (`TreeNode.account`), and return its leaf."""
         node, shift = self.slots[slot], POSITION_BITS
         if node is _UNUSED:
@@ -183,6 +188,11 @@ class Tree:
             node.account(added, removed, size, counts)
         return node
 
+    def note_outdated(self, slot: int, key: Key, record: bytes) -> None:
+        """Change the seen digests of a key whose record another owner has shown to be outdated, as that write would."""
+        digest = record_digest(record)
+        self.account(slot, key, digest, digest, 0, 0)
+
     def stored(self, key_range: int) -> TreeNode | None:
         """Return the node of a range; None if the range is only a part of a leaf."""
         if key_range < SLOTS:
@@ -190,13 +200,22 @@ class Tree:
         parent = self.stored(range_parent(key_range))
         return None if parent is None or parent.children is None else parent.children[key_range % CHILDREN]
 
+    def is_split(self, key_range: int) -> bool:
+        """Return whether a range has its children as nodes."""
+        node = self.stored(key_range)
+        return node is not None and node.children is not None
+
     def node(self, key_range: int) -> TreeNode:
         """Return the node of any range, for reading. For a part of a leaf, this reads the whole leaf."""
         node = self.stored(key_range)
-        if node is not None:
-            return node
-        leaf = self.leaf_at(range_slot(key_range), range_positions(key_range)[0])
-        return leaf.divided(range_parent(key_range))[key_range % CHILDREN]
+        return self.children(range_parent(key_range))[key_range % CHILDREN] if node is None else node
+
+    def children(self, key_range: int) -> list[TreeNode]:
+        """Return the children of any range, for reading. Unless the range is split, this reads a whole leaf."""
+        node = self.stored(key_range)
+        if node is None:
+            node = self.leaf_at(range_slot(key_range), range_positions(key_range)[0])
+        return node.divided(key_range) if node.children is None else node.children
 
     def occupied_slots(self, first: int, end: int) -> list[int]:
         """Return the slots from `first` to before `end` that have entries, in ascending order."""

@@ -1,63 +1,51 @@
 """Anti-entropy: two owners of a slot find the records that differ, and each fetches those that it lacks.
 
 Replicas can differ in spite of hints: the coordinator of a write may have stopped, or its hints were dropped or
-expired. Each node therefore compares its slots regularly with those of every other owner. Two owners first exchange one
-digest for each slot. For slots with different digests, `zephyr.replication.repair.transfer` then lists the versions and
-fetches the newer records. A node fetches only records that it lacks itself, because the other owner runs the same
-comparison.
+expired. Each node therefore compares its slots regularly with those of every other owner. Digests show the ranges that
+differ: `zephyr.replication.repair.merkle`, or `zephyr.replication.repair.slot_digests` before cluster version 3. For
+those, `zephyr.replication.repair.transfer` lists the versions and fetches the newer records. A node fetches only
+records that it lacks itself, because the other owner runs the same comparison.
 
-The store computes a digest only for a comparison, so writes have no cost for it.
-
-The work is paced: one stretch of slots at a time, with pauses. A round covers all members, and the next round starts at
-least `ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses.
+The work is paced: one request at a time, with pauses. A round covers all members, and the next round starts at least
+`ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses.
 
 A change of the ring waits for one kind of comparison: if slots get fewer owners than before, the remaining owners
 compare with all former ones. Otherwise, a write that only one of them has would be lost with that owner, although the
 change was complete. Only such a comparison may evict: it is the last chance for a hot key that the others have dropped.
-
-A slot with more than `LARGE_KEYS` entries always counts as different, because its digest would block the node for too
-long. Its versions are listed page by page instead.
+It lists every range in which the owners hold other entries, whatever earlier comparisons have found.
 """
 
 from __future__ import annotations
 
-import struct
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from math import inf
 from typing import Final
 
 from msgspec import ValidationError
 
-from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
-from zephyr.protocol.operations import Compare, Differences, Refusal
+from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusal, TreeDigests
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.catch_up import CatchUp
-from zephyr.replication.repair.slot_pages import pack_slots, unpack_slots
+from zephyr.replication.repair.comparison import Comparison
+from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
+from zephyr.replication.repair.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer
 
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
-PAUSE_S: Final = 0.25
-"""Maximum pause between two steps of a round. With `STRETCH_KEYS`, the steps use well under 1 % of a core."""
-PAUSE_MIN_S: Final = 0.05
-"""Minimum pause between two steps. It applies to nodes with so many entries that a round would exceed `ROUND_S`, and
-costs a few per cent of a core."""
 TRIES_MAX: Final = 10
 """Limit of failed calls in an awaited comparison. The connection with a living member may be broken."""
 HURRY_PAUSE_S: Final = 0.005
 """Pause between two steps with a member that was unreachable."""
-STRETCH_SLOTS: Final = 2048
-"""Limit of slots in one step."""
-STRETCH_KEYS: Final = 2000
-"""Number of entries that ends a step. They take 1 to 2 ms on either side."""
-LARGE_KEYS: Final = 2000
+SPARE_ENTRIES: Final = 15_000
+"""Entries that a node with room may list in vain in one round, in search of copies that it once had to leave out."""
 
-_SLOT: Final = struct.Struct(">HQ")
+_CATCHING_UP: Final = Refusal(Status.UNCONFIRMED, ("still catching up",))
 
 
-class Comparisons:
+class AntiEntropy:
     """The comparisons of one node with the other owners of its slots, one member at a time."""
 
     def __init__(self, node_id: NodeId, catch_up: CatchUp, now: Instant) -> None:
@@ -66,16 +54,18 @@ class Comparisons:
         self._store = catch_up.transfers.store
         self.counts = {"same": 0, "different": 0}
         """Slots compared since the start, by result."""
-        self._asked_count = 0
-        """Number of digests in the last request."""
         self._members: dict[NodeId, bool] = {}
         """Members of this round that are still to be compared, in order -> whether without long pauses."""
         self._awaited: dict[NodeId, int] = {}
         """Members whose comparison a change of the ring waits for -> number of tries that are left."""
-        self._cursor = 0
-        """First slot of the next step with the current member."""
+        self._shared: dict[NodeId, SharedTree] = {}
+        self._examined: dict[NodeId, Examined] = {}
+        self._comparison: Comparison | None = None
+        """The comparison with the current member, once it has begun."""
         self._transfer = Transfer(catch_up.transfers, catch_up.owns, is_refetch=False, holders=catch_up.holders)
-        """The slots to fetch from the current member."""
+        """The ranges to fetch from the current member."""
+        self._taken_before = self._postponed_before = 0
+        """The counts of `TransferContext` when the transfer got these ranges."""
         self._call_id = 0
         self._due_s = self._round_s = now.monotonic_s + ROUND_S
 
@@ -116,11 +106,12 @@ class Comparisons:
         if not self._members and now.monotonic_s >= self._round_s:
             self._round_s = now.monotonic_s + ROUND_S
             self._members = {member.id: False for member in self._catch_up.ring.members if member.id != self._id}
+            self._examined = {node_id: item for node_id, item in self._examined.items() if node_id in self._members}
             self._begin_member(now)
         while self._members:
             node_id = next(iter(self._members))
-            if node_id in living and (self._cursor < SLOTS or self._transfer.slots):
-                return self._step(node_id, now)
+            if node_id in living and (calls := self._step(node_id, now)):
+                return calls
             self._end_member(now)
         self._due_s = self._round_s
         return []
@@ -128,7 +119,7 @@ class Comparisons:
     # --- one member after another -------------------------------------------------------------------------
 
     def _begin_member(self, now: Instant) -> None:
-        self._cursor, self._call_id, self._due_s = 0, 0, now.monotonic_s
+        self._comparison, self._call_id, self._due_s = None, 0, now.monotonic_s
         self._transfer.slots.clear()
         self._transfer.restart()
 
@@ -153,73 +144,86 @@ class Comparisons:
         self._due_s = now.monotonic_s + RETRY_S
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
-        """Fetch the slots known to differ. Without any, compare the next stretch of slots."""
-        self._transfer.source, self._transfer.is_refetch = node_id, node_id in self._awaited
-        request = self._transfer.request() if self._transfer.slots else self._next_stretch(node_id, now)
-        call = self._catch_up.transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
+        """Fetch the ranges known to differ, or else ask for digests. Return no call if the comparison is complete."""
+        transfer, transfers = self._transfer, self._catch_up.transfers
+        if self._comparison is None or isinstance(self._comparison, TreeWalk) != transfers.calls.supports(CompareTree):
+            self._begin_member(now)  # The cluster's version may have changed.
+            self._comparison = self._new_comparison(node_id)
+        comparison = self._comparison
+        if not transfer.slots:
+            ranges = comparison.next_ranges(has_taken=transfers.records_taken > self._taken_before)
+            transfer.slots.update(dict.fromkeys(ranges))
+            self._taken_before, self._postponed_before = transfers.records_taken, transfers.postponed
+        if not transfer.slots and not comparison.is_asking:
+            comparison.end()
+            self.counts["same"] += comparison.same_count
+            self.counts["different"] += comparison.different_count
+            return []
+        transfer.source, transfer.is_refetch = node_id, node_id in self._awaited
+        request = transfer.request() if transfer.slots else comparison.request(transfers.clock.now_unix_ms(now.unix_ms))
+        call = transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
         self._call_id, self._due_s = call.call_id, call.deadline_s
         return [call]
 
-    def _next_stretch(self, node_id: NodeId, now: Instant) -> Compare:
-        """Return the request for the next stretch of slots, with the digests of this node."""
-        first, keys, digests = self._cursor, 0, []
-        unix_ms = self._catch_up.transfers.clock.now_unix_ms(now.unix_ms)
-        self._cursor = min(first + STRETCH_SLOTS, SLOTS)
-        for slot in self._store.occupied_slots(first, self._cursor):
-            if keys >= STRETCH_KEYS:
-                self._cursor = slot
-                break
-            if self._catch_up.shares(slot, node_id):
-                size = self._store.size(slot)
-                is_large = size > LARGE_KEYS
-                keys += 0 if is_large else size
-                digests.append(_SLOT.pack(slot, 0 if is_large else self._store.slot_digest_v1(slot, unix_ms)))
-        self._asked_count = len(digests)
-        return Compare(self._id, first, self._cursor, b"".join(digests))
+    def _new_comparison(self, node_id: NodeId) -> Comparison:
+        ring, store = self._catch_up.ring, self._store
+        if not self._catch_up.transfers.calls.supports(CompareTree):
+            step_s = ROUND_S / (ring.replicas * store.items / STRETCH_KEYS + 1)
+            return SlotWalk(self._id, store, self._is_shared_with(node_id), step_s)
+        return TreeWalk(
+            self._id,
+            self._tree_shared_with(node_id),
+            self._examined.setdefault(node_id, Examined()),
+            spare_entries=0 if store.is_nearly_full else SPARE_ENTRIES // max(1, len(ring.members) - 1),
+            is_exact=node_id in self._awaited,
+        )
+
+    def _is_shared_with(self, node_id: NodeId) -> Callable[[int], bool]:
+        return lambda slot: self._catch_up.shares(slot, node_id)
+
+    def _tree_shared_with(self, node_id: NodeId) -> SharedTree:
+        shared, rings = self._shared.get(node_id), self._catch_up.rings
+        if shared is None or shared.rings is not rings:
+            self._shared = {other: item for other, item in self._shared.items() if item.rings is rings}
+            shared = SharedTree(self._store.tree, rings, self._id, node_id)
+            if any(member.id == node_id for ring in rings for member in ring.members):
+                self._shared[node_id] = shared
+        return shared
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
-        """Record the slots that differ, or store the records that this node lacked."""
-        if event.call_id != self._call_id:
+        """Note the ranges that differ, or store the records that this node lacked."""
+        comparison, transfer, transfers = self._comparison, self._transfer, self._catch_up.transfers
+        if event.call_id != self._call_id or comparison is None:
             return
         if event.status != Status.OK:
             self._has_failed(now, is_busy=event.status == Status.UNCONFIRMED)
             return
+        taken_before = transfers.records_taken
         try:
-            if self._transfer.slots:
-                if self._transfer.take(event, now):
-                    self._transfer.complete()
-            else:
-                differing = unpack_slots(Differences.decode(event.payload).slots)
-                self._transfer.slots.update(dict.fromkeys(differing))
-                self.counts["different"] += len(differing)
-                self.counts["same"] += max(0, self._asked_count - len(differing))
+            if not transfer.slots:
+                comparison.take(event.payload)
+            elif transfer.take(event, now):
+                comparison.listed(transfer.complete(), is_settled=transfers.postponed == self._postponed_before)
         except ValidationError:
             self._has_failed(now)
             return
-        self._catch_up.transfers.progress += self.is_awaited
-        is_hurried = next(iter(self._members.values())) or self._transfer.lacking
-        steps = self._catch_up.ring.replicas * self._store.items / STRETCH_KEYS
-        pause_s = HURRY_PAUSE_S if is_hurried else max(PAUSE_MIN_S, min(PAUSE_S, ROUND_S / (steps + 1)))
-        self._call_id, self._due_s = 0, now.monotonic_s + pause_s
+        transfers.progress += self.is_awaited
+        is_hurried = next(iter(self._members.values())) or transfer.lacking or transfers.records_taken > taken_before
+        self._call_id, self._due_s = 0, now.monotonic_s + (HURRY_PAUSE_S if is_hurried else comparison.pause_s)
 
-    # --- answers to peers -----------------------------------------------------------------------------
+    # --- replies to peers -----------------------------------------------------------------------------
 
     def serve(self, request: Compare, now: Instant) -> Differences | Refusal:
-        """Answer a peer with the slots that differ. Raises ValidationError."""
-        caller, first, end, packed = request.caller, request.first, request.end, request.digests
-        if not first < end <= first + STRETCH_SLOTS or len(packed) % _SLOT.size:
-            raise ValidationError("slots and digests")
+        """Reply to a peer with the slots that differ. Raises ValidationError."""
         if not self._catch_up.is_done:
-            return Refusal(Status.UNCONFIRMED, ("still catching up",))
-        theirs = dict(_SLOT.iter_unpack(packed))
+            return _CATCHING_UP
         unix_ms = self._catch_up.transfers.clock.now_unix_ms(now.unix_ms)
-        differing, keys = [], 0
-        for slot in sorted({*self._store.occupied_slots(first, end), *theirs}):
-            if not first <= slot < end or not self._catch_up.shares(slot, caller):
-                continue
-            size = self._store.size(slot)
-            is_looked_at = size <= LARGE_KEYS and keys < 2 * STRETCH_KEYS
-            keys += size if is_looked_at else 0
-            if not is_looked_at or self._store.slot_digest_v1(slot, unix_ms) != theirs.get(slot, 0):
-                differing.append(slot)
-        return Differences(pack_slots(differing))
+        return serve_compare(self._store, request, self._is_shared_with(request.caller), unix_ms)
+
+    def serve_tree(self, request: CompareTree) -> TreeDigests | Refusal:
+        """Reply to a peer with digests of the tree. Raises ValidationError."""
+        return self._tree_shared_with(request.caller).serve(request) if self._catch_up.is_done else _CATCHING_UP
+
+
+Comparisons = AntiEntropy
+"""The name in earlier releases."""
