@@ -1,17 +1,21 @@
 """Failover, retries and connections of both clients, against scripted servers."""
 
+import asyncio
 import contextlib
 import socket
+import ssl
 import subprocess
 import sys
 
+import aiohttp
 import pytest
 from both_clients import CLIENTS
 from stand_in import StandIn, server_tls
-from waiting import WAIT_MAX_S
+from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.client import (
     AccessDeniedError,
+    AsyncClient,
     Client,
     ClientError,
     OutcomeUnknownError,
@@ -20,7 +24,7 @@ from zephyr.client import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client.failover import JITTER, Failed, Pause
+from zephyr.client.failover import JITTER, PROBE, REFRESH_S, Failed, Pause
 from zephyr.client.operations import Operations
 
 IDEMPOTENT = {
@@ -233,3 +237,65 @@ def test_an_unusable_argument_is_explained_and_nothing_is_sent(call, message, se
         call(Client(node.url))
     assert "fish" not in str(caught.value)
     assert not node.connections
+
+
+@pytest.mark.parametrize("failure", [None, 503])
+async def test_a_failed_node_gets_only_probes_until_it_has_answered_one(failure, serve, connect, monkeypatch):
+    clock_s = [0.0]
+    monkeypatch.setattr("zephyr.client.failover.monotonic_s", lambda: clock_s[0])
+    sick, well = serve(), serve()
+    monkeypatch.setattr(
+        "zephyr.client.failover._RANDOM.sample", lambda urls, _: sorted(urls, key=lambda url: str(url) == well.url)
+    )
+    cache = connect(sick.url, well.url, shuffle=True)
+
+    async def read_later():
+        clock_s[0] += REFRESH_S
+        well.will_answer(200, b"well")
+        return await cache.get("k")
+
+    for count in (1, 2, 3):
+        sick.will_answer(failure)
+        assert await read_later() == b"well"
+        await until(lambda count=count: len(sick.requests) == count)
+    assert [request[1] for request in sick.requests] == ["/kv/k", "/readyz", "/readyz"]
+
+    async def is_back():
+        sick.will_answer(200, b"back")
+        return await read_later() == b"back"
+
+    await until(is_back)
+
+
+async def test_a_probe_of_a_hung_node_delays_no_request(serve, connect, monkeypatch):
+    monkeypatch.setattr("zephyr.client.failover.PROBE_EVERY_S", 0)
+    monkeypatch.setattr("zephyr.client.failover.PROBE", PROBE._replace(timeout_s=NEVER_S))
+    well = serve()
+    with socket.socket() as hung:
+        hung.bind(("127.0.0.1", 0))
+        cache = connect(f"127.0.0.1:{hung.getsockname()[1]}", well.url)
+        well.will_answer(200)
+        await cache.get("k")
+        hung.listen()
+        well.will_answer(200, b"v")
+        assert await asyncio.wait_for(cache.get("k"), WAIT_MAX_S) == b"v"
+        hung.settimeout(WAIT_MAX_S)
+        with (await asyncio.to_thread(hung.accept))[0] as probed:
+            assert (await asyncio.to_thread(probed.recv, 11)) == b"GET /readyz"
+
+
+async def test_a_given_session_keeps_its_authorities_and_middlewares(serve, tmp_path):
+    tls, ca = server_tls(tmp_path)
+    node = serve(tls=tls)
+
+    async def label(request, send):
+        request.headers["X-Trace"] = "7"
+        return await send(request)
+
+    connector = aiohttp.TCPConnector(ssl=ssl.create_default_context(cafile=ca))
+    async with aiohttp.ClientSession(connector=connector, middlewares=[label]) as session:
+        node.will_answer(200, b"v")
+        assert await AsyncClient(node.url, session=session).get("k") == b"v"
+        with pytest.raises(UnreachableError, match="CERTIFICATE_VERIFY_FAILED"):
+            await AsyncClient(node.url, session=session, ca=ssl.create_default_context()).get("k")
+    assert [request[3]["X-Trace"] for request in node.requests] == ["7"]

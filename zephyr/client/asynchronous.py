@@ -12,8 +12,9 @@ from typing import Any, Concatenate, ParamSpec, Self, Unpack
 import aiohttp
 from yarl import URL
 
+from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response
 from zephyr.client.operations import Key, Operations, Options
 from zephyr.text.readers import format_address
@@ -65,7 +66,12 @@ class AsyncClient:
         self._operations = Operations(urls, **options)
         self._session = session
         self._owns_session = session is None
+        is_left_to_session = session is not None and not names_authorities(options.get("ca"))
+        self._tls = None if is_left_to_session else self._operations.tls
+        # A request's middlewares replace those of its session, for which aiohttp has no public name.
+        self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
         self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
+        self._probes: set[asyncio.Task[None]] = set()
 
     get = _awaitable(Operations.get)
     get_entry = _awaitable(Operations.get_entry)
@@ -91,6 +97,9 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Close the pooled connections."""
+        for probe in self._probes:
+            probe.cancel()
+        await asyncio.gather(*self._probes, return_exceptions=True)
         if self._owns_session and self._session is not None:
             session, self._session = self._session, None
             await session.close()
@@ -125,6 +134,11 @@ class AsyncClient:
         if isinstance(step, Pause):
             await asyncio.sleep(step.seconds)
             return None
+        if isinstance(step, Probe):
+            task = asyncio.create_task(self._probe(step))
+            self._probes.add(task)
+            task.add_done_callback(self._probes.discard)
+            return None
         try:
             if isinstance(step, Resolve):
                 found = await asyncio.get_running_loop().getaddrinfo(step.url.host, None, type=socket.SOCK_STREAM)
@@ -134,6 +148,10 @@ class AsyncClient:
             return Failed(step.url, error)
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
             return Failed(step.url, error, was_sent=isinstance(step, Send))
+
+    async def _probe(self, probe: Probe) -> None:
+        if self._session is not None and not self._session.closed:
+            probe.done(await self._perform(probe.send))
 
     async def _exchange(self, send: Send) -> Response:
         url, request, body = send.url, send.request, send.request.body
@@ -145,12 +163,12 @@ class AsyncClient:
             data=io.BytesIO(body) if body and len(body) > WHOLE_BODY_BYTES_MAX else body,
             headers=send.headers,
             timeout=aiohttp.ClientTimeout(total=request.timeout_s, sock_connect=request.timeout_s * CONNECT_SHARE),
-            ssl=self._operations.tls or True,
+            ssl=self._tls or True,
             server_hostname=url.host if url.scheme == "https" else None,
             allow_redirects=False,
             auto_decompress=False,
             raise_for_status=False,
-            middlewares=(_once,),
+            middlewares=self._middlewares,
         ) as raw:
             headers = {name.lower(): text for name, text in raw.headers.items()}
             return Response(raw.status, headers, await raw.read(), str(url))

@@ -16,7 +16,7 @@ from ssl import SSLEOFError
 from typing import Concatenate, NamedTuple, ParamSpec, Self, Unpack
 
 from zephyr.client.errors import UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
 from zephyr.client.messages import Response
 from zephyr.client.operations import Key, Operations, Options
 from zephyr.client.urls import Url
@@ -96,6 +96,10 @@ class Client:
     def _perform(self, step: Step) -> object:
         if isinstance(step, Pause):
             time.sleep(step.seconds)
+            return None
+        if isinstance(step, Probe):
+            with contextlib.suppress(RuntimeError):  # No thread can start, as while the interpreter exits.
+                threading.Thread(target=lambda: step.done(self._perform(step.send)), daemon=True).start()
             return None
         try:
             if isinstance(step, Resolve):

@@ -21,11 +21,20 @@ def bearer(token: str | None) -> str:
     return token and f"Bearer {token}"
 
 
+def names_authorities(ca: Authorities | None) -> bool:
+    """Return whether `tls_context` trusts others than the system's authorities."""
+    return isinstance(ca, ssl.SSLContext) or bool(_path(ca))
+
+
+def _path(ca: str | os.PathLike[str] | None) -> str:
+    return unquoted(os.environ.get("ZEPHYR_CA", "") if ca is None else os.fspath(ca))
+
+
 def tls_context(ca: Authorities | None) -> ssl.SSLContext:
     """Trust a PEM file, or else the system's authorities. None stands for `ZEPHYR_CA`. Raises ValueError."""
     if isinstance(ca, ssl.SSLContext):
         return ca
-    path = unquoted(os.environ.get("ZEPHYR_CA", "") if ca is None else os.fspath(ca))
+    path = _path(ca)
     if not path:
         return ssl.create_default_context()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

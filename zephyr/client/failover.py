@@ -10,12 +10,16 @@ A client stays with one node until that node fails. What happens then depends on
     504, a proxy's 5xx              unknown     the same, within `retries`
 
 After the last node, the client pauses and starts over, within `retries` and `max_wait`.
+
+A node that gave no response, or a 5xx, comes last until it has answered a probe. Probes run beside the requests, so no
+request waits to find out that a node still hangs.
 """
 
 from __future__ import annotations
 
 import random
-from collections.abc import Generator, Sequence
+from collections.abc import Callable, Generator, Sequence
+from functools import partial
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 from zephyr.client.errors import ClientError, OutcomeUnknownError, UnavailableError, UnreachableError
@@ -25,6 +29,10 @@ from zephyr.system.clock import monotonic_s
 
 REFRESH_S = 30.0
 """How often names are resolved and a node is picked anew, so that new and restarted nodes get their share."""
+PROBE_EVERY_S = 10.0
+PROBE = Request("GET", "/readyz", None, {"Connection": "close"}, timeout_s=2.0)
+PROBES_MAX = 8
+"""Failed nodes that are probed at one time."""
 ADDRESSES_TRIED_MAX = 8
 """Addresses of one name that a request tries before it starts over."""
 PAUSE_S = 0.05
@@ -59,6 +67,13 @@ class Send(NamedTuple):
         return {"Host": self.url.authority, "Accept-Encoding": "identity", **self.request.headers, **own}
 
 
+class Probe(NamedTuple):
+    """Begin a `Send` in the background, which passes its result to `done`."""
+
+    send: Send
+    done: Callable[[object], None]
+
+
 class Pause(NamedTuple):
     """Sleep."""
 
@@ -78,7 +93,7 @@ class Failed(NamedTuple):
         return f"{self.url}: {why}"
 
 
-Step: TypeAlias = Resolve | Send | Pause
+Step: TypeAlias = Resolve | Send | Probe | Pause
 Steps: TypeAlias = Generator[Step, Any, Result]
 
 
@@ -145,7 +160,7 @@ class Attempts:
 class Nodes:
     """URLs and their addresses, in the order in which to try them.
 
-    Threads and tasks share it without a lock: lists are replaced, never changed, and any order is a valid one.
+    Threads and tasks share it without a lock: collections are replaced, never changed, and any order is valid.
     """
 
     def __init__(self, urls: Sequence[Url], *, is_shuffled: bool) -> None:
@@ -153,13 +168,22 @@ class Nodes:
         self._is_shuffled = is_shuffled
         self._addresses: dict[Url, list[str]] = {}
         self._resolved: set[Url] = set()
-        self._refresh_at_s = 0.0
+        self._failed: tuple[tuple[Url, str], ...] = ()
+        """Addresses that have failed, the next one to probe first."""
+        self._refresh_at_s = self._probe_at_s = 0.0
 
     def exchange(self, attempts: Attempts) -> Steps[Response]:
         """Get a response from some node. Raises ClientError."""
         if (now_s := monotonic_s()) >= self._refresh_at_s:
             self._refresh_at_s = now_s + REFRESH_S
-            self._urls, self._resolved = self._ordered(self._urls), set()
+            self._urls, self._resolved = sorted(self._ordered(self._urls), key=self._has_failed), set()
+        if not self._failed:
+            self._probe_at_s = now_s + PROBE_EVERY_S
+        elif now_s >= self._probe_at_s:
+            self._probe_at_s, due = now_s + PROBE_EVERY_S, self._failed[:PROBES_MAX]
+            self._failed = self._failed[PROBES_MAX:] + due
+            for url, address in due:
+                yield Probe(Send(url, address, PROBE), partial(self._note, url, address))
         while (response := (yield from self._round(attempts))) is None and (pause := attempts.start_over()):
             yield pause
         return attempts.conclude(response)
@@ -168,6 +192,7 @@ class Nodes:
         for url in self._urls:
             for address in (yield from self._resolve(url, attempts))[:ADDRESSES_TRIED_MAX]:
                 result = yield Send(url, address, attempts.request)
+                self._note(url, address, result)
                 if isinstance(result, Response) and not result.is_transient:
                     self._resolved.add(url)
                     return result
@@ -187,9 +212,19 @@ class Nodes:
                 self._demote(url)
                 attempts.fail_over(result)
             else:
-                self._addresses[url] = self._ordered(list(dict.fromkeys(result)))
+                self._failed = tuple(item for item in self._failed if item[0] != url or item[1] in result)
+                addresses = self._ordered(list(dict.fromkeys(result)))
+                self._addresses[url] = sorted(addresses, key=lambda address: (url, address) in self._failed)
                 self._resolved.add(url)
         return self._addresses.get(url, [])
+
+    def _note(self, url: Url, address: str, result: object) -> None:
+        node, has_failed = (url, address), not isinstance(result, Response) or result.status >= 500
+        if has_failed != (node in self._failed):
+            self._failed = (*self._failed, node) if has_failed else tuple(item for item in self._failed if item != node)
+
+    def _has_failed(self, url: Url) -> bool:
+        return all((url, address) in self._failed for address in self._addresses.get(url, [url.host]))
 
     def _demote(self, url: Url, address: str = "") -> None:
         self._urls = sorted(self._urls, key=lambda other: other == url)
