@@ -162,7 +162,7 @@ def test_a_read_does_not_return_a_write_that_promises_keep_out():
     scene = SlowWrite()
     scene.send(b"slow")
     assert scene.finish(scene.first, block([b"set", KEY, b"never", b"xx"])).replies == [None]
-    [free] = [owner for owner in scene.owners(KEY) if not scene.node(owner).coordinator.replica._promises.count]
+    [free] = [owner for owner in scene.owners(KEY) if not scene.node(owner).coordinator.replica._promises.highest]
     scene.deliver(free)
     read = scene.begin(free, ReadRequest(KEY))
     scene.wait(0.02)
@@ -200,7 +200,7 @@ def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     scene.send(b"1000")
     scene.deliver(scene.second, scene.third)
     counted = scene.begin(scene.first, increment())
-    scene.until(lambda: scene.node(scene.first).coordinator.replica._promises.count)
+    scene.until(lambda: scene.node(scene.first).coordinator.replica._promises.highest)
     scene.held_back[scene.first]()
     assert scene.succeeds()
     scene.wait(0.1)
