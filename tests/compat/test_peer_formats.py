@@ -112,6 +112,7 @@ VERSION_3 = {
         op.TreeDigests((b"\x03" + (5).to_bytes(8) + (7).to_bytes(8), b"")),
     ),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
+    "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
 BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
 CASES = VERSION_1 | VERSION_2 | VERSION_3

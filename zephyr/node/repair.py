@@ -13,10 +13,11 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
-from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, ReportUses, RestoreCopies
+from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, ReportUses, RestoreCopies, Vouch
 from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.ring import Ring
@@ -30,14 +31,18 @@ class Repair:
         self._own_id = settings.id
         self.catch_up = CatchUp(settings.id, ring, transfers, value_max=settings.value_max)
         self.anti_entropy = AntiEntropy(settings.id, self.catch_up, now)
+        self.restore = Restore(self.catch_up)
         self._use_reports = UseReports(self.catch_up)
         self.departed = DepartedSlots(settings.id, transfers.store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
-        services.add(Pull, lambda request, _version, _now: self.catch_up.serve(request))
-        services.add(PullRanges, lambda request, _version, _now: self.catch_up.serve_ranges(request))
+        services.add(Pull, lambda request, _version, _now: self.restore.objection() or self.catch_up.serve(request))
+        services.add(
+            PullRanges, lambda request, _version, _now: self.restore.objection() or self.catch_up.serve_ranges(request)
+        )
         services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.pairs.serve_fetch(request))
+        services.add(Vouch, self.restore.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
         services.add(Compare, lambda request, _version, now: self.anti_entropy.serve(request, now))
@@ -51,7 +56,7 @@ class Repair:
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return min(
-            self.catch_up.deadline(),
+            self.restore.deadline() if self.restore.is_checking else self.catch_up.deadline(),
             self.anti_entropy.deadline(),
             self.departed.deadline(),
             self._use_reports.deadline(),
@@ -81,7 +86,9 @@ class Repair:
         self.departed.poll(ring)
         effects: list[Effect] = []
         was_done = self.catch_up.is_done
-        if not was_done or self.catch_up.census.is_running:
+        if self.restore.is_checking:
+            effects = self.restore.poll(living, now)
+        elif not was_done or self.catch_up.census.is_running:
             effects = self.catch_up.poll(living, now)
             if self.catch_up.is_done and not was_done:
                 text = f"{self.catch_up.transfers.records_taken} records fetched since the start"

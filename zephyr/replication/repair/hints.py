@@ -8,11 +8,14 @@ A hint ends in one of these ways:
 
     delivered    the target answered: it now has this record or a newer one, or has no room for it
     redirected   the target no longer owns the key's slot: each current owner that may lack the record gets a hint
-    expired      the value's deadline passed, the hint is older than `hint_window` by the monotonic clock, or this node
-                 has joined a cluster whose version lacks such entries
+    expired      the value's deadline passed, the hint is older than `hint_window` by the monotonic clock, the target
+                 restarts, or this node has joined a cluster whose version lacks such entries
     dropped      the limit for one target or for all hints was reached (`zephyr.protocol.limits.memory_shares`)
 
 Invariant: queued = delivered + redirected + expired + dropped + pending.
+
+A member that keeps its place while it restarts gets no hints, because it catches up anyway. The other owners may forget
+a deletion during its absence, and a hint of the write before it would then bring the key back.
 
 The target sets the pace: it receives one call at a time, with a limited page of hints, and the next page follows its
 answer. Owners that lack a dropped hint find the difference when they compare their slots
@@ -24,7 +27,7 @@ Source: DeCandia et al., "Dynamo: Amazon's Highly Available Key-value Store" (20
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Container
+from collections.abc import Callable, Collection, Container
 from itertools import islice
 from math import inf
 from typing import Final, NamedTuple
@@ -107,6 +110,7 @@ class Hints:
         self._bytes_of_target_max = shares.hints_of_target
         self._window_s = settings.hint_window
         self._targets: dict[NodeId, _Target] = {}
+        self._restarting: Collection[NodeId] = ()
         self.pending_bytes = 0
         """Memory of all hints."""
         self._calls = calls
@@ -135,10 +139,12 @@ class Hints:
     # --- keep -----------------------------------------------------------------------------------------
 
     def keep(self, node_id: NodeId, key: Key, record: bytes, from_s: float) -> bool:
-        """Keep a record for a member. Return False if there is no room.
+        """Keep a record for a member. Return False if there is no room, or if the member restarts.
 
         `from_s` is the monotonic second at which `hint_window` starts.
         """
+        if node_id in self._restarting:
+            return False
         target = self._targets.get(node_id) or _Target()
         standing = target.hints.get(key)
         if standing is not None and record_version(standing.record) >= record_version(record):
@@ -154,6 +160,14 @@ class Hints:
         target.hints[key] = _Hint(record, from_s)
         self._count(target, grown)
         return True
+
+    def spare(self, restarting: Collection[NodeId]) -> None:
+        """Keep no hints for these members, until the next call."""
+        self._restarting = restarting
+        for node_id in restarting:
+            if target := self._targets.pop(node_id, None):
+                self.counts["expired"] += len(target.hints)
+                self._count(target, -target.bytes)
 
     def _remove(self, node_id: NodeId, key: Key) -> _Hint:
         target = self._targets[node_id]

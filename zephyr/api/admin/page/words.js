@@ -77,6 +77,7 @@ const EVENTS = {
   "handing-off": ["H", "cannot keep its place"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],
+  restored: ["=", "state file checked"],
   "peer-connected": ["+", "connection made"],
   "peer-disconnected": ["-", "connection ended"],
   overflow: ["…", "earlier entries are no longer kept"],

@@ -1,0 +1,55 @@
+"""Golden bytes of the state file. A file that a release saved must load in every later one."""
+
+from pathlib import Path
+
+from zephyr.config import SLOTS
+from zephyr.protocol.events import Departure
+from zephyr.protocol.keys import DatabaseKey
+from zephyr.protocol.pages import SlotPart, unpack_page
+from zephyr.ring.slots import key_slot
+from zephyr.store.ghosts import hash_key
+from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
+from zephyr.store.state_file import StateReader, StateWriter
+from zephyr.store.store import Store
+
+NOW_MS = 1_700_000_004_000
+CLOCK = HybridLogicalClock("n2")
+DEPARTURE = Departure("n1", "07ca176317c314fe", "5f0e3a1c9b7d2468", b'{"number": 7}', NOW_MS)
+EXPIRED = pack_record(CLOCK.stamp(1_700_000_000_000), b"expired", NOW_MS - 1)
+ENTRIES = {
+    b"used": pack_record(CLOCK.stamp(1_700_000_000_000), b"value", 1_800_000_000_000, b"text/plain"),
+    b"deleted": pack_record(CLOCK.stamp(1_700_000_000_000), b"", tombstone=True),
+    DatabaseKey(15, b"hash"): pack_record(
+        CLOCK.stamp(1_700_000_000_000), b"\x80", extensions=type_extension(ValueType.HASH)
+    ),
+}
+PARTS = [
+    SlotPart(key_slot(b"ghost"), {}, [], hash_key(b"ghost").to_bytes(8) + EXPIRED[:16]),
+    *[SlotPart(key_slot(key), {key: record}, [NOW_MS] if key == b"used" else []) for key, record in ENTRIES.items()],
+]
+GOLDEN = Path(__file__).with_name("state_format_1.hex")
+
+
+def test_format_1_is_read():
+    pages = []
+    reader = StateReader(lambda *_: True, lambda page, _count: pages.append(page))
+    reader.feed(bytes.fromhex(GOLDEN.read_text()))
+    loaded = reader.finish()
+    assert (loaded.departure, loaded.entries, loaded.problem) == (DEPARTURE, 4, "")
+    assert [unpack_page(page) for page in pages] == [sorted(PARTS, key=lambda part: part.slot)]
+
+
+def written():
+    store = Store(
+        memory_bytes_max=1 << 20, tombstone_bytes_max=1 << 16, tombstone_grace_ms=60_000, ghosts_max=10,
+        eviction="slru", slot_of=key_slot,
+    )  # fmt: skip
+    for key, record in {**ENTRIES, b"ghost": EXPIRED}.items():
+        store.apply(key_slot(key), key, record, NOW_MS - 2000)
+    store.get(key_slot(b"used"), b"used", NOW_MS)
+    store.expire(NOW_MS + 30_000, 10)
+    return b"".join(StateWriter(DEPARTURE, store, lambda _slot: True, range(SLOTS)).pieces())
+
+
+def test_format_1_is_what_this_release_writes():
+    assert written() == bytes.fromhex(GOLDEN.read_text())

@@ -1,0 +1,135 @@
+"""A state file gives back what was saved. Damage and lack of memory cost entries, and never change one."""
+
+import struct
+from zlib import crc32
+
+import pytest
+
+from zephyr.config import SLOTS
+from zephyr.protocol.events import Departure
+from zephyr.protocol.keys import DatabaseKey
+from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from zephyr.protocol.model import FlushMark
+from zephyr.protocol.pages import unpack_page
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.store.state_file import MAGIC, StateReader, StateWriter
+from zephyr.store.store import Store
+
+NOW_MS = 1_700_000_000_000
+DEPARTURE = Departure("n1", "07ca176317c314fe", "stop", b"{}", NOW_MS)
+CLOCK = HybridLogicalClock("n1")
+
+
+def filled(values):
+    store = Store(
+        memory_bytes_max=64 << 20, tombstone_bytes_max=1 << 20, tombstone_grace_ms=60_000, ghosts_max=100,
+        eviction="slru", slot_of=key_slot,
+    )  # fmt: skip
+    records = {
+        key: pack_record(CLOCK.stamp(NOW_MS), value or b"", tombstone=not value) for key, value in values.items()
+    }
+    for key, record in records.items():
+        store.apply(key_slot(key), key, record, NOW_MS)
+    return store, records
+
+
+def pieces_of(store, departure=DEPARTURE):
+    return [piece for piece in StateWriter(departure, store, lambda _slot: True, range(SLOTS)).pieces() if piece]
+
+
+def read(file, piece_bytes=1 << 20, room_bytes=1 << 30):
+    pages = []
+    reader = StateReader(
+        lambda size_bytes, _count: sum(map(len, pages)) + size_bytes <= room_bytes, lambda page, _: pages.append(page)
+    )
+    for at in range(0, len(file), piece_bytes):
+        reader.feed(file[at : at + piece_bytes])
+    found = {key: record for page in pages for part in unpack_page(page) for key, record in part.entries.items()}
+    return reader.finish(), found
+
+
+@pytest.fixture(scope="module")
+def three_pages():
+    store, records = filled({b"key-%d" % number: b"v" for number in range(2 * PAGE_KEYS_MAX + 1)})
+    header, *pages, end = pieces_of(store)
+    assert len(pages) == 3
+    return header, pages, end, records
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 17, 1 << 20])
+def test_values_and_tombstones_of_all_databases_come_back_from_pieces_of_any_size(piece_bytes):
+    store, records = filled({b"a": b"1", b"gone": None, DatabaseKey(3, b"a"): b"2"})
+    loaded, found = read(b"".join(pieces_of(store)), piece_bytes)
+    assert (loaded.departure, loaded.entries, loaded.problem, found) == (DEPARTURE, 3, "", records)
+
+
+def test_pieces_are_bounded_also_in_one_hash_tag_and_with_large_values():
+    values = {b"{tag}%d" % number: b"v" for number in range(3000)}
+    store, records = filled(values | {b"large-%d" % number: bytes(150_000) for number in range(8)})
+    pieces = pieces_of(store)
+    assert max(map(len, pieces)) < PAGE_BYTES_MAX + 16 * PAGE_KEYS_MAX
+    assert read(b"".join(pieces))[1] == records
+
+
+def test_flushed_entries_are_not_saved():
+    store, records = filled({b"a/1": b"1", b"b/1": b"2"})
+    store.flush((FlushMark(b"a/", CLOCK.stamp(NOW_MS), NOW_MS + 60_000),))
+    assert read(b"".join(pieces_of(store)))[1] == {b"b/1": records[b"b/1"]}
+
+
+def test_each_cut_and_each_changed_byte_is_noticed_and_changes_no_entry():
+    store, records = filled({b"a": b"1", b"gone": None})
+    file = b"".join(pieces_of(store))
+    for at in range(len(file)):
+        for spoiled in file[:at], file[:at] + bytes([file[at] ^ 1]) + file[at + 1 :]:
+            loaded, found = read(spoiled)
+            assert loaded.problem
+            assert found in ({}, records)
+            assert loaded.departure in (None, DEPARTURE)
+
+
+def test_a_damaged_page_costs_only_its_own_entries(three_pages):
+    header, (first, second, third), end, records = three_pages
+    loaded, found = read(header + first + second[:-1] + b"?" + third + end)
+    assert loaded.problem == f"{len(records) - len(found)} entries are in damaged pages"
+    assert found == read(header + first + third + end)[1]
+    assert len(found) > PAGE_KEYS_MAX // 2
+
+
+def test_a_torn_file_keeps_its_whole_pages(three_pages):
+    header, (first, second, _), end, _ = three_pages
+    loaded, found = read(header + first + second[:100])
+    assert (loaded.problem, found) == ("the file is cut short", read(header + first + end)[1])
+
+
+def test_pages_without_room_are_passed_over(three_pages):
+    header, pages, end, records = three_pages
+    loaded, found = read(b"".join([header, *pages, end]), 1000, room_bytes=len(pages[0]) + len(pages[2]))
+    assert loaded.problem == f"{len(records) - len(found)} entries do not fit into --memory"
+    assert found == read(header + pages[0] + pages[2] + end)[1]
+
+
+def test_a_page_of_another_file_is_refused(three_pages):
+    _, pages, _, _ = three_pages
+    header, end = pieces_of(filled({})[0], Departure("n1", "07ca176317c314fe", "later", b"{}", NOW_MS))
+    loaded, found = read(header + pages[0] + end)
+    assert (loaded.problem, found) == ("the rest of the file is damaged", {})
+
+
+def test_a_block_of_a_later_release_is_skipped(three_pages):
+    header, pages, end, records = three_pages
+    head = struct.pack(">BIII", 200, 5, 1, crc32(b"later"))
+    block = head + crc32(head, crc32(header[len(MAGIC) + 2 + 17 :])).to_bytes(4) + b"later"
+    loaded, found = read(b"".join([header, block, *pages, end]))
+    assert (loaded.problem, found) == ("", records)
+
+
+@pytest.mark.parametrize(
+    ("start", "problem"),
+    [(b"REDIS0011\xfa", "it is not a state file"), (MAGIC + b"\0\2", "the file has format 2, which this release")],
+)
+def test_other_files_are_named(start, problem):
+    loaded, _ = read(start + bytes(100))
+    assert loaded.departure is None
+    assert loaded.problem.startswith(problem)

@@ -1,0 +1,108 @@
+"""Connects the state file to a node: what is saved, and when and how the loaded pages are checked."""
+
+from __future__ import annotations
+
+from math import inf
+
+from zephyr.config import SLOTS, Settings
+from zephyr.membership.comeback import Comeback
+from zephyr.node.timeline import note
+from zephyr.protocol.events import Departure, Effect
+from zephyr.protocol.model import Instant
+from zephyr.protocol.operations import Vouch
+from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.restore import Restore
+from zephyr.ring.record import RingRecord, decode_record
+from zephyr.store.record import version_after
+from zephyr.store.state_file import StateReader, StateWriter
+
+
+class SavedState:
+    """The state file of one life, from its loading to the end of its use."""
+
+    def __init__(self, settings: Settings, comeback: Comeback, catch_up: CatchUp, restore: Restore) -> None:
+        self._settings = settings
+        self._comeback = comeback
+        self._catch_up = catch_up
+        self._restore = restore
+        self._reader: StateReader | None = None
+        """None without a file, and when it has been used."""
+        self._has_begun = self._has_reported = False
+        self._ends_s = inf
+        """Monotonic second at which the file becomes older than `--tombstone-grace`."""
+
+    def writer(self, departure: Departure, record: RingRecord | None) -> StateWriter:
+        """Return the writer of the slots that are in sync. `record` is that of the ring in use.
+
+        Of any other slot, this node may have a value whose deletion it has missed, and the file would vouch for it.
+        """
+        catch_up, own_id, last = self._catch_up, self._settings.id, decode_record(departure.record)
+        is_current = record is not None and (record.places, record.shape) == (last.places, last.shape)
+        ring = catch_up.ring
+
+        def is_saved(slot: int) -> bool:
+            return own_id in ring.owners(slot) and catch_up.owns(slot) and catch_up.is_in_sync(slot)
+
+        return StateWriter(departure, catch_up.transfers.store, is_saved, range(SLOTS if is_current else 0))
+
+    def reader(self) -> StateReader:
+        """Return the reader of the file that this node starts with."""
+        self._reader = StateReader(self._restore.has_room, self._restore.keep)
+        return self._reader
+
+    @property
+    def is_witness(self) -> bool:
+        """Whether the file still counts for a full stop. The node must not act as an owner meanwhile."""
+        return self._reader is not None and self._comeback.outlook.kind == "full"
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        if self._reader is None:
+            return inf
+        is_checked = self._has_begun and not self._restore.is_checking
+        return -inf if is_checked and (not self._has_reported or self._catch_up.is_done) else self._ends_s
+
+    def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        """Begin or end the check. `record` is that of the ring in use."""
+        outlook, restore = self._comeback.outlook, self._restore
+        departure = None if self._reader is None or outlook.kind == "none" else self._reader.departure
+        if departure is None:
+            return []
+        if self._ends_s == inf:
+            age_s = max(0, now.unix_ms - departure.saved_unix_ms) / 1000
+            self._ends_s = now.monotonic_s + self._settings.tombstone_grace - age_s
+        if outlook.kind == "refused":
+            return self._end(outlook.reason, now)
+        if now.monotonic_s >= self._ends_s:
+            return self._end("it has become older than --tombstone-grace", now)
+        if self._has_begun:
+            return self._follow(now)
+        if outlook.kind == "unknown" or record is None or record.owner_place(self._settings.id) is None:
+            return []
+        if not self._catch_up.transfers.calls.supports(Vouch):
+            return self._end(f"the ring record has cluster version {record.cluster_version}", now)
+        if not self._catch_up.transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
+            return self._end("this machine's clock was set back, so expired values would return", now)
+        last, self._has_begun = outlook.last, True
+        restore.begin(outlook.stop, 0 if last is None else min(last.shape.replicas, len(last.places)) // 2 + 1)
+        return self._follow(now)
+
+    def _follow(self, now: Instant) -> list[Effect]:
+        restore = self._restore
+        if restore.is_checking:
+            return []
+        effects: list[Effect] = []
+        if not self._has_reported:
+            self._has_reported = True
+            text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
+            effects.append(note(now, "restored", "", text, source="repair"))
+        if not self.is_witness or self._catch_up.is_done:
+            self._end("", now)
+        return effects
+
+    def _end(self, reason: str, now: Instant) -> list[Effect]:
+        self._restore.abandon()
+        self._reader = None
+        if self._has_reported:
+            return []
+        return [note(now, "restored", "", f"the state file is dropped: {reason}", source="repair")]

@@ -1,0 +1,128 @@
+"""The evidence on which a saved value is kept, and how an owner gives it.
+
+The highest version must not simply win after a restart. While the node was away, the other owners may have deleted a
+key and forgotten that. So the absence of a key is never evidence, and a saved value needs *witnesses*: owners that have
+a value of its key. That value may be older than the saved one, because a deletion since would have removed it as well.
+
+    a saved value is    if
+    outdated            any owner knows a newer version, be it a value, a tombstone, a ghost or a flush mark
+    kept                an owner that is in sync is a witness. This node would fetch a value from it anyway
+    kept                after a full stop, the files of a majority of the last owners are witnesses. One of them would
+                        have taken part in any write or deletion that a majority acknowledged
+    unconfirmed         otherwise
+
+A file is a witness only while its node has acknowledged nothing since (`zephyr.replication.repair.restore`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from msgspec import ValidationError
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Version
+from zephyr.protocol.operations import Vouch, Vouched
+from zephyr.protocol.pages import SlotPart
+from zephyr.ring.slots import key_slot
+from zephyr.store.ranges import key_hash_bytes
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.state_file import GHOST_ROW_BYTES
+from zephyr.store.store import Store
+
+# What an owner says of a saved value, in one byte.
+NOTHING: Final = 0
+IN_FILE: Final = 1
+IN_SYNC: Final = 2
+NEWER: Final = 3
+
+SAVED_VERSION_BYTES: Final = 32
+"""Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
+_BUCKET_ROWS: Final = 32
+_HASH_BYTES: Final = GHOST_ROW_BYTES - VERSION_BYTES
+_ROW_BYTES: Final = GHOST_ROW_BYTES + 1
+
+
+class SavedVersions:
+    """The versions in this node's file. They outlast its pages, because other owners may check theirs later."""
+
+    def __init__(self, count: int) -> None:
+        """Make room for about `count` entries and ghosts."""
+        self.size_bytes = count * SAVED_VERSION_BYTES
+        self._buckets = [b""] * (count // _BUCKET_ROWS + 1)
+        """Rows: hash of the key, version, and a byte that is 1 for a value."""
+
+    def add(self, part: SlotPart) -> None:
+        """Note the entries and ghosts of a slot."""
+        for key, record in part.entries.items():
+            self._add(_hash(key) + record[:VERSION_BYTES] + (b"\0" if record_is_tombstone(record) else b"\1"))
+        ghosts = part.ghosts
+        for at in range(0, len(ghosts), GHOST_ROW_BYTES):
+            self._add(ghosts[at : at + GHOST_ROW_BYTES] + b"\0")
+
+    def _add(self, row: bytes) -> None:
+        self._buckets[self._number(row)] += row
+
+    def _number(self, row: bytes) -> int:
+        return (row[0] << 24 | row[1] << 16 | row[2] << 8 | row[3]) % len(self._buckets)
+
+    def statement(self, key: Key, version: Version) -> int:
+        """Return what the file says of a value with this version."""
+        wanted = _hash(key)
+        rows = self._buckets[self._number(wanted)]
+        said, at = NOTHING, rows.find(wanted)
+        while at >= 0:
+            if at % _ROW_BYTES == 0:
+                if rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES] > version:
+                    return NEWER
+                if rows[at + GHOST_ROW_BYTES]:
+                    said = IN_FILE
+            at = rows.find(wanted, at + 1)
+        return said
+
+
+def testify(
+    request: Vouch, store: Store, is_in_sync: Callable[[int], bool], file: SavedVersions | None, now_unix_ms: int
+) -> Vouched:
+    """Answer a restarted owner. `file` is this node's, if it is from the same full stop. Raises ValidationError."""
+    keys, versions = request.keys, request.versions
+    if len(versions) != len(keys) * VERSION_BYTES:
+        raise ValidationError("a version for each key")
+    statements: list[int] = []
+    last_slot, is_current = -1, False
+    for number, key in enumerate(keys):
+        slot, version = key_slot(key), versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
+        if slot != last_slot:
+            last_slot, is_current = slot, is_in_sync(slot)
+        record, mark = store.standing(slot, key, now_unix_ms)
+        if (record[:VERSION_BYTES] if record else mark) > version:
+            statements.append(NEWER)
+        elif is_current and record and not record_is_tombstone(record):
+            statements.append(IN_SYNC)
+        else:
+            statements.append(NOTHING if file is None else file.statement(key, version))
+    return Vouched(bytes(statements))
+
+
+def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
+    """Return `NEWER` for an outdated value, `NOTHING` for an unconfirmed one, and otherwise why it is kept.
+
+    `number` is the value's position in the other owners' answers. `files_needed` includes this node's file, and is 0 if
+    files do not count.
+    """
+    files, is_held = 1, False
+    for answer in answers:
+        said = answer[number]
+        if said == NEWER:
+            return NEWER
+        is_held = is_held or said == IN_SYNC
+        files += said == IN_FILE
+    if is_held:
+        return IN_SYNC
+    return IN_FILE if 0 < files_needed <= files else NOTHING
+
+
+def _hash(key: Key) -> bytes:
+    """Return the hash by which a ghost knows a key."""
+    return key_hash_bytes(key)[_HASH_BYTES - 1 :: -1]

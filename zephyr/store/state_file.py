@@ -1,0 +1,207 @@
+"""The state file: what a node saves when it stops, as a stream of bytes. The runtime reads and writes the file.
+
+    8 bytes   `MAGIC`
+    2 bytes   the format version
+    blocks    a header, any number of pages, and an end mark
+
+A block is a *head* of 17 bytes and a body. All numbers are big-endian.
+
+    1 byte    the kind. A reader skips kinds that it does not know
+    4 bytes   the length of the body
+    4 bytes   the number of entries and ghosts in it
+    4 bytes   CRC-32 of the body
+    4 bytes   CRC-32 of these 13 bytes, continued from the header's body. So no block of another file passes
+
+The header is a `Departure` in msgpack, and a page is one of `zephyr.protocol.pages`. Flush marks are not saved: pages
+have no flushed entries, and the marks of later flushes outlast the file in the ring record.
+
+Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
+the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`).
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple
+from zlib import crc32
+
+from msgspec import DecodeError
+from msgspec.msgpack import decode, encode
+
+from zephyr.protocol.events import Departure
+from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, SHARED_BYTES_MAX
+from zephyr.protocol.pages import SlotPart, pack_page
+from zephyr.store.pages import slot_parts
+from zephyr.store.store import Store
+
+MAGIC: Final = b"ZEPHYRST"
+FORMAT_VERSION: Final = 1
+GHOST_ROW_BYTES: Final = 24
+SLOTS_AT_ONCE: Final = 512
+"""Limit of slots that the writer examines for one piece."""
+
+_START: Final = MAGIC + FORMAT_VERSION.to_bytes(2)
+_HEAD: Final = struct.Struct(">BIII")
+_HEAD_BYTES: Final = _HEAD.size + 4
+_HEADER: Final = 1
+_PAGE: Final = 2
+_END: Final = 3
+
+
+class StateWriter:
+    """Turns some slots of a store into the bytes of a file."""
+
+    def __init__(
+        self, departure: Departure, store: Store, is_saved: Callable[[int], bool], slots: Iterable[int]
+    ) -> None:
+        self.entries = 0
+        """Number of values and tombstones in the pieces so far."""
+        self._departure = departure
+        self._store = store
+        self._is_saved = is_saved
+        self._slots = slots
+        self._seed = 0
+
+    def pieces(self) -> Iterator[bytes]:
+        """Yield the file. Each piece takes a few ms at most, and may be empty."""
+        header = encode(self._departure)
+        yield _START + self._block(_HEADER, header, 0)
+        self._seed = crc32(header)
+        page: list[SlotPart] = []
+        count = size_bytes = 0
+        for number, slot in enumerate(self._slots):
+            if number % SLOTS_AT_ONCE == 0:
+                yield b""
+            if self._store.is_blank(slot) or not self._is_saved(slot):
+                continue
+            for part in slot_parts(self._store, slot):
+                part_count, part_bytes = _count(part), _size_bytes(part)
+                if page and (count + part_count > PAGE_KEYS_MAX or size_bytes + part_bytes > PAGE_BYTES_MAX):
+                    yield self._page(page, count)
+                    page, count, size_bytes = [], 0, 0
+                page.append(part)
+                count, size_bytes = count + part_count, size_bytes + part_bytes
+        if page:
+            yield self._page(page, count)
+        yield self._block(_END, b"", 0)
+
+    def _page(self, parts: list[SlotPart], count: int) -> bytes:
+        self.entries += sum([len(part.entries) for part in parts])
+        return self._block(_PAGE, pack_page(parts), count)
+
+    def _block(self, kind: int, body: bytes, count: int) -> bytes:
+        head = _HEAD.pack(kind, len(body), count, crc32(body))
+        return head + crc32(head, self._seed).to_bytes(4) + body
+
+
+def _count(part: SlotPart) -> int:
+    return len(part.entries) + len(part.ghosts) // GHOST_ROW_BYTES
+
+
+def _size_bytes(part: SlotPart) -> int:
+    return sum(map(len, part.entries)) + sum(map(len, part.entries.values())) + len(part.ghosts)
+
+
+class Loaded(NamedTuple):
+    """What a file had."""
+
+    departure: Departure | None
+    """None if nothing of the file can be used."""
+    entries: int
+    """Number of values, tombstones and ghosts in the pages that were kept."""
+    size_bytes: int
+    problem: str
+    """What was lost and why, for people. Empty if the whole file was loaded."""
+
+
+class StateReader:
+    """Finds the pages in the bytes of a file, and passes them on still packed. No input makes it raise."""
+
+    def __init__(self, has_room: Callable[[int, int], bool], keep: Callable[[bytes, int], None]) -> None:
+        """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
+        self.is_over = False
+        """Whether further bytes would be ignored."""
+        self._has_room = has_room
+        self._keep = keep
+        self._buffer = bytearray()
+        self._wanted = len(_START)
+        self._take: Callable[[bytes], None] = self._take_start
+        """Gets the next `_wanted` bytes."""
+        self._skipped = 0
+        """Number of bytes to pass over before them."""
+        self._kind = self._count = self._checksum = self._seed = 0
+        self.departure: Departure | None = None
+        self._entries = self._size_bytes = self._damaged = self._left_out = 0
+        self._ending = "the file is cut short"
+
+    def feed(self, data: bytes) -> None:
+        """Read the next bytes. The reader buffers one block at most."""
+        at = 0
+        while not self.is_over:
+            passed = min(self._skipped, len(data) - at)
+            self._skipped -= passed
+            at += passed
+            piece = data[at : at + self._wanted - len(self._buffer)]
+            at += len(piece)
+            if self._skipped or len(self._buffer) + len(piece) < self._wanted:
+                self._buffer += piece
+                return
+            if self._buffer:
+                piece, self._buffer = b"".join([self._buffer, piece]), bytearray()
+            self._take(piece)
+
+    def finish(self) -> Loaded:
+        """End the file."""
+        self.is_over, self._buffer = True, bytearray()
+        problems = [self._ending] if self._ending else []
+        if self._damaged:
+            problems.append(f"{self._damaged} entries are in damaged pages")
+        if self._left_out:
+            problems.append(f"{self._left_out} entries do not fit into --memory")
+        return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
+
+    def _end(self, problem: str) -> None:
+        self.is_over, self._ending = True, problem
+
+    def _take_start(self, start: bytes) -> None:
+        if not start.startswith(MAGIC):
+            self._end("it is not a state file")
+        elif start != _START:
+            self._end(f"the file has format {int.from_bytes(start[len(MAGIC) :])}, which this release does not know")
+        self._wanted, self._take = _HEAD_BYTES, self._take_head
+
+    def _take_head(self, head: bytes) -> None:
+        self._kind, length, self._count, self._checksum = _HEAD.unpack_from(head)
+        is_header = self.departure is None
+        is_valid = crc32(head[: _HEAD.size], self._seed) == int.from_bytes(head[_HEAD.size :])
+        if not is_valid or is_header != (self._kind == _HEADER) or (is_header and length > SHARED_BYTES_MAX):
+            self._end("the header is damaged" if is_header else "the rest of the file is damaged")
+        elif self._kind == _END:
+            self._end("")
+        elif is_header or (self._kind == _PAGE and self._has_room(length, self._count)):
+            self._wanted, self._take = length, self._take_body
+        else:
+            self._skipped = length
+            self._left_out += self._count if self._kind == _PAGE else 0
+
+    def _take_body(self, body: bytes) -> None:
+        self._wanted, self._take = _HEAD_BYTES, self._take_head
+        is_valid = crc32(body) == self._checksum
+        if self._kind == _HEADER:
+            self.departure, self._seed = _read_header(body) if is_valid else None, self._checksum
+            if self.departure is None:
+                self._end("the header is damaged")
+        elif is_valid:
+            self._keep(body, self._count)
+            self._entries += self._count
+            self._size_bytes += len(body)
+        else:
+            self._damaged += self._count
+
+
+def _read_header(body: bytes) -> Departure | None:
+    try:
+        return decode(body, type=Departure)
+    except (DecodeError, ValueError, RecursionError):
+        return None
