@@ -53,7 +53,7 @@ help:
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
-	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed"
+	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
 	@echo "make etcd-faults  measure the effect of each fault of etcd"
 	@echo "make convergence  measure how soon all views agree after each fault:"

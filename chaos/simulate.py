@@ -8,7 +8,8 @@
 
 The scenario `cluster` has whole nodes and etcd under random faults (`cluster_scenarios`). The scenario `claims` also
 checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
-few keys, and judges the values that come back (`mixed_scenarios`).
+few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
+save their state and start again (`restart_scenarios`).
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
 from zephyr.chaos.sim import mixed_scenarios as mixed
+from zephyr.chaos.sim import restart_scenarios as restarts
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.config import GOSSIP_PACES
@@ -52,6 +54,7 @@ PLANS = {
     "cluster": Plan(2000, (5,)),
     "claims": Plan(200, ()),
     "mixed": Plan(500, ()),
+    "restarts": Plan(300, ()),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -62,13 +65,17 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
-RECORDED: dict[str, type[claims.ClaimsRun | mixed.MixedRun]] = {"claims": claims.ClaimsRun, "mixed": mixed.MixedRun}
+RECORDED: dict[str, type[claims.ClaimsRun | mixed.MixedRun | restarts.RestartsRun]] = {
+    "claims": claims.ClaimsRun,
+    "mixed": mixed.MixedRun,
+    "restarts": restarts.RestartsRun,
+}
 """The scenarios that have a history."""
 
 
 def node_count(scenario: str, seed: int) -> int:
     """Return the number of nodes that a seed selects."""
-    return mixed.node_count(seed) if scenario == "mixed" else claims.node_count(seed)
+    return {"mixed": mixed.node_count, "restarts": restarts.node_count}.get(scenario, claims.node_count)(seed)
 
 
 def cases(
@@ -76,7 +83,7 @@ def cases(
 ) -> list[Case]:
     """Return all runs of a scenario, cell by cell. `arms` are the variants that the scenario `lifeguard` compares.
 
-    `nodes` may be empty for `claims` and `mixed`. Then each seed selects its number of nodes.
+    `nodes` may be empty for a scenario with a history. Then each seed selects its number of nodes.
     """
     if scenario in RECORDED and not nodes:
         return [Case(scenario, seed=seed, nodes=node_count(scenario, seed)) for seed in range(1, seeds + 1)]
@@ -133,6 +140,8 @@ def replay_command(case: Case) -> str:
         return claims.replay_command(case.seed, case.nodes)
     if case.scenario == "mixed":
         return mixed.replay_command(case.seed, case.nodes)
+    if case.scenario == "restarts":
+        return restarts.replay_command(case.seed, case.nodes)
     return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
 
 
@@ -152,7 +161,7 @@ def show(table: Table, *, markdown: bool) -> None:
 
 
 def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
-    """Repeat a run of `claims` or `mixed`. Print its verdicts and violations, and on request its log and history."""
+    """Repeat a run that has a history. Print its verdicts and violations, and on request its log and history."""
     run = RECORDED[case.scenario](case.seed, case.nodes)
     try:
         report = run.run()
@@ -209,7 +218,7 @@ def main() -> int:
     parser.add_argument("--replay", help="repeat one run, as a failure names it: SCENARIO,seed=...,nodes=...")
     parser.add_argument("--log", action="store_true", help="print the event log (with --seed or --replay)")
     parser.add_argument(
-        "--history", type=Path, help="write the run's history to a file (with --seed, for claims and mixed)"
+        "--history", type=Path, help="write the run's history to a file (with --seed, for claims, mixed and restarts)"
     )
     parser.add_argument("--markdown", action="store_true", help="print tables as Markdown")
     arguments = parser.parse_args()

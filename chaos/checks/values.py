@@ -13,6 +13,7 @@ This module says where docs/guarantees.md allows less than such an order:
     the ring changes, or an outcome is unknown   the same, for any write or update
     a write overlaps or follows a tag's read     the tag changes, although the value is the same
     clocks differ                                a TTL ends earlier or later by that much
+    a state file is lost in a full stop          the key loses its value once, before the nodes are in sync
     a split brain, or W owners are lost          anything, until the next plain write of the key
 """
 
@@ -34,6 +35,8 @@ CLOCKS_AGREE_S = 0.5
 """A write that begins this long after another one has ended is newer by any clock that the guarantees allow."""
 TICK_S = 0.001
 """The resolution of an expiry."""
+LOST_FILE = "lost file"
+"""The fault of a node whose state file did not count, or not all of it."""
 SHOWN_BEFORE = 8
 """Number of calls that a violation shows from before the call that has no place."""
 
@@ -49,6 +52,17 @@ class _Troubles:
         self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
         self.breaks = sorted([*facts.divided, *((at_s, at_s) for at_s in facts.eras_s)])
         """Periods after which a key may hold anything."""
+        self.drops = list(_drops(history))
+
+
+def _drops(history: History) -> Iterator[Call]:
+    """Yield a deletion for each lost file, which may take effect until the nodes are in sync."""
+    number = max((call.number for call in history.calls), default=0)
+    for fault in history.faults:
+        if fault.fault == LOST_FILE:
+            number += 1
+            until_s = next((item.at_s for item in history.recoveries if item.at_s >= fault.until_s), inf)
+            yield Call(number, "http", "", "", (("delete",),), invoked_s=fault.at_s, completed_s=until_s)
 
 
 class _Key:
@@ -82,6 +96,9 @@ class _Key:
     def between(self, first: Call | None, until_s: float) -> Iterator[Terms]:
         """Yield the calls from a plain write on, or from the beginning. Those across either end are not judged."""
         begun_s, written_s = (-inf, -inf) if first is None else (first.invoked_s, first.completed_s)
+        for drop in self._troubles.drops:
+            if drop.completed_s >= begun_s and drop.invoked_s < until_s:
+                yield Terms(drop, is_required=False, until_s=drop.completed_s)
         for call in self.calls:
             if call.invoked_s >= until_s:
                 return

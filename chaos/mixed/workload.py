@@ -47,10 +47,14 @@ _HTTP_STEPS = frozenset(["get", "set", "delete", "incr", "expire", "keep"])
 class Workload:
     """The clients of one run."""
 
-    def __init__(self, rng: random.Random, nodes: Sequence[NodeId], *, has_scripts: bool) -> None:
+    def __init__(
+        self, rng: random.Random, nodes: Sequence[NodeId], *, has_scripts: bool, flushes_all: bool = True
+    ) -> None:
+        """Without `flushes_all`, the clients leave all keys alone but their own."""
         self._rng = rng
         self._nodes = nodes
         self._has_scripts = has_scripts
+        self._flushed = [prefix for prefix in FLUSHED if prefix or flushes_all]
         self._calls = self._values = 0
         self._open: dict[int, Call] = {}
         self._unknown: list[Call] = []
@@ -62,7 +66,7 @@ class Workload:
         key = rng.choice(KEYS)
         share = rng.random()
         if share < FLUSH_SHARE:
-            prefix = rng.choice([prefix for prefix in FLUSHED if key.startswith(prefix)])
+            prefix = rng.choice([prefix for prefix in self._flushed if key.startswith(prefix)])
             return [self._flush(prefix), *(self._keep_alive(key) for key in KEYS if key.startswith(prefix))]
         if share < FLUSH_SHARE + RACE_SHARE and not _is_hash(key):
             return [self._hand_out(key), self._later(self._take(key), SPREAD_S / 2)]

@@ -39,6 +39,7 @@ from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
+from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.config import Settings
 from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
@@ -285,7 +286,7 @@ def play_seed(seed: int, nodes: int = 0) -> Played:
     return play_run(ClaimsRun(seed, nodes))
 
 
-def play_run(run: ClaimsRun | MixedRun) -> Played:
+def play_run(run: ClaimsRun | MixedRun | RestartsRun) -> Played:
     """Play a run that has a history. An exception becomes part of the result."""
     report, failure = None, ""
     try:

@@ -1,0 +1,102 @@
+"""Keys that rest during a restart, or change once, and the checks of what becomes of them.
+
+- `none-revived`: no read returns a value that an acknowledged write or deletion has replaced, whatever was lost.
+- `none-lost`: each key keeps its value, unless half of its owners or more have lost their data.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TypeAlias
+
+from zephyr.chaos.checks.checkers import Verdict
+from zephyr.chaos.sim.recorded import RecordedSimulation
+from zephyr.protocol.limits import memory_shares
+from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.store.record import record_value
+from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
+
+SLOT_COUNT = 8
+KEYS = tuple(b"ledger/{%d}/%d" % (number % SLOT_COUNT, number) for number in range(40))
+CHANGED_SHARE = 0.3
+
+_Asked: TypeAlias = ReadRequest | WriteRequest
+
+
+class Ledger:
+    """What each key may hold."""
+
+    def __init__(
+        self, simulation: RecordedSimulation, rng: random.Random, wait_until: Callable[[Callable[[], bool], str], None]
+    ) -> None:
+        self._simulation = simulation
+        self._rng = rng
+        self._wait_until = wait_until
+        self._acknowledged: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
+        self._unknown: dict[bytes, set[bytes | None]] = {key: set() for key in KEYS}
+        """The values of writes with an unknown outcome since the acknowledged one."""
+        self._count = 0
+        self._revived, self._lost = Verdict("none-revived"), Verdict("none-lost")
+
+    def verdicts(self) -> list[Verdict]:
+        """Return the results."""
+        return [self._revived.close(), self._lost.close("each episode lost too many owners")]
+
+    def fill(self) -> None:
+        """Give each key a new value at all its owners."""
+        self._write([WriteRequest(key, self._value(), quorum="all") for key in KEYS])
+
+    def change(self) -> None:
+        """Overwrite some keys, and delete some, among them overwritten ones."""
+        rng = self._rng
+        self._write([WriteRequest(key, self._value()) for key in KEYS if rng.random() < CHANGED_SHARE])
+        self._write([WriteRequest(key, None) for key in KEYS if rng.random() < CHANGED_SHARE])
+
+    def delete_many(self) -> None:
+        """Delete so many other keys that the nodes forget the deletions before them."""
+        settings, nodes = self._simulation.settings, len(self._simulation.history.run.nodes)
+        shares = memory_shares(settings)
+        remembered = shares.ghosts_max + shares.tombstones // TOMBSTONE_OVERHEAD_BYTES
+        count = int(1.2 * remembered * max(1, nodes / settings.replicas))
+        self._ask([WriteRequest(b"many/" + self._value(), None) for _ in range(count)])
+
+    def read_back(self, *, may_lose: bool) -> None:
+        """Read each key, and judge the answers."""
+        for request, outcome in self._ask([ReadRequest(key) for key in KEYS]):
+            assert outcome.failure is None, f"a read failed although all nodes are in sync: {outcome.detail}"
+            key, value = KEYS[KEYS.index(request.key)], record_value(outcome.record) if outcome.record else None
+            expected = self._acknowledged[key]
+            verdict = self._lost if value is None else self._revived
+            self._revived.judged += 1
+            self._lost.judged += not may_lose and expected is not None
+            if value != expected and value not in self._unknown[key] and not (may_lose and value is None):
+                verdict.add(f"{key.decode()} holds {value!r} at {self._simulation.now_s:.2f} s, and not {expected!r}")
+
+    def _value(self) -> bytes:
+        self._count += 1
+        return b"%d" % self._count
+
+    def _write(self, requests: list[WriteRequest]) -> None:
+        for request, outcome in self._ask(requests):
+            assert isinstance(request, WriteRequest)
+            key = KEYS[KEYS.index(request.key)]
+            if outcome.failure is None:
+                self._acknowledged[key], self._unknown[key] = request.value, set()
+            elif outcome.failure is Failure.UNKNOWN:
+                self._unknown[key].add(request.value)
+
+    def _ask(self, requests: Iterable[_Asked]) -> list[tuple[_Asked, Outcome]]:
+        """Send requests through one node that runs, and wait for all outcomes."""
+        simulation, asked = self._simulation, list(requests)
+        simulated = simulation.nodes[self._rng.choice(list(filter(simulation.is_running, sorted(simulation.nodes))))]
+        ended: list[tuple[_Asked, Outcome]] = []
+        for request in asked:
+            simulation.submit_then(simulated, request, partial(_end, ended, request))
+        self._wait_until(lambda: len(ended) == len(asked), "a request was never answered")
+        return ended
+
+
+def _end(ended: list[tuple[_Asked, Outcome]], request: _Asked, outcome: Outcome) -> None:
+    ended.append((request, outcome))

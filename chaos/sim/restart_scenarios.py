@@ -1,0 +1,245 @@
+"""Random runs with saved restarts, under the mixed workload. One seed is one run of a few *episodes*.
+
+    in an episode     what may happen before all nodes are in sync again
+    one node stops    mass deletions, also while it checks its file; another node crashes; its file is lost, damaged or
+                      an older one; etcd is wiped; it comes too late; it crashes while it checks
+    all nodes stop    the same, with staggered signals and ordered starts. The others go on without a late node
+
+Nodes have so little memory that a mass deletion makes them forget all earlier ones. Two checks judge a run:
+`zephyr.chaos.checks.values` the keys of the workload, and `Ledger` some keys that rest.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from dataclasses import replace
+
+from zephyr.chaos.checks.checkers import Report
+from zephyr.chaos.checks.history import Run
+from zephyr.chaos.checks.values import LOST_FILE, check_values
+from zephyr.chaos.mixed.workload import Workload
+from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster
+from zephyr.chaos.sim.ledger import Ledger
+from zephyr.chaos.sim.mixed_client import MixedClients
+from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.protocol.model import NodeId
+
+SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1), (5, 5), (2, 3))
+"""Nodes and replicas. The seed selects one pair."""
+EPISODES = 3
+MEMORY_BYTES = 192 << 10
+"""A node remembers 40 tombstones and 128 ghosts."""
+RESTART_GRACE_S = 8.0
+BURST_EVERY_S = 0.15
+STEP_S = 0.05
+WITHIN_S = 90.0
+"""Limit of each wait."""
+SKEWS_MS = (0, 0, 20, 100)
+CHECK_DELAYS_S = (0.0, 0.0, 0.1, 0.3)
+"""Time that a page needs, so that things can happen during a check."""
+
+
+def node_count(seed: int) -> int:
+    """Return the number of nodes for a seed."""
+    return SHAPES[seed % len(SHAPES)][0]
+
+
+def replay_command(seed: int, node_count: int) -> str:
+    """Return the command that repeats a run and prints its violations."""
+    return f"python -m zephyr.chaos.simulate --scenario restarts --seed {seed} --nodes {node_count}"
+
+
+class RestartsRun(FaultyCluster):
+    """One seed."""
+
+    simulation: RecordedSimulation
+
+    def __init__(self, seed: int, nodes: int = 0) -> None:
+        """`nodes` 0 selects `node_count` of the seed."""
+        self._rng = rng = random.Random(f"restarts/{seed}")
+        ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
+        settings = replace(
+            SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=MEMORY_BYTES, state_dir="state",
+            shutdown_delay=1.0, restart_grace=RESTART_GRACE_S,
+        )  # fmt: skip
+        self._copies = min(settings.replicas, len(ids))
+        run = Run(
+            "restarts", tuple(ids), self._copies, 0, rng.choice(SKEWS_MS), settings.request_timeout, SETTLE_S,
+            seed=seed, replay=replay_command(seed, len(ids)),
+        )  # fmt: skip
+        super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, 0.0)
+        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, flushes_all=False)
+        self._clients = MixedClients(self.simulation)
+        self._ledger = Ledger(self.simulation, rng, self._wait_until)
+        self._is_loaded = True
+        self._old_files: dict[NodeId, bytes] = {}
+        self._lost: set[NodeId] = set()
+        """The nodes whose data is lost in this episode."""
+        self._is_rough = False
+
+    def run(self) -> Report:
+        """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
+        simulation, rng = self.simulation, self._rng
+        simulation.tick_etcd(0.5, 10 * EPISODES * WITHIN_S)
+        for node_id in self.ids:
+            skew_ms = simulation.history.run.clock_skew_max_ms
+            simulation.clock_offsets_ms[node_id] = rng.randint(-skew_ms, skew_ms)
+            simulation.start(node_id)
+        self._wait_for_sync()
+        self._wait(SETTLE_S)
+        self._burst()
+        for _ in range(EPISODES):
+            self._episode()
+        self._is_loaded = False
+        self._wait_until(lambda: not self._clients.open_count, "a request was never answered")
+        for client in self._workload.read_back():
+            self._clients.start(client)
+        self._wait_until(lambda: not self._clients.open_count, "a request was never answered")
+        simulation.history.sort()
+        report = check_values(simulation.history)
+        return Report([*report.verdicts, *self._ledger.verdicts()], report.operations, report.served)
+
+    def _burst(self) -> None:
+        if self._is_loaded:
+            for client in self._workload.burst(self.simulation.now_s):
+                self._clients.start(client)
+            self.simulation.at(self.simulation.now_s + self._rng.expovariate(1 / BURST_EVERY_S), self._burst)
+
+    # --- episodes -----------------------------------------------------------------------------------------
+
+    def _episode(self) -> None:
+        simulation, rng = self.simulation, self._rng
+        self._ledger.fill()
+        self._lost, self._is_rough = set(), rng.random() < 0.65
+        simulation.copy_s = rng.choice(CHECK_DELAYS_S)
+        if len(self.ids) == 1 or rng.random() < 0.5:
+            self._restart_all()
+        else:
+            self._restart_one(rng.choice(self.ids))
+        self._wait_for_sync()
+        self._ledger.read_back(may_lose=2 * len(self._lost) >= self._copies)
+
+    def _restart_one(self, node_id: NodeId) -> None:
+        simulation, rng = self.simulation, self._rng
+        simulation.record("plan", f"{node_id} restarts")
+        self._stop([node_id])
+        if self._spoil_file(node_id):
+            simulation.fault("kill", (node_id,), simulation.now_s, simulation.now_s, "its file")
+        self._change_keys()
+        self._maybe_wipe_etcd()
+        crashed = self._maybe_crash([item for item in self.ids if item != node_id], 0.3)
+        self._wait(rng.uniform(0.5, 2.0))
+        if self._happens(0.2):
+            self._wait(RESTART_GRACE_S)
+            self._lost.add(node_id)
+        for item in rng.sample([node_id, *crashed], 1 + len(crashed)):
+            self._start(item)
+            self._wait(rng.uniform(0, 1.0))
+        self._disturb_check([node_id])
+
+    def _restart_all(self) -> None:
+        simulation, rng = self.simulation, self._rng
+        simulation.record("plan", "all restart")
+        if rng.random() < 0.5:
+            self._change_keys()
+        self._stop(rng.sample(self.ids, len(self.ids)))
+        is_wiped = self._maybe_wipe_etcd()
+        for node_id in self.ids:
+            if self._spoil_file(node_id, may_be_older=not is_wiped):
+                self._note_lost_file(node_id)
+        self._wait(rng.uniform(0.5, 2.0))
+        late = rng.sample(self.ids, rng.randrange(1, len(self.ids))) if self.ids[1:] and self._happens(0.2) else []
+        early = [node_id for node_id in self.ids if node_id not in late]
+        for node_id in early:
+            self._start(node_id)
+            self._wait(rng.uniform(0, 1.0))
+        if late:
+            for node_id in late:
+                self._note_lost_file(node_id)
+            self._wait_until(lambda: simulation.is_serving(early), "the others did not go on")
+            self._change_keys()
+            for node_id in late:
+                self._start(node_id)
+        self._disturb_check(self.ids)
+
+    def _disturb_check(self, restarted: list[NodeId]) -> None:
+        for node_id in self._maybe_crash(restarted, 0.15):
+            self._note_lost_file(node_id)
+            self._wait(0.5)
+            self._start(node_id)
+        if self._rng.random() < 0.4:
+            self._change_keys()
+
+    # --- steps --------------------------------------------------------------------------------------------
+
+    def _happens(self, share: float) -> bool:
+        return self._is_rough and self._rng.random() < share
+
+    def _change_keys(self) -> None:
+        self._ledger.change()
+        self._ledger.delete_many()
+
+    def _stop(self, node_ids: list[NodeId]) -> None:
+        """Signal these nodes within the shutdown delay, and wait for their ends."""
+        simulation = self.simulation
+        for node_id in node_ids:
+            simulation.leave(node_id)
+            self._wait(self._rng.uniform(0, 0.7 * simulation.settings.shutdown_delay / len(node_ids)))
+        self._wait_until(lambda: not any(map(simulation.is_running, node_ids)), "a node did not stop")
+
+    def _start(self, node_id: NodeId) -> None:
+        if node_id in self.simulation.nodes:
+            self.simulation.crash(node_id)
+        self.simulation.start(node_id)
+
+    def _maybe_crash(self, node_ids: list[NodeId], share: float) -> list[NodeId]:
+        if not node_ids or not self._happens(share):
+            return []
+        node_id = self._rng.choice(node_ids)
+        self.simulation.crash(node_id)
+        self._lost.add(node_id)
+        return [node_id]
+
+    def _maybe_wipe_etcd(self) -> bool:
+        if is_wiped := self._happens(0.25):
+            self.simulation.fault("etcd", (), self.simulation.now_s, self.simulation.now_s, "wiped")
+            self._wipe_etcd()
+        return is_wiped
+
+    def _spoil_file(self, node_id: NodeId, *, may_be_older: bool = True) -> bool:
+        """Perhaps lose or damage the file of a node, or put an older one in its place. Return whether that happened."""
+        files, rng = self.simulation.files, self._rng
+        file, older = files.get(node_id, b""), self._old_files.get(node_id, b"")
+        if not file:
+            return False
+        self._old_files[node_id] = file
+        if not self._happens(0.25):
+            return False
+        at = rng.randrange(len(file))
+        spoiled = {"lost": b"", "cut": file[:at], "damaged": file[:at] + bytes([file[at] ^ 0x40]) + file[at + 1 :]}
+        if older and may_be_older:
+            spoiled["older"] = older
+        how = rng.choice(list(spoiled))
+        files[node_id] = spoiled[how]
+        self.simulation.record(node_id, f"file {how}")
+        self._lost.add(node_id)
+        return True
+
+    def _note_lost_file(self, node_id: NodeId) -> None:
+        self.simulation.fault(LOST_FILE, (node_id,), self.simulation.now_s, self.simulation.now_s)
+        self._lost.add(node_id)
+
+    # --- time ---------------------------------------------------------------------------------------------
+
+    def _wait(self, lasts_s: float) -> None:
+        self.simulation.run_until(self.simulation.now_s + lasts_s)
+
+    def _wait_until(self, is_done: Callable[[], bool], failure: str) -> None:
+        give_up_s = self.simulation.now_s + WITHIN_S
+        while not is_done():
+            assert self.simulation.now_s < give_up_s, failure
+            self._wait(STEP_S)
+
+    def _wait_for_sync(self) -> None:
+        self._wait_until(lambda: self.simulation.is_in_sync(self.ids), "the nodes did not get in sync")

@@ -1,0 +1,303 @@
+"""What a restarted node keeps of its state file. Mutants show that the main safeguards are needed."""
+
+from dataclasses import replace
+
+import pytest
+
+from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.restart_scenarios import RestartsRun
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.node.saved_state import SavedState
+from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
+from zephyr.replication.repair import restore, witness
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_value
+
+KEY, OTHER = b"key", b"other"
+
+
+class Restarts:
+    """A cluster with state folders, whose nodes remember about 110 deletions. All have old values of two keys."""
+
+    def __init__(self, count=3, **settings):
+        self.ids = [f"n{number}" for number in range(1, count + 1)]
+        settings = {"state_dir": "state", "shutdown_delay": 0.5, "memory": 128 << 10, **settings}
+        self.simulation = Simulation(1, settings=replace(SETTINGS, **settings))
+        self.simulation.tick_etcd(0.5, 600)
+        self.start(*self.ids)
+        for key in KEY, OTHER:
+            self.write(key, b"old", quorum="all")
+
+    def node(self, node_id):
+        return self.simulation.nodes[node_id].node
+
+    def wait(self, duration_s):
+        self.simulation.run_until(self.simulation.now_s + duration_s)
+
+    def until(self, is_done):
+        give_up_s = self.simulation.now_s + 60
+        while not is_done():
+            assert self.simulation.now_s < give_up_s
+            self.wait(0.05)
+
+    def stop(self, *node_ids):
+        for node_id in node_ids:
+            self.simulation.leave(node_id)
+        self.until(lambda: not any(map(self.simulation.is_running, node_ids)))
+        for node_id in node_ids:
+            assert node_id in self.simulation.files
+            self.simulation.crash(node_id)
+
+    def start(self, *node_ids):
+        for node_id in node_ids:
+            self.simulation.start(node_id)
+        self.until(self.is_in_sync)
+        self.wait(1)
+
+    def is_in_sync(self):
+        nodes = [simulated.node for simulated in self.simulation.nodes.values()]
+        return len(nodes) == len(self.ids) and all(not node.readiness() and node.catch_up.is_done for node in nodes)
+
+    def ask(self, request, by="n1"):
+        result = self.simulation.submit(by, request)
+        if not isinstance(result, Outcome):
+            self.until(lambda: result in self.simulation.outcomes)
+            return self.simulation.outcomes[result]
+        return result
+
+    def write(self, key, value, by="n1", **options):
+        outcome = self.ask(WriteRequest(key, value, **options), by)
+        assert outcome.failure is None
+        return outcome
+
+    def write_without(self, missing, value, by="n1", **options):
+        """Let some owners miss a write. They stay cut off, so that nothing repairs them before the stop."""
+        self.simulation.tcp_stalled = dict.fromkeys(missing, True)
+        self.write(KEY, value, by, **options)
+
+    def stop_all(self):
+        self.stop(*self.ids)
+        self.simulation.tcp_stalled = {}
+
+    def forget_deletions(self, by="n1"):
+        for number in range(150):
+            self.simulation.submit(by, WriteRequest(b"many/%d" % number, None))
+        self.wait(0.2)
+
+    def read(self, key):
+        outcome = self.ask(ReadRequest(key, quorum="all"))
+        assert outcome.failure is None
+        return outcome.record and record_value(outcome.record)
+
+    def reports(self):
+        return [line.split(" note restored ")[1].strip() for line in self.simulation.log if " note restored " in line]
+
+
+# --- one node -----------------------------------------------------------------------------------------
+
+
+def test_a_node_keeps_what_is_unchanged_with_its_time_of_use():
+    cluster = Restarts()
+    cluster.write(OTHER, b"used", quorum="all")
+    used_ms = cluster.node("n3").store.uses.last_ms(OTHER)
+    cluster.stop("n3")
+    cluster.write(KEY, b"new")
+    cluster.start("n3")
+    store = cluster.node("n3").store
+    assert cluster.reports() == ["1 values kept, 1 outdated, 0 not confirmed"]
+    assert [record_value(store.stored(key_slot(key), key)) for key in (KEY, OTHER)] == [b"new", b"used"]
+    assert store.uses.last_ms(OTHER) == used_ms > 0
+    assert store.memory.restored_bytes == 0
+
+
+def deleted_and_forgotten_meanwhile():
+    cluster = Restarts()
+    cluster.stop("n3")
+    cluster.forget_deletions("n2")
+    cluster.write(KEY, None, "n2")
+    cluster.forget_deletions("n2")
+    cluster.start("n3")
+    return cluster.read(KEY), cluster.read(OTHER)
+
+
+def test_a_deletion_holds_that_the_others_have_forgotten():
+    assert deleted_and_forgotten_meanwhile() == (None, b"old")
+
+
+def test_it_would_not_if_the_highest_version_won(monkeypatch):
+    monkeypatch.setattr(restore, "weigh", lambda *_: witness.IN_SYNC)
+    assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
+
+
+def test_no_hint_brings_back_what_was_written_deleted_and_forgotten_meanwhile():
+    cluster = Restarts()
+    cluster.stop("n3")
+    cluster.write(KEY, b"new", "n1")
+    cluster.forget_deletions("n2")
+    cluster.write(KEY, None, "n2")
+    cluster.forget_deletions("n2")
+    cluster.start("n3")
+    assert cluster.read(KEY) is None
+
+
+@pytest.mark.thorough
+def test_a_write_that_only_the_saved_node_has_survives():
+    cluster = Restarts()
+    record = cluster.write(b"elsewhere", b"new").version + b"\0new"
+    cluster.simulation.leave("n3")
+    cluster.node("n3").store.apply(key_slot(KEY), KEY, record, cluster.simulation.instant().unix_ms)
+    cluster.stop("n3")
+    cluster.start("n3")
+    assert cluster.read(KEY) == b"new"
+
+
+@pytest.mark.thorough
+def test_a_flush_holds_that_came_meanwhile():
+    cluster = Restarts()
+    cluster.stop("n3")
+    assert cluster.ask(FlushRequest(KEY, cluster.write(b"stamp", None).version, 10.0)).failure is None
+    cluster.start("n3")
+    assert cluster.node("n3").store.stored(key_slot(KEY), KEY) is None
+    assert cluster.read(OTHER) == b"old"
+
+
+def test_a_file_that_is_too_old_is_dropped():
+    cluster = Restarts(1, tombstone_grace=5.0)
+    cluster.stop_all()
+    cluster.wait(6)
+    cluster.start("n1")
+    assert cluster.read(KEY) is None
+    assert "--tombstone-grace" in cluster.reports()[0]
+
+
+@pytest.mark.thorough
+def test_so_is_one_whose_node_has_a_clock_that_was_set_back():
+    cluster = Restarts(1)
+    cluster.stop_all()
+    cluster.simulation.clock_offsets_ms["n1"] = -30_000
+    cluster.start("n1")
+    assert cluster.read(KEY) is None
+    assert "set back" in cluster.reports()[0]
+
+
+# --- all nodes ----------------------------------------------------------------------------------------
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("count", "replicas"), [(1, 3), (2, 2), (3, 1), (4, 3)])
+def test_a_full_stop_loses_nothing_but_what_expires(count, replicas):
+    cluster = Restarts(count, replicas=replicas)
+    cluster.write(OTHER, b"brief", ttl_ms=3000)
+    cluster.stop_all()
+    cluster.wait(3)
+    cluster.start(*cluster.ids)
+    assert (cluster.read(KEY), cluster.read(OTHER)) == (b"old", None)
+    assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.ids)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("lost", "value"), [(["n1"], b"old"), (["n1", "n2"], None)])
+def test_a_value_needs_a_majority_of_the_files(lost, value):
+    cluster = Restarts()
+    cluster.stop_all()
+    for node_id in lost:
+        del cluster.simulation.files[node_id]
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) == value
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("value", [b"new", None])
+def test_a_write_that_one_file_has_beats_the_older_value_of_the_majority(value):
+    cluster = Restarts()
+    cluster.write_without(["n2", "n3"], value, quorum="1")
+    cluster.stop_all()
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) == value
+
+
+def test_a_deletion_holds_that_one_file_has_missed_and_the_others_have_forgotten():
+    cluster = Restarts()
+    cluster.write_without(["n3"], None)
+    cluster.forget_deletions()
+    cluster.stop_all()
+    cluster.start(*cluster.ids)
+    assert (cluster.read(KEY), cluster.read(OTHER)) == (None, b"old")
+
+
+@pytest.mark.thorough
+def test_files_of_an_earlier_stop_do_not_count():
+    cluster = Restarts()
+    cluster.stop_all()
+    earlier = dict(cluster.simulation.files)
+    cluster.start(*cluster.ids)
+    cluster.write(KEY, None, quorum="all")
+    cluster.forget_deletions()
+    cluster.stop_all()
+    cluster.simulation.files.update(n1=earlier["n1"], n2=earlier["n2"])
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) is None
+
+
+def deleted_and_forgotten_before_the_last_node_starts():
+    cluster = Restarts()
+    cluster.stop_all()
+    for node_id in "n1", "n2":
+        cluster.simulation.start(node_id)
+    cluster.wait(3)
+    failure = cluster.ask(WriteRequest(KEY, None)).failure
+    cluster.forget_deletions()
+    cluster.wait(3)
+    cluster.simulation.crash("n1")  # With its hints.
+    cluster.start("n1", "n3")
+    return failure, cluster.read(KEY)
+
+
+@pytest.mark.thorough
+def test_no_write_is_acknowledged_while_files_count():
+    assert deleted_and_forgotten_before_the_last_node_starts() == (Failure.UNAVAILABLE, b"old")
+
+
+@pytest.mark.thorough
+def test_its_value_would_return_otherwise(monkeypatch):
+    monkeypatch.setattr(SavedState, "is_witness", False)
+    assert deleted_and_forgotten_before_the_last_node_starts() == (None, b"old")
+
+
+def test_less_memory_costs_entries_and_is_never_exceeded():
+    cluster = Restarts(1, memory=8 << 20)
+    for number in range(60):
+        cluster.write(b"large/%d" % number, bytes(50_000))
+    cluster.stop_all()
+    cluster.simulation.settings = replace(cluster.simulation.settings, memory=2 << 20)
+    cluster.simulation.start("n1")
+    store = cluster.node("n1").store
+    assert store.bytes_max // 2 < store.bytes_used <= store.bytes_max
+    cluster.until(cluster.is_in_sync)
+    store.check_invariants()
+    assert 20 < store.items < 40
+
+
+# --- random runs --------------------------------------------------------------------------------------
+
+
+def red_texts(report):
+    return [violation.text for verdict in report.red for violation in verdict.violations]
+
+
+@pytest.mark.thorough
+def test_a_random_run_is_green_and_plays_the_same_again():
+    first, second = RestartsRun(3), RestartsRun(3)
+    report = first.run()
+    assert red_texts(report) == []
+    assert {verdict.colour for verdict in report.verdicts} == {"green"}
+    assert second.run() == report
+    assert log_digest(first.simulation.log) == log_digest(second.simulation.log)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("verdict", "check"), [(witness.IN_SYNC, "none-revived"), (witness.NOTHING, "none-lost")])
+def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check):
+    monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
+    assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in range(1, 6))
