@@ -177,7 +177,7 @@ async def test_a_closed_session_is_freed_without_the_collector(files):
     async with secured(files) as served:
         client = await connect(served, files)
         assert (await client.ask("GET", "/kv/k")).status == 404
-        session = weakref.ref(next(iter(served.api.listener.open)).transport._tls)
+        session = weakref.ref(next(iter(served.api.listener.open)).transport._engine._tls)
         gc.disable()
         try:
             client.close()

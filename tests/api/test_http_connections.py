@@ -492,7 +492,7 @@ async def test_a_client_that_vanishes_while_its_rest_is_drained_leaves_nothing_b
 
 
 async def test_connections_that_wait_to_be_accepted_are_served_when_the_port_closes(monkeypatch):
-    monkeypatch.setattr("zephyr.api.listener.ACCEPTS_PER_TURN_MAX", 1)
+    monkeypatch.setattr("zephyr.system.accept.ACCEPTS_PER_TURN_MAX", 1)
     async with serving() as served:
         waiting = [socket.create_connection(served.address) for _ in range(3)]
         served.api.stop_accepting()

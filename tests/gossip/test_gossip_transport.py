@@ -70,7 +70,7 @@ async def test_a_port_left_open_is_one_for_both():
         port = parse_address(node.address)[1]
         assert port != 0
         assert node.transport._datagrams._socket.getsockname() == ("127.0.0.1", port)
-        assert node.transport._server._socket.getsockname() == ("127.0.0.1", port)
+        assert node.transport._server._acceptor.socket.getsockname() == ("127.0.0.1", port)
 
 
 async def test_a_port_left_open_is_looked_for_until_it_is_free_in_both(monkeypatch):
@@ -186,7 +186,7 @@ async def test_streams_that_are_accepted_at_the_last_moment_are_closed():
     await node.transport.bind()
     node.transport.start()
     with socket.create_connection(parse_address(node.address)) as sock:
-        node.transport._server._accept()
+        node.transport._server._acceptor.accept(1)
         assert len(node.transport._server._served) == 1
         await node.transport.close()
         assert sock.recv(1) == b""

@@ -280,7 +280,7 @@ async def test_a_reply_that_is_not_read_is_cut_in_time(monkeypatch):
     async with running(one, two):
         with socket.socket() as sock:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
-            two.transport._server._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+            two.transport._server._acceptor.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
             sock.connect(parse_address(two.address))
             sock.sendall(framed(one.envelope.seal_stream([encode_message(PING)], 1)))
             await polled(lambda: two.counters.streams["late"] and not two.transport._server._served)
@@ -342,16 +342,13 @@ async def test_without_file_descriptors_accepting_rests_and_goes_on(monkeypatch)
                 raise OSError(self.errors.pop(), "no")
             return self.listener.accept()
 
-        def fileno(self) -> int:
-            return self.listener.fileno()
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self.listener, name)
 
-        def close(self) -> None:
-            self.listener.close()
-
-    monkeypatch.setattr(streams, "ACCEPT_PAUSE_S", 0.01)
+    monkeypatch.setattr("zephyr.system.accept.ACCEPT_RETRY_S", 0.01)
     async with pair() as (one, two):
-        exhausted = Exhausted(two.transport._server._socket)
-        two.transport._server._socket = exhausted
+        exhausted = Exhausted(two.transport._server._acceptor.socket)
+        two.transport._server._acceptor.socket = exhausted
         two.answer = lambda _event: (encode_message(ACK),)
         one.ask(two.address, PING)
         await polled(lambda: one.events)

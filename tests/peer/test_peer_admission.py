@@ -48,7 +48,7 @@ async def test_values_of_any_size_travel_over_tls_1_3(world):
         value = os.urandom(size)
         await one.call("n2", Operation.WRITE, b"key", value)
         assert await one.call("n2", Operation.READ, b"key") == (Status.OK, (value,))
-    assert [item.session._tls.version() for item in two.transport.connections] == ["TLSv1.3"]
+    assert [item.session._engine._tls.version() for item in two.transport.connections] == ["TLSv1.3"]
 
 
 @pytest.mark.parametrize(

@@ -1,8 +1,5 @@
 """TLS for clients, as a layer between a socket and a `Connection` of any protocol.
 
-The layer keeps no data of its own beyond one record. So the connection's budgets, time limits, back-pressure and
-half-close work on the socket as without TLS, which the event loop's TLS transport does not allow.
-
     new -> handshake -> open -> ended
     new -> plaintext              The first byte is not TLS. The client gets an error, unless TLS is optional.
 
@@ -12,7 +9,6 @@ A connection counts towards `--connections-max` from its first moment.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import ssl
 from collections.abc import Iterable
 from typing import Any, Final, Literal, NamedTuple, cast
@@ -21,8 +17,8 @@ from zephyr.api import errors
 from zephyr.api.connection import Connection
 from zephyr.api.errors import RefusedError
 from zephyr.errors import ConfigError
-from zephyr.peer.tls import HANDSHAKE_RECORD, RECORD_BYTES_MAX
 from zephyr.system.pem import as_path, check_key, parse_certificates
+from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
 from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
@@ -84,14 +80,13 @@ class ServerTls:
 class TlsLayer:
     """The protocol of one socket, and the transport of its `Connection`."""
 
-    __slots__ = ("_connection", "_incoming", "_outgoing", "_server", "_socket", "_state", "_timer", "_tls")
+    __slots__ = ("_connection", "_engine", "_server", "_socket", "_state", "_timer")
 
     def __init__(self, server: ServerTls, connection: Connection) -> None:
         self._server = server
         self._connection = connection
         self._state: Literal["new", "handshake", "open", "ended", "plaintext"] = "new"
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls: ssl.SSLObject
+        self._engine: TlsEngine
         self._socket: asyncio.Transport
         self._timer: asyncio.TimerHandle
 
@@ -111,13 +106,12 @@ class TlsLayer:
     def buffer_updated(self, size_bytes: int) -> None:
         """Pass on what the client has sent."""
         connection = self._connection
-        data = connection.all.read_view[:size_bytes]
         if self._state == "new":
-            self._begin(is_tls=data[0] == HANDSHAKE_RECORD)
+            self._begin(is_tls=connection.all.read_buffer[0] == HANDSHAKE_RECORD)
         if self._state == "plaintext":
             connection.buffer_updated(size_bytes)
         elif connection.step != "end" and not connection.is_half_closed:
-            self._receive(data)
+            self._receive(connection.all.read_buffer[:size_bytes])
 
     def _begin(self, *, is_tls: bool) -> None:
         server, connection = self._server, self._connection
@@ -125,7 +119,7 @@ class TlsLayer:
             if len(server.handshakes) >= HANDSHAKES_MAX:
                 TlsLayer._fail(next(iter(server.handshakes)), "slow-handshake")
             self._state, server.handshakes[self] = "handshake", None
-            self._tls = server.context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+            self._engine = TlsEngine(server.context, PIECE_BYTES)
             return
         self._state = "plaintext"
         self._timer.cancel()
@@ -137,45 +131,28 @@ class TlsLayer:
             connection.write(connection.last_words(refused))
             connection.linger()
 
-    def _receive(self, data: memoryview) -> None:
-        connection, pieces = self._connection, list[bytes]()
+    def _receive(self, data: bytes) -> None:
+        connection, engine = self._connection, self._engine
         try:
-            ends_at = self._decrypt(data, pieces)
+            plaintext = engine.decrypt(data)
         except ssl.SSLError:
             self._send_pending()  # The alert tells the client why.
             self._fail("tls-error")
             return
         self._send_pending()
+        if self._state == "handshake" and engine.is_established:
+            self._leave_handshake("open")
         reading_s = connection.backlog.reading_s
-        if pieces:
-            connection.data_received(b"".join(pieces))
+        if plaintext:
+            connection.data_received(plaintext)
         elif connection.step == "body":
             connection.moved()
-        elif ends_at == "handshake":
+        elif engine.ending == "handshake":
             connection.backlog.update()
-        if ends_at == "fragment":  # It may belong to a request that has waited through a pause.
+        if engine.ending == "fragment":  # It may belong to a request that has waited through a pause.
             connection.backlog.held_s = reading_s
-        elif ends_at == "close":
+        elif engine.ending == "close":
             self.eof_received()
-
-    def _decrypt(self, data: memoryview, pieces: list[bytes]) -> Literal["handshake", "record", "fragment", "close"]:
-        """Append the plaintext of all complete records to `pieces`, and return what the data ended with."""
-        ends_at: Literal["handshake", "record", "fragment"] = "handshake"
-        for start in range(0, len(data), PIECE_BYTES):
-            self._incoming.write(data[start : start + PIECE_BYTES])
-            try:
-                if self._state == "handshake":
-                    self._tls.do_handshake()
-                    self._leave_handshake("open")
-                while self._incoming.pending:
-                    ends_at = "fragment"
-                    if not (piece := self._tls.read(RECORD_BYTES_MAX)):
-                        return "close"
-                    pieces.append(piece)
-                    ends_at = "record"
-            except ssl.SSLWantReadError:
-                continue
-        return ends_at
 
     def _leave_handshake(self, state: Literal["open", "ended"]) -> None:
         self._state = state
@@ -221,13 +198,7 @@ class TlsLayer:
         if self._state == "plaintext":
             self._socket.writelines(pieces)
         elif self._state == "open":
-            records = []
-            for piece in pieces:
-                view = memoryview(piece)
-                for start in range(0, len(view), PIECE_BYTES):
-                    self._tls.write(view[start : start + PIECE_BYTES])
-                    records.append(self._outgoing.read())
-            self._socket.write(b"".join(records))
+            self._socket.write(b"".join([self._engine.encrypt(piece) for piece in pieces]))
 
     def write_eof(self) -> None:
         """End the node's direction."""
@@ -242,13 +213,12 @@ class TlsLayer:
     def _end_session(self) -> None:
         if self._state == "open":
             self._state = "ended"
-            with contextlib.suppress(ssl.SSLError):  # The client's own close_notify is not awaited.
-                self._tls.unwrap()
+            self._engine.shut_down()
             self._send_pending()
 
     def _send_pending(self) -> None:
-        if self._outgoing.pending and not self._socket.is_closing():
-            self._socket.write(self._outgoing.read())
+        if (output := self._engine.take_output()) and not self._socket.is_closing():
+            self._socket.write(output)
 
     def is_closing(self) -> bool:
         """Ask the socket. Each request calls this, and `__getattr__` is slow."""

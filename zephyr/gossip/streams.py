@@ -7,7 +7,6 @@ A stream is one exchange by TCP: connect, send one frame, receive one frame, clo
 from __future__ import annotations
 
 import asyncio
-import errno
 import socket
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -26,6 +25,7 @@ from zephyr.protocol.events import (
     StreamReplied,
 )
 from zephyr.protocol.model import Address
+from zephyr.system.accept import Acceptor
 from zephyr.system.errors import error_name
 
 STREAMS_OPEN_MAX = 64
@@ -34,10 +34,6 @@ more."""
 STREAMS_SERVED_MAX = 64
 """Limit of open streams that other nodes started. Each may hold a frame, so their memory is limited to 16 MiB as
 well."""
-ACCEPT_MAX = 16
-"""Limit of connections accepted in one turn of the event loop."""
-ACCEPT_PAUSE_S = 1.0
-"""Pause after the system had no file descriptor or memory for another connection."""
 REQUEST_TIMEOUT_S = 5.0
 """Time from accepting a connection to the end of its request. Honest senders write the request at once."""
 REPLY_TIMEOUT_S = 5.0
@@ -45,7 +41,6 @@ REPLY_TIMEOUT_S = 5.0
 READ_BYTES_MAX = 64 << 10
 """Limit of one read from a stream."""
 LENGTH_BYTES = 4
-_EXHAUSTED = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
 
 class StreamClient:
@@ -150,46 +145,17 @@ class StreamServer:
 
     def __init__(self, endpoint: Endpoint, listener: socket.socket) -> None:
         self._endpoint = endpoint
-        self._socket = listener
-        self._started = False
-        self._accept_timer: asyncio.TimerHandle | None = None
+        self._acceptor = Acceptor(listener, self._admit)
         self._served: dict[int, _Served] = {}
         self._served_id = 0
 
     def start(self) -> None:
         """Serve the socket from the next turn of the event loop on."""
-        self._started = True
-        self._endpoint.loop.add_reader(self._socket, self._accept)
+        self._acceptor.start()
 
     def close(self) -> None:
         """Close the socket."""
-        if self._started:
-            self._endpoint.loop.remove_reader(self._socket)
-        self._socket.close()
-        if self._accept_timer is not None:
-            self._accept_timer.cancel()
-
-    def _accept(self) -> None:
-        """Accept the waiting connections, at most `ACCEPT_MAX`. The event loop calls again for the rest."""
-        for _ in range(ACCEPT_MAX):
-            if self._endpoint.stopping:
-                return
-            try:
-                sock, _source = self._socket.accept()
-            except (BlockingIOError, InterruptedError):
-                return
-            except OSError as error:
-                if error.errno in _EXHAUSTED:
-                    self._endpoint.loop.remove_reader(self._socket)
-                    self._accept_timer = self._endpoint.loop.call_later(ACCEPT_PAUSE_S, self._accept_again)
-                    return
-                continue  # The other side has already closed the connection.
-            sock.setblocking(False)
-            self._admit(sock)
-
-    def _accept_again(self) -> None:
-        self._accept_timer = None
-        self._endpoint.loop.add_reader(self._socket, self._accept)
+        self._acceptor.close()
 
     def _admit(self, sock: socket.socket) -> None:
         """Serve a stream. When too many are open, drop the one that has owed its request for the longest time."""
