@@ -159,6 +159,7 @@ check: $(INSTALLED)
 	$(BIN)/ruff format --check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports
+	$(BIN)/python -m tools.import_cycles
 	$(BIN)/shellcheck --external-sources chaos/*.sh
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 

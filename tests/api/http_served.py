@@ -24,7 +24,7 @@ from waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.admission import Admission
 from zephyr.api.connection import Step
 from zephyr.api.http.conditions import is_met
-from zephyr.api.http.server import HttpApi, HttpLimits
+from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
 from zephyr.protocol.events import EvictionRequested, Started, TimerFired

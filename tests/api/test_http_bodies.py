@@ -15,7 +15,7 @@ import pytest
 import structlog
 from http_served import DEADLINE_S, QUICK, on_both_loops, serving, until
 
-from zephyr.api.http.server import HttpLimits
+from zephyr.api.server import HttpLimits
 
 
 @on_both_loops

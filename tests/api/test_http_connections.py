@@ -20,7 +20,7 @@ from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S
 
 from zephyr.api.http.connection import CONTINUE
-from zephyr.api.http.server import HttpApi, HttpLimits
+from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.model import Failure, Instant, Outcome

@@ -16,8 +16,8 @@ from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.backend import Backend
 from zephyr.api.http import batch, exchanges, openapi
 from zephyr.api.http.parameters import PARAMETERS
-from zephyr.api.http.server import HttpApi
 from zephyr.api.http.targets import KV_METHODS, KV_PREFIX, PAGE_METHODS
+from zephyr.api.server import HttpApi
 from zephyr.compat import routes as old_routes
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant

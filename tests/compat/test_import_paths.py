@@ -44,7 +44,7 @@ def test_every_module_of_the_last_release_and_every_successor_can_be_imported():
     [
         ("model", "protocol.model", "Member"),
         ("runtime", "runtime.runtime", "Runtime"),
-        ("api.http", "api.http.server", "HttpApi"),
+        ("api.http", "api.server", "HttpApi"),
         ("gossip.wire", "protocol.keyring", "Keyring"),
         ("store.store", "store.ghosts", "GHOSTS_OF_SLOT_MAX"),
     ],

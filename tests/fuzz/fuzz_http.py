@@ -9,7 +9,7 @@ import re
 
 from api.http_served import FakeNode, a_lonely_node, now
 
-from zephyr.api.http.server import HttpApi
+from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.telemetry.metrics import Metrics
 

@@ -9,8 +9,8 @@ from typing import get_args
 from api.http_served import PATIENT, a_lonely_node, now
 from waiting import NEVER_S, WAIT_MAX_S
 
-from zephyr.api.http.server import HttpApi
 from zephyr.api.resp.server import RedisApi
+from zephyr.api.server import HttpApi
 from zephyr.config import Settings, parse_address
 from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Effect, TimerFired
 from zephyr.protocol.model import Outcome

@@ -8,7 +8,7 @@ from typing import Any
 
 import structlog
 
-from zephyr.api.http.server import HttpApi
+from zephyr.api.server import HttpApi
 from zephyr.api.tls import Certificate, ServerTls, parse_certificate
 from zephyr.config import Settings
 from zephyr.errors import ConfigError

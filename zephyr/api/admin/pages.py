@@ -36,10 +36,10 @@ from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_dat
 from zephyr.api.http.response import Response
 from zephyr.api.http.responses import CLOSE, Responses
 from zephyr.api.http.roles import KEY_NAMES_ROLE, role_of
-from zephyr.api.http.targets import KV_METHODS, Target, key_text, parse_key, parse_node_id
+from zephyr.api.http.targets import EXPLAIN_PREFIX, KV_METHODS, Target, key_text, parse_key, parse_node_id
 from zephyr.api.limits import checked_key
 from zephyr.compat import routes as old_routes
-from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, Settings
+from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
 from zephyr.node.shutdown import ORDER_KEPT_S
@@ -61,10 +61,6 @@ from zephyr.text.readers import parse_boolean, split_list
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
-EXPLAIN_PREFIX = "/cluster/explain/"
-"""Path of explanations. A key follows, as under `/kv/`."""
-PATH_BYTES_MAX = len(EXPLAIN_PREFIX) + 3 * KEY_BYTES_MAX
-"""The longest path of any page. aiohttp's router takes quadratic time in the number of slashes."""
 STOP_LOOK_S = 0.02
 """Interval at which a request for a full stop looks at the ring record."""
 _EVENT_STREAM = {
