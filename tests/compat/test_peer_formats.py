@@ -111,6 +111,10 @@ VERSION_3 = {
         op.CompareTree("n2", (-16384, SLOT)),
         op.TreeDigests((b"\x03" + (5).to_bytes(8) + (7).to_bytes(8), b"")),
     ),
+    "count by rank": (
+        op.ListKeys(SLOT, b"", SLOT + 2, b"", 10, is_counting=True, rank=1),
+        op.KeyList((), SLOT + 2, b"", (), all_counts=(0, 300)),
+    ),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }

@@ -84,7 +84,7 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
         detail = "too few replicas of some keys answered" if replica.ring.members else replica.no_ring_detail()
         return ScanPage(Failure.UNAVAILABLE, detail)
     places = [place for place in _live_places(question, replies) if start < place <= end]
-    counts = _counts(context, question.first, end[0], replies)
+    counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}
     if request.is_primary_only or request.slots:
         covered = _covered(context, request, {place[0] for place in places}.union(counts))
         places = [place for place in places if place[0] in covered]
@@ -96,7 +96,7 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
     cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < SLOTS else None
     page = ScanPage(keys=tuple([place[2] for place in places]), cursor=cursor, count=len(places) + sum(counts.values()))
     if request.is_counting:
-        page.slots = tuple(sorted({place[0] for place in places}.union(counts)))
+        page.slots = tuple(counts or dict.fromkeys([place[0] for place in places]))
     return page
 
 
@@ -131,20 +131,32 @@ def _covered(context: Context, request: ScanRequest, slots: set[int]) -> set[int
 
 
 def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:
-    """Return the count of each slot in which any member has counted a value."""
-    counts = {node_id: dict(reply.counts) for node_id, reply in replies.items()}
-    out_of_sync = {node_id: {*reply.out_of_sync} for node_id, reply in replies.items()}
-    slots: set[int] = set()
-    for by_slot in counts.values():
-        slots.update(by_slot)
+    """Return the count of each slot in which any owner has counted a value."""
+    counts = {node_id: _counts_from(first_slot, end_slot, reply) for node_id, reply in replies.items()}
+    out_of_sync = {(node_id, slot) for node_id, reply in replies.items() for slot in reply.out_of_sync}
     medians: dict[int, int] = {}
-    for slot in slots:
-        if first_slot <= slot < end_slot:
-            owners = context.placements.of(slot).owners
-            found = [counts[item].get(slot, 0) for item in owners if item in counts and slot not in out_of_sync[item]]
+    for slot in range(first_slot, end_slot):
+        found: list[int] = []
+        is_occupied = False
+        for owner in context.placements.of(slot).owners:
+            if (by_slot := counts.get(owner)) is not None:
+                count = by_slot[slot - first_slot]
+                is_occupied = is_occupied or count > 0
+                if not out_of_sync or (owner, slot) not in out_of_sync:
+                    found.append(count)
+        if is_occupied:
             found.sort()
             medians[slot] = found[len(found) // 2] if found else 0
     return medians
+
+
+def _counts_from(first_slot: int, end_slot: int, reply: KeyList) -> list[int]:
+    """Return a member's count for each of these slots."""
+    counts = [*reply.all_counts] + [0] * (end_slot - first_slot - len(reply.all_counts))
+    for slot, count in reply.counts:
+        if first_slot <= slot < end_slot:
+            counts[slot - first_slot] = count
+    return counts
 
 
 def _first_unanswered(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:

@@ -43,7 +43,7 @@ def serve_list(context: Context, request: ListKeys, version: RingVersion, now: I
         return Refusal(Status.UNCONFIRMED)
     part, wanted = _Part(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
     for slot in range(request.first, request.end):
-        if (wanted and slot not in wanted) or context.id not in replica.ring.owners(slot):
+        if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
         if not replica.is_in_sync(slot):
             part.out_of_sync.append(slot)
@@ -59,14 +59,21 @@ class _Part:
         self.out_of_sync: list[int] = []
         self._store = store
         self._request = request
+        self._first, self._database = request.first, request.database
         self._unix_ms = unix_ms
         self._entries: list[tuple[bytes, Version, bool]] = []
-        self._counts: list[tuple[int, int]] = []
+        self._counts = [0] * (request.end - request.first) if request.is_counting else []
         self._size_bytes = 0
         self._looked = 0
 
     def ending_at(self, slot: int, rank: int = 0, after_key: bytes = b"") -> KeyList:
-        return KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), tuple(self._counts), rank)
+        first = self._first
+        part = KeyList(tuple(self._entries), slot, after_key, tuple(self.out_of_sync), (), rank)
+        if self._request.rank:
+            part.all_counts = tuple(self._counts[: slot - first])
+        else:
+            part.counts = tuple([(first + index, count) for index, count in enumerate(self._counts) if count])
+        return part
 
     def add(self, slot: int) -> KeyList | None:
         """Add a slot. Return the part if it is full before the end of the slot."""
@@ -94,8 +101,7 @@ class _Part:
             if size > LOOKED_MAX and self._request.rank:
                 return self.ending_at(slot)  # The caller lists it instead.
             self._looked += size
-        if count := self._store.count(slot, self._request.database):
-            self._counts.append((slot, count))
+        self._counts[slot - self._first] = self._store.count(slot, self._database)
         return None
 
     def _list(self, slot: int, key_range: int, rank: int, after_key: bytes) -> KeyList | None:
