@@ -9,7 +9,7 @@ from sides import Side, at, ring
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, CompareTree, Refusal
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.anti_entropy import CALL_TIMEOUT_S, ROUND_S, SPARE_ENTRIES, TRIES_MAX, AntiEntropy
+from zephyr.replication.repair.anti_entropy import CALL_TIMEOUT_S, ROUND_S, SPARE_ENTRIES, AntiEntropy
 from zephyr.replication.repair.merkle import DIVIDED_MAX, ROOT
 from zephyr.replication.repair.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.ring.slots import key_slot
@@ -129,33 +129,6 @@ def test_nothing_is_compared_while_a_node_fetches_its_slots():
     assert pair.machines["n2"].deadline() == float("inf")
 
 
-@pytest.mark.parametrize("version", [2, 3])
-def test_an_awaited_comparison_starts_again_until_it_is_complete(version):
-    pair = Pair(version)
-    machine = pair.machines["n1"]
-    machine.wait_for(["n1", "n2"], at(5))
-    for second in range(5, 4 + TRIES_MAX):
-        [call] = machine.poll({"n2": True}, at(second))
-        machine.on_answered(PeerAnswered(call.call_id), at(second))
-        assert machine.is_awaited
-    pair.run(15, 16)
-    assert not machine.is_awaited
-
-
-@pytest.mark.parametrize("is_busy", [True, False])
-def test_an_awaited_comparison_ends_for_a_broken_connection_and_not_for_a_busy_member(is_busy):
-    pair = Pair()
-    machine = pair.machines["n1"]
-    machine.wait_for(["n1", "n2"], at(5))
-    for second in range(5, 5 + TRIES_MAX):
-        [call] = machine.poll({"n2": True}, at(second))
-        if is_busy:
-            machine.on_answered(PeerAnswered(call.call_id, Status.UNCONFIRMED, ("still catching up",)), at(second))
-        else:
-            machine.on_answered(PeerAnswered(call.call_id), at(second))
-    assert machine.is_awaited is is_busy
-
-
 @pytest.mark.parametrize("has_failed", [True, False])
 def test_a_member_that_gives_no_answer_is_left_for_the_next_round(has_failed):
     pair = Pair()
@@ -248,17 +221,6 @@ def test_a_record_from_a_clock_that_is_ahead_is_fetched_when_its_time_has_come()
     assert pair.sides["n2"].value(KEYS[0]) == b"value"
     pair.round()
     assert pair.sides["n2"].value(KEYS[0]) == b"newer"
-
-
-def test_an_awaited_comparison_follows_what_is_held_and_not_what_was_seen(monkeypatch):
-    monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", 0)
-    pair = Pair(3)
-    pair.evict("n2", KEYS[:1])
-    assert pair.round() == 0
-    pair.machines["n2"].wait_for(["n1"], at(130))
-    pair.run(130, 135)
-    assert not pair.machines["n2"].is_awaited
-    assert pair.sides["n2"].value(KEYS[0]) == b"value"
 
 
 def test_a_store_with_room_fetches_all_that_it_once_left_out(monkeypatch):

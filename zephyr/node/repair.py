@@ -51,7 +51,7 @@ class Repair:
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return not self.catch_up.is_done or self.anti_entropy.is_awaited
+        return self.catch_up.is_copying
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
@@ -66,11 +66,7 @@ class Repair:
         self, new: Installed, before: Ring | SurvivingRing | None, now: Instant, *, is_drained: bool
     ) -> None:
         """Begin the work that a new ring causes. `before` is the former ring without its lost members."""
-        record, ring, former = new.record, new.ring, new.former
-        is_starting = record.step == "copy" and new.has_new_owners
-        if is_starting and former is not None and ring.owners_per_slot < former.owners_per_slot:
-            staying, earlier = ({member.id for member in item.members} for item in (ring, former))
-            self.anti_entropy.wait_for(staying | earlier, now, departing=earlier - staying)
+        record, ring = new.record, new.ring
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
         self.catch_up.ring_changed(ring, record.version, now, before)
@@ -88,13 +84,13 @@ class Repair:
         was_done = self.catch_up.is_done
         if self.restore.is_checking:
             effects = self.restore.poll(living, now)
-        elif not was_done or self.catch_up.census.is_running:
+        elif self.catch_up.is_copying or self.catch_up.census.is_running:
             effects = self.catch_up.poll(living, now)
             if self.catch_up.is_done and not was_done:
                 text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
                 if left_out := self.catch_up.transfers.left_out:
                     text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
-        elif not self.anti_entropy.is_awaited:
+        else:
             self.catch_up.holders.rest()
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)

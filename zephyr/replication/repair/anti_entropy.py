@@ -8,11 +8,6 @@ records that it lacks itself, because the other owner runs the same comparison.
 
 The work is paced: one request at a time, with pauses. A round covers all members, and the next round starts at least
 `ROUND_S` later. A member that was unreachable for a moment is compared at once, with short pauses.
-
-A change of the ring waits for one kind of comparison: if slots get fewer owners than before, the remaining owners
-compare with all former ones. Otherwise, a write that only one of them has would be lost with that owner, although the
-change was complete. Only such a comparison may evict: it is the last chance for a hot key that the others have dropped.
-It lists every range in which the owners hold other entries, whatever earlier comparisons have found.
 """
 
 from __future__ import annotations
@@ -31,12 +26,10 @@ from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.comparison import Comparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
 from zephyr.replication.repair.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer
+from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, Transfer
 
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
-TRIES_MAX: Final = 10
-"""Limit of failed calls in an awaited comparison. The connection with a living member may be broken."""
 HURRY_PAUSE_S: Final = 0.005
 """Pause between two steps with a member that was unreachable."""
 SPARE_ENTRIES: Final = 15_000
@@ -56,8 +49,6 @@ class AntiEntropy:
         """Slots compared since the start, by result."""
         self._members: dict[NodeId, bool] = {}
         """Members of this round that are still to be compared, in order -> whether without long pauses."""
-        self._awaited: dict[NodeId, int] = {}
-        """Members whose comparison a change of the ring waits for -> number of tries that are left."""
         self._shared: dict[NodeId, SharedTree] = {}
         self._examined: dict[NodeId, Examined] = {}
         self._comparison: Comparison | None = None
@@ -75,21 +66,7 @@ class AntiEntropy:
 
     @property
     def _is_paused(self) -> bool:
-        return not self._catch_up.is_done or self._catch_up.census.is_running
-
-    @property
-    def is_awaited(self) -> bool:
-        """Whether a change of the ring must wait, because a comparison of `wait_for` is not complete."""
-        return bool(self._awaited)
-
-    def wait_for(self, node_ids: Iterable[NodeId], now: Instant, departing: Container[NodeId] = ()) -> None:
-        """Compare with these members at once, and let the change of the ring wait for it.
-
-        The `departing` ones come last, when it is known which of their records are last copies.
-        """
-        ordered = sorted(node_ids, key=lambda node_id: (node_id in departing, node_id))
-        self._awaited = {node_id: TRIES_MAX for node_id in ordered if node_id != self._id}
-        self.hurry(self._awaited, now)
+        return self._catch_up.is_copying or self._catch_up.census.is_running
 
     def hurry(self, node_ids: Iterable[NodeId], now: Instant) -> None:
         """Compare with these members at once, because either side may have missed writes. The others follow."""
@@ -100,7 +77,7 @@ class AntiEntropy:
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Take the next step, if it is due."""
         if self._call_id and now.monotonic_s >= self._due_s:
-            self._has_failed(now)  # The last call timed out.
+            self._end_member(now)  # The last call timed out. The member is left for the next round.
         if now.monotonic_s < self._due_s or self._is_paused:
             return []
         if not self._members and now.monotonic_s >= self._round_s:
@@ -124,24 +101,8 @@ class AntiEntropy:
         self._transfer.restart()
 
     def _end_member(self, now: Instant) -> None:
-        node_id = next(iter(self._members))
-        del self._members[node_id]
-        self._awaited.pop(node_id, None)
+        del self._members[next(iter(self._members))]
         self._begin_member(now)
-
-    def _has_failed(self, now: Instant, *, is_busy: bool = False) -> None:
-        """Start an awaited comparison again. Otherwise, continue with the next member until the next round.
-
-        A member that `is_busy` has answered, and can compare later.
-        """
-        node_id = next(iter(self._members))
-        tries = self._awaited.get(node_id, 0) - (not is_busy)
-        if tries <= 0:
-            self._end_member(now)
-            return
-        self._awaited[node_id] = tries
-        self._begin_member(now)
-        self._due_s = now.monotonic_s + RETRY_S
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the ranges known to differ, or else ask for digests. Return no call if the comparison is complete."""
@@ -159,7 +120,7 @@ class AntiEntropy:
             self.counts["same"] += comparison.same_count
             self.counts["different"] += comparison.different_count
             return []
-        transfer.source, transfer.is_refetch = node_id, node_id in self._awaited
+        transfer.source = node_id
         request = transfer.request() if transfer.slots else comparison.request(transfers.clock.now_unix_ms(now.unix_ms))
         call = transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
         self._call_id, self._due_s = call.call_id, call.deadline_s
@@ -175,7 +136,6 @@ class AntiEntropy:
             self._tree_shared_with(node_id),
             self._examined.setdefault(node_id, Examined()),
             spare_entries=0 if store.is_nearly_full else SPARE_ENTRIES // max(1, len(ring.members) - 1),
-            is_exact=node_id in self._awaited,
         )
 
     def _is_shared_with(self, node_id: NodeId) -> Callable[[int], bool]:
@@ -196,7 +156,7 @@ class AntiEntropy:
         if event.call_id != self._call_id or comparison is None:
             return
         if event.status != Status.OK:
-            self._has_failed(now, is_busy=event.status == Status.UNCONFIRMED)
+            self._end_member(now)
             return
         taken_before = transfers.records_taken
         try:
@@ -205,9 +165,8 @@ class AntiEntropy:
             elif transfer.take(event, now):
                 comparison.listed(transfer.complete(), is_settled=transfers.postponed == self._postponed_before)
         except ValidationError:
-            self._has_failed(now)
+            self._end_member(now)
             return
-        transfers.progress += self.is_awaited
         is_hurried = next(iter(self._members.values())) or transfer.lacking or transfers.records_taken > taken_before
         self._call_id, self._due_s = 0, now.monotonic_s + (HURRY_PAUSE_S if is_hurried else comparison.pause_s)
 

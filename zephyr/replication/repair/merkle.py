@@ -139,20 +139,13 @@ class Examined:
 class TreeWalk(Comparison):
     """One comparison with one member: down the tree first, and then through the ranges that differ."""
 
-    def __init__(
-        self, own_id: NodeId, shared: SharedTree, examined: Examined, *, spare_entries: int, is_exact: bool
-    ) -> None:
-        """Begin at the root.
-
-        A walk that `is_exact` lists every range with other entries, whatever its gap. Any other lists at most about
-        `spare_entries` entries in vain in ranges without a new gap.
-        """
+    def __init__(self, own_id: NodeId, shared: SharedTree, examined: Examined, *, spare_entries: int) -> None:
+        """Begin at the root. List at most about `spare_entries` entries in vain in ranges without a new gap."""
         super().__init__(PAUSE_S)
         self._id = own_id
         self._shared = shared
         self._examined = examined
         self._spare_entries = spare_entries
-        self._is_exact = is_exact
         self._waiting = [ROOT] if shared.slots else []
         """Nodes whose children are still to be compared."""
         self._due: list[int] = []
@@ -189,7 +182,7 @@ class TreeWalk(Comparison):
 
     def _compare(self, node: int, gap: int, *, is_same: bool) -> None:
         is_new = gap != self._examined.gaps.get(node, 0)
-        if not is_new and (is_same or not (self._is_exact or self._spare_entries)):
+        if not is_new and (is_same or not self._spare_entries):
             return
         if 0 <= node < SLOTS and not self._shared.has(node):
             return  # The member has another ring.
@@ -198,7 +191,7 @@ class TreeWalk(Comparison):
             self._gaps[node] = gap
         elif is_same:
             self._examined.remember(node, gap)
-        elif is_new or self._is_exact:
+        elif is_new:
             self._due.append(node)
             self._gaps[node] = gap
         else:

@@ -21,12 +21,14 @@ from math import inf
 from typing import Final
 
 from zephyr.config import SLOTS
-from zephyr.protocol.model import NodeId
+from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication.repair.holders import Holders
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 BLOCK_SLOTS: Final = 128
 """Number of slots for which the same source is tried first."""
+TRIES_MAX: Final = 10
+"""A member is out of reach after this many calls in a row without a page. Its connection may be broken."""
 _REPLYING: Final = 0
 _SILENT: Final = 1
 _DEAD: Final = 2
@@ -54,6 +56,11 @@ class Source(Transfer):
         self.asked_s = -inf
         self.silent_since_s = inf
         """Monotonic second of the first call after the last valid reply."""
+        self.tries = 0
+
+    def has_failed(self, now: Instant) -> bool:
+        """Return whether the member is out of reach."""
+        return self.tries >= TRIES_MAX and now.monotonic_s >= self.due_s
 
     def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
         """Take the turn in those of the slots that the member still has to send, and return them."""

@@ -1,0 +1,72 @@
+"""Slots that get fewer owners: the remaining ones fetch what only a former owner has."""
+
+import pytest
+from sides import Side, at, ring
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.peer import Status
+from zephyr.replication.repair.sources import TRIES_MAX
+from zephyr.ring.slots import key_slot
+
+IDS = ("n1", "n2", "n3")
+BEFORE, AFTER = ring(*IDS), ring("n1", "n2")
+KEYS = [b"key-%d" % number for number in range(100)]
+
+
+class Shrinking:
+    """n1, while n3 leaves a ring of three."""
+
+    def __init__(self, version: int = 3) -> None:
+        self.sides = {node_id: Side(node_id, cluster_version=version) for node_id in IDS}
+        for key in KEYS:
+            record = self.sides["n1"].put(key, b"value")
+            self.sides["n2"].take(key, record)
+            self.sides["n3"].take(key, record)
+        for side in self.sides.values():
+            side.catch_up.ring, side.catch_up.rings = BEFORE, (BEFORE,)  # As if everything had been fetched.
+            side.catch_up.ring_changed(AFTER, bytes(16), at(1), BEFORE)
+        self.node = self.sides["n1"].catch_up
+        self.second = 1.0
+
+    def run(self, seconds: float, living=IDS, refusal=None) -> None:
+        """Let n1 work. `refusal` is the status with which n3 replies to everything."""
+        for _ in range(int(seconds * 10)):
+            self.second += 0.1
+            for call in self.node.poll(living, at(self.second)):
+                is_refused = refusal is not None and call.node_id == "n3"
+                reply = (refusal, ()) if is_refused else self.sides[call.node_id].serve(call)
+                self.node.on_answered(PeerAnswered(call.call_id, *reply), at(self.second))
+            assert self.node.is_in_sync(key_slot(KEYS[0]))
+
+
+@pytest.mark.parametrize("version", [1, 2, 3])
+def test_a_remaining_owner_fetches_what_it_missed_or_evicted_and_stays_in_sync(version):
+    cluster = Shrinking(version)
+    cluster.sides["n3"].put(KEYS[0], b"only at the leaver", second=1)
+    cluster.sides["n2"].put(KEYS[1], None, second=1)
+    cluster.sides["n1"].store.memory._drop(KEYS[2])
+    cluster.run(6)
+    assert not cluster.node.is_copying
+    assert [cluster.sides["n1"].value(key) for key in KEYS[:3]] == [b"only at the leaver", None, b"value"]
+
+
+def test_it_goes_on_after_calls_have_failed():
+    cluster = Shrinking()
+    cluster.sides["n3"].put(KEYS[0], b"only at the leaver", second=1)
+    cluster.run(TRIES_MAX / 2, refusal=Status.OVERLOADED)
+    assert cluster.node.is_done
+    assert cluster.node.is_copying
+    cluster.run(2)
+    assert not cluster.node.is_copying
+    assert cluster.sides["n1"].value(KEYS[0]) == b"only at the leaver"
+
+
+@pytest.mark.parametrize(
+    ("living", "refusal", "waits"),
+    [(IDS[:2], None, False), (IDS, Status.UNREACHABLE, False), (IDS, Status.UNCONFIRMED, True)],
+    ids=["dead", "out of reach", "busy"],
+)
+def test_it_waits_for_a_busy_member_and_not_for_one_that_is_gone(living, refusal, waits):
+    cluster = Shrinking()
+    cluster.run(TRIES_MAX, living, refusal)
+    assert cluster.node.is_copying is waits
