@@ -84,7 +84,7 @@ class Surplus:
             kind.cold_ms = min(max(idle_ms, queue.quantile_ms(COLD_SHARE_MIN)), queue.quantile_ms(COLD_SHARE_MAX))
 
     def is_cold(self, written_ms: int, used_ms: int) -> bool:
-        """Return whether a third copy with this standing goes before all second ones."""
+        """Return whether a third copy with this recency goes before all second ones."""
         return max(written_ms, used_ms) <= self._kind(used_ms).cold_ms
 
     def prepare(self) -> bool:
@@ -94,7 +94,7 @@ class Surplus:
             if queue is None:
                 return True
             key, listed_ms = queue.keys[0][0], queue.front_ms()
-            written_ms, used_ms = self._values.standing(key)
+            written_ms, used_ms = self._values.recency(key)
             if queue is self._used.seconds or queue is self._used.thirds:
                 if written_ms and max(written_ms, used_ms) <= listed_ms:
                     return True
