@@ -11,7 +11,7 @@ from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
 from zephyr.protocol.operations import Fetch, Pull, PullRanges
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.replica import Replica
 from zephyr.ring.ring import Ring, RingMember, build_ring
@@ -48,17 +48,17 @@ class Side:
         self.store = empty_store(memory, ghosts)
         self.clock = HybridLogicalClock(node_id)
         self.transfers = TransferContext(self.store, self.clock, Calls(lambda: cluster_version))
-        self.catch_up = CatchUp(node_id, ring(), self.transfers)
+        self.rebalancing = Rebalancing(node_id, ring(), self.transfers)
 
     def serve(self, call: SendPeer) -> tuple[int, tuple]:
         if call.operation == Operation.FETCH:
             return Status.OK, self.transfers.pairs.serve_fetch(Fetch.decode(call.arguments)).encode()
         if call.operation == Operation.PULL_RANGES:
-            return Status.OK, self.catch_up.serve_ranges(PullRanges.decode(call.arguments)).encode()
+            return Status.OK, self.rebalancing.serve_ranges(PullRanges.decode(call.arguments)).encode()
         return self.serve_pull(call.arguments)
 
     def serve_pull(self, arguments: tuple) -> tuple[int, tuple]:
-        return Status.OK, self.catch_up.serve(Pull.decode(arguments)).encode()
+        return Status.OK, self.rebalancing.serve(Pull.decode(arguments)).encode()
 
     def put(self, key: bytes, value: bytes | None, second: float = 0.0) -> bytes:
         version = self.clock.stamp(at(second).unix_ms)

@@ -189,13 +189,13 @@ def test_a_new_owner_takes_each_slot_from_one_source_and_spreads_them():
     fetch(owners["n2"], owners["n1"])
     new, traffic = side("n3"), {node_id: Counter() for node_id in owners}
     for owner in (*owners.values(), new):
-        owner.catch_up.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
+        owner.rebalancing.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
     for step in range(100):
-        for call in new.catch_up.poll(owners, at(9 + step / 10)):
+        for call in new.rebalancing.poll(owners, at(9 + step / 10)):
             status, payload = owners[call.node_id].serve(call)
             count(traffic[call.node_id], call.operation, payload)
-            new.catch_up.on_answered(PeerAnswered(call.call_id, status, payload), at(9 + step / 10))
-    assert new.catch_up.is_done
+            new.rebalancing.on_answered(PeerAnswered(call.call_id, status, payload), at(9 + step / 10))
+    assert new.rebalancing.is_done
     assert everything(new) == everything(owners["n1"])
     assert traffic["n1"]["records"] + traffic["n2"]["records"] == len(KEYS)
     assert all(item["records"] > len(KEYS) / 3 and not item["versions"] for item in traffic.values())
@@ -205,13 +205,13 @@ def test_a_new_owner_takes_each_slot_from_one_source_and_spreads_them():
 def test_a_source_that_does_not_reply_delays_no_copy_from_the_others(living):
     source, new = holding(KEYS), side("n3")
     for owner in (source, new):
-        owner.catch_up.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
+        owner.rebalancing.ring_changed(ring("n1", "n2", "n3"), bytes(16), NOW)
     for step in range(60):
-        for call in new.catch_up.poll(living, at(9 + step / 10)):
+        for call in new.rebalancing.poll(living, at(9 + step / 10)):
             if call.node_id == "n1":
-                new.catch_up.on_answered(PeerAnswered(call.call_id, *source.serve(call)), at(9 + step / 10))
+                new.rebalancing.on_answered(PeerAnswered(call.call_id, *source.serve(call)), at(9 + step / 10))
     assert everything(new) == everything(source)
-    assert not new.catch_up.is_in_sync(key_slot(KEYS[0]))
+    assert not new.rebalancing.is_in_sync(key_slot(KEYS[0]))
 
 
 RECORD = pack_record(version_after(UNIX_MS), b"v")
@@ -250,4 +250,4 @@ def test_a_malformed_page_changes_nothing(page):
 )
 def test_a_malformed_request_is_refused(ranges):
     with pytest.raises(ValidationError):
-        side("n1").catch_up.serve_ranges(PullRanges(ranges, b"", has_room=True, lists_all=False))
+        side("n1").rebalancing.serve_ranges(PullRanges(ranges, b"", has_room=True, lists_all=False))

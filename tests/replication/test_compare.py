@@ -25,9 +25,12 @@ class Pair:
     def __init__(self, version: int = 1, keys=KEYS) -> None:
         self.ring = ring("n1", "n2", "n3")
         self.sides = {node_id: Side(node_id, cluster_version=version) for node_id in ("n1", "n2")}
-        self.machines = {node_id: AntiEntropy(node_id, side.catch_up, at(0)) for node_id, side in self.sides.items()}
+        self.machines = {node_id: AntiEntropy(node_id, side.rebalancing, at(0)) for node_id, side in self.sides.items()}
         for side in self.sides.values():
-            side.catch_up.ring, side.catch_up.rings = self.ring, (self.ring,)  # As if everything had been fetched.
+            side.rebalancing.ring, side.rebalancing.rings = (
+                self.ring,
+                (self.ring,),
+            )  # As if everything had been fetched.
         self.write(keys)
         self.calls: list[tuple[float, str, Operation]] = []
         self.rounds = 0
@@ -122,7 +125,7 @@ def test_a_slot_too_large_for_a_digest_is_listed():
 
 def test_nothing_is_compared_while_a_node_fetches_its_slots():
     pair = Pair()
-    pair.sides["n2"].catch_up.ring_changed(ring("n1", "n2"), bytes(16), at(1))
+    pair.sides["n2"].rebalancing.ring_changed(ring("n1", "n2"), bytes(16), at(1))
     status, _ = pair.machines["n2"].serve(Compare("n1", 0, STRETCH_SLOTS, b""), at(2))
     assert status == Status.UNCONFIRMED
     assert pair.machines["n2"].serve_tree(CompareTree("n1", (ROOT,))).status == Status.UNCONFIRMED

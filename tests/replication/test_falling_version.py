@@ -35,8 +35,8 @@ def test_updates_that_were_to_share_a_call_go_one_by_one():
 @pytest.mark.parametrize("is_answered", [True, False])
 def test_waiting_use_reports_are_dropped(is_answered):
     side = Side("n1")
-    side.catch_up.ring_changed(ring("n1", "n2"), RING_ONE, at(0), None)
-    reports, calls, sent = UseReports(side.catch_up), side.transfers.calls, []
+    side.rebalancing.ring_changed(ring("n1", "n2"), RING_ONE, at(0), None)
+    reports, calls, sent = UseReports(side.rebalancing), side.transfers.calls, []
     calls.cluster_version = lambda: 2
     for second, key in enumerate([b"sent", b"waiting"]):
         side.put(key, b"value")
@@ -59,7 +59,7 @@ def test_pages_hold_only_entries_that_the_cluster_version_has(version, sent, ask
     if asked == "keys":
         page = source.transfers.pairs.serve_fetch(Fetch(tuple(ENTRIES)))
     else:
-        page = source.catch_up.serve(Pull(pack_slots([slot]), bytes([asked == "versions"]), b""))
+        page = source.rebalancing.serve(Pull(pack_slots([slot]), bytes([asked == "versions"]), b""))
     assert [key for key, _ in page.pairs] == sent
     for key in sent:
         receiver.take(key, ENTRIES[key])

@@ -23,9 +23,9 @@ class Shrinking:
             self.sides["n2"].take(key, record)
             self.sides["n3"].take(key, record)
         for side in self.sides.values():
-            side.catch_up.ring, side.catch_up.rings = BEFORE, (BEFORE,)  # As if everything had been fetched.
-            side.catch_up.ring_changed(AFTER, bytes(16), at(1), BEFORE)
-        self.node = self.sides["n1"].catch_up
+            side.rebalancing.ring, side.rebalancing.rings = BEFORE, (BEFORE,)  # As if everything had been fetched.
+            side.rebalancing.ring_changed(AFTER, bytes(16), at(1), BEFORE)
+        self.node = self.sides["n1"].rebalancing
         self.second = 1.0
 
     def run(self, seconds: float, living=IDS, refusal=None) -> None:

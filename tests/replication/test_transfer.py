@@ -107,7 +107,7 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
     for key in keys:
         source.put(key, b"v")
     listed, forgotten = [], False
-    list_keys, serve = source.store.keys, source.catch_up.serve
+    list_keys, serve = source.store.keys, source.rebalancing.serve
 
     def counted(slot):
         listed.append(slot)
@@ -123,7 +123,7 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
     source.store.keys = counted
     assert len(fetch(receiver, source, SLOT)) == 3
     assert listed == [SLOT]
-    source.catch_up.serve = forgetful
+    source.rebalancing.serve = forgetful
     fetch(other := Side("n3"), source, SLOT)
     assert receiver.store.items == other.store.items == len(keys)
 

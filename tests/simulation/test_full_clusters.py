@@ -93,7 +93,7 @@ def test_keys_that_are_read_through_one_node_stay_on_all_owners(eviction):
         cluster.read(used)
         cluster.write(ROOM // 3)
     assert cluster.copies(used) == {3}
-    assert cluster.total(lambda node: node.catch_up.transfers.records_taken) == 0
+    assert cluster.total(lambda node: node.rebalancing.transfers.records_taken) == 0
 
 
 def test_an_owner_that_has_evicted_a_key_gets_it_back_when_it_is_read():
@@ -152,10 +152,10 @@ def test_the_newest_keys_have_three_copies_after_two_kills_and_then_repair_ends(
     for node_id in ("n4", "n5"):
         cluster.kill(node_id)
         assert cluster.copies(newest) == {3}
-        assert cluster.total(lambda node: node.catch_up.transfers.left_out) > ROOM / 2
+        assert cluster.total(lambda node: node.rebalancing.transfers.left_out) > ROOM / 2
 
     def moved(node):
-        return node.store.evictions + node.catch_up.transfers.records_taken
+        return node.store.evictions + node.rebalancing.transfers.records_taken
 
     before = cluster.total(moved)
     cluster.wait(ROUND_S)
@@ -210,7 +210,7 @@ def test_a_restarted_node_is_not_ready_while_another_member_copies_slowly(monkey
     for node_id in ("n1", "n2"):
         cluster.simulation.crash(node_id)
         cluster.simulation.start(node_id)
-    slow = cluster.node("n1").catch_up
+    slow = cluster.node("n1").rebalancing
     on_answered = slow.on_answered
 
     def pause_after_each_page(event, now):

@@ -55,7 +55,7 @@ class UnevenCluster(FullCluster):
 
     def fewest_copies(self):
         """Return the copies of the key that has the fewest, in a cluster that has run short of memory."""
-        assert self.total(lambda node: node.catch_up.transfers.left_out_total)
+        assert self.total(lambda node: node.rebalancing.transfers.left_out_total)
         for item in self.simulation.nodes.values():
             item.node.store.check_invariants()
         return min(self.copies(self.keys))

@@ -26,8 +26,8 @@ from zephyr.node import Node
 from zephyr.protocol.identity import Identity
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.placement import Placements
-from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.replica import Replica
 from zephyr.replication.writes import Write
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
@@ -291,7 +291,7 @@ MUTANTS = {
         test_ring_changes.test_reads_and_writes_go_on_while_new_members_copy_for_long,
     ),
     "a replica that has not copied its data counts": Mutant(
-        CatchUp, "is_in_sync", lambda *_: True,
+        Rebalancing, "is_in_sync", lambda *_: True,
         started(test_ring_changes.test_restarted_members_do_not_answer_for_keys_that_they_have_still_to_copy),
     ),
     "a node that is out of the ring drops its copies": Mutant(

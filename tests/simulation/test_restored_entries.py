@@ -57,7 +57,7 @@ class Restarts:
 
     def is_in_sync(self):
         nodes = [simulated.node for simulated in self.simulation.nodes.values()]
-        return len(nodes) == len(self.ids) and all(not node.readiness() and node.catch_up.is_done for node in nodes)
+        return len(nodes) == len(self.ids) and all(not node.readiness() and node.rebalancing.is_done for node in nodes)
 
     def ask(self, request, by="n1"):
         result = self.simulation.submit(by, request)

@@ -89,12 +89,12 @@ def test_a_newcomer_that_dies_while_it_copies_ends_the_change_and_costs_nothing(
 def hold_copying(cluster: Cluster, *ids: str) -> None:
     """Have nodes lose each page of data that they ask for, until `go_on_copying`."""
     for node_id in ids:
-        cluster.node(node_id).catch_up.on_answered = lambda _event, _now: []
+        cluster.node(node_id).rebalancing.on_answered = lambda _event, _now: []
 
 
 def go_on_copying(cluster: Cluster, *ids: str) -> None:
     for node_id in ids:
-        del cluster.node(node_id).catch_up.on_answered
+        del cluster.node(node_id).rebalancing.on_answered
 
 
 def grown(cluster: Cluster) -> list[str]:
@@ -177,7 +177,7 @@ def test_former_owners_serve_at_once_when_all_new_members_die_while_they_copy():
     cluster.wait(MACHINE_SILENT_S)
     assert cluster.node("n1").record.ids == tuple(IDS[:3])
     assert values(cluster, "n1") == {b"old"}
-    assert all(cluster.node(node_id).catch_up.is_done for node_id in IDS[:3])
+    assert all(cluster.node(node_id).rebalancing.is_done for node_id in IDS[:3])
 
 
 @pytest.mark.thorough
@@ -333,7 +333,7 @@ def test_new_members_get_the_writes_that_come_after_they_copied_a_slot():
     grown(cluster)
     hold_copying(cluster, "n8")
     cluster.wait(5)
-    assert cluster.node("n4").catch_up.is_done
+    assert cluster.node("n4").rebalancing.is_done
     assert cluster.node("n1").record.step == "copy"
     cluster.write_all(b"new")
     go_on_copying(cluster, "n8")

@@ -24,7 +24,7 @@ from zephyr.membership.cluster import Cluster
 from zephyr.membership.ownership import Ownership
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
-from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.rebalancing import Rebalancing
 
 LOOK_AROUND_FIRST_S: Final = 0.05
 LOOK_AROUND_MAX_S: Final = 0.5
@@ -46,14 +46,14 @@ class Readiness:
         cluster: Cluster,
         ownership: Ownership,
         *,
-        catch_up: CatchUp,
+        rebalancing: Rebalancing,
         coordinator: Coordinator,
         now: Instant,
     ) -> None:
         self._settings = settings
         self._cluster = cluster
         self._ownership = ownership
-        self._catch_up = catch_up
+        self._rebalancing = rebalancing
         self._coordinator = coordinator
         self._has_settled = False
         """Whether every member has held its data once since this node started, or since it joined the ring again."""
@@ -86,15 +86,15 @@ class Readiness:
             return False
         copying = self._copying(view)
         reported = [self._cluster.progress.report(node_id).copied for node_id in copying]
-        progress = (self._catch_up.transfers.progress, self._catch_up.unsent, *reported)
+        progress = (self._rebalancing.transfers.progress, self._rebalancing.unsent, *reported)
         if progress != self._progress:
             self._progress, self._progress_s = progress, now.monotonic_s
         is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S
-        if (self._catch_up.is_done and not copying and not self._awaits_return(view)) or is_stalled:
+        if (self._rebalancing.is_done and not copying and not self._awaits_return(view)) or is_stalled:
             self._has_settled = True
             return False
         self._due_s = self._progress_s + STALLED_MAX_S
-        return self._catch_up.is_done
+        return self._rebalancing.is_done
 
     def missing(self, view: ClusterView) -> str:
         """Return the first unmet condition. Empty if the node is ready."""
@@ -113,8 +113,8 @@ class Readiness:
             return ""
         if _awaits_place(self._settings.id, view):
             return _why_no_place(self._cluster.swim.member.peer, view)
-        if not self._catch_up.is_done:
-            return f"copying data: {self._catch_up.pending} slots must still be fetched from other nodes"
+        if not self._rebalancing.is_done:
+            return f"copying data: {self._rebalancing.pending} slots must still be fetched from other nodes"
         if self._awaits_return(view) and self._cluster.absences.away:
             return f"waiting for the restart of {', '.join(sorted(self._cluster.absences.away))}"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"

@@ -15,8 +15,8 @@ from zephyr.protocol.model import (
 )
 from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, ReportUses, RestoreCopies, Vouch
 from zephyr.replication.repair.anti_entropy import AntiEntropy
-from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.departed import DepartedSlots
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.repair.use_reports import UseReports
@@ -29,19 +29,20 @@ class Repair:
 
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
-        self.catch_up = CatchUp(settings.id, ring, transfers, value_max=settings.value_max)
-        self.anti_entropy = AntiEntropy(settings.id, self.catch_up, now)
-        self.restore = Restore(self.catch_up)
-        self._use_reports = UseReports(self.catch_up)
+        self.rebalancing = Rebalancing(settings.id, ring, transfers, value_max=settings.value_max)
+        self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
+        self.restore = Restore(self.rebalancing)
+        self._use_reports = UseReports(self.rebalancing)
         self.departed = DepartedSlots(settings.id, transfers.store)
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy and compare slots."""
-        services.add(Pull, lambda request, _version, _now: self.restore.objection() or self.catch_up.serve(request))
+        services.add(Pull, lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve(request))
         services.add(
-            PullRanges, lambda request, _version, _now: self.restore.objection() or self.catch_up.serve_ranges(request)
+            PullRanges,
+            lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve_ranges(request),
         )
-        services.add(Fetch, lambda request, _version, _now: self.catch_up.transfers.pairs.serve_fetch(request))
+        services.add(Fetch, lambda request, _version, _now: self.rebalancing.transfers.pairs.serve_fetch(request))
         services.add(Vouch, self.restore.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
@@ -51,12 +52,12 @@ class Repair:
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return self.catch_up.is_copying
+        return self.rebalancing.is_copying
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return min(
-            self.restore.deadline() if self.restore.is_checking else self.catch_up.deadline(),
+            self.restore.deadline() if self.restore.is_checking else self.rebalancing.deadline(),
             self.anti_entropy.deadline(),
             self.departed.deadline(),
             self._use_reports.deadline(),
@@ -69,28 +70,28 @@ class Repair:
         record, ring = new.record, new.ring
         is_handed_over = new.replaced is not None and new.replaced.is_handing_over(self._own_id)
         self.departed.ring_changed(ring, is_settled=record.step == "settled", is_emptied=is_handed_over and is_drained)
-        self.catch_up.ring_changed(ring, record.version, now, before)
+        self.rebalancing.ring_changed(ring, record.version, now, before)
 
     def reconnected(self, node_id: NodeId, now: Instant) -> None:
         """Follow the return of a lost connection. Both sides may have missed writes, or the member has restarted."""
         self.anti_entropy.hurry([node_id], now)
-        if not self.catch_up.census.is_running:  # Otherwise, a flapping connection would never let it end.
-            self.catch_up.holders.doubt()
+        if not self.rebalancing.census.is_running:  # Otherwise, a flapping connection would never let it end.
+            self.rebalancing.holders.doubt()
 
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
         """Do one slice of each kind of work."""
         self.departed.poll(ring)
         effects: list[Effect] = []
-        was_done = self.catch_up.is_done
+        was_done = self.rebalancing.is_done
         if self.restore.is_checking:
             effects = self.restore.poll(living, now)
-        elif self.catch_up.is_copying or self.catch_up.census.is_running:
-            effects = self.catch_up.poll(living, now)
-            if self.catch_up.is_done and not was_done:
-                text = f"{self.catch_up.transfers.records_taken} records fetched since the start"
-                if left_out := self.catch_up.transfers.left_out:
+        elif self.rebalancing.is_copying or self.rebalancing.census.is_running:
+            effects = self.rebalancing.poll(living, now)
+            if self.rebalancing.is_done and not was_done:
+                text = f"{self.rebalancing.transfers.records_taken} records fetched since the start"
+                if left_out := self.rebalancing.transfers.left_out:
                     text += f"; {left_out} copies left out for lack of memory"
                 effects.append(note(now, "in-sync", "", text, source="repair"))
         else:
-            self.catch_up.holders.rest()
+            self.rebalancing.holders.rest()
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)

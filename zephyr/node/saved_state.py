@@ -10,7 +10,7 @@ from zephyr.node.timeline import note
 from zephyr.protocol.events import Departure, Effect
 from zephyr.protocol.model import Instant
 from zephyr.protocol.operations import Vouch
-from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.ring.record import RingRecord, decode_record
 from zephyr.store.record import version_after
@@ -20,10 +20,10 @@ from zephyr.store.state_file import StateReader, StateWriter
 class SavedState:
     """The state file of one life, from its loading to the end of its use."""
 
-    def __init__(self, settings: Settings, comeback: Comeback, catch_up: CatchUp, restore: Restore) -> None:
+    def __init__(self, settings: Settings, comeback: Comeback, rebalancing: Rebalancing, restore: Restore) -> None:
         self._settings = settings
         self._comeback = comeback
-        self._catch_up = catch_up
+        self._rebalancing = rebalancing
         self._restore = restore
         self._reader: StateReader | None = None
         """None without a file, and when it has been used."""
@@ -36,14 +36,14 @@ class SavedState:
 
         Of any other slot, this node may have a value whose deletion it has missed, and the file would vouch for it.
         """
-        catch_up, own_id, last = self._catch_up, self._settings.id, decode_record(departure.record)
+        rebalancing, own_id, last = self._rebalancing, self._settings.id, decode_record(departure.record)
         is_current = record is not None and (record.places, record.shape) == (last.places, last.shape)
-        ring = catch_up.ring
+        ring = rebalancing.ring
 
         def is_saved(slot: int) -> bool:
-            return own_id in ring.owners(slot) and catch_up.owns(slot) and catch_up.is_in_sync(slot)
+            return own_id in ring.owners(slot) and rebalancing.owns(slot) and rebalancing.is_in_sync(slot)
 
-        return StateWriter(departure, catch_up.transfers.store, is_saved, range(SLOTS if is_current else 0))
+        return StateWriter(departure, rebalancing.transfers.store, is_saved, range(SLOTS if is_current else 0))
 
     def reader(self) -> StateReader:
         """Return the reader of the file that this node starts with."""
@@ -60,7 +60,7 @@ class SavedState:
         if self._reader is None:
             return inf
         is_checked = self._has_begun and not self._restore.is_checking
-        return -inf if is_checked and (not self._has_reported or self._catch_up.is_done) else self._ends_s
+        return -inf if is_checked and (not self._has_reported or self._rebalancing.is_done) else self._ends_s
 
     def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Begin or end the check. `record` is that of the ring in use."""
@@ -79,9 +79,9 @@ class SavedState:
             return self._follow(now)
         if outlook.kind == "unknown" or record is None or record.owner_place(self._settings.id) is None:
             return []
-        if not self._catch_up.transfers.calls.supports(Vouch):
+        if not self._rebalancing.transfers.calls.supports(Vouch):
             return self._end(f"the ring record has cluster version {record.cluster_version}", now)
-        if not self._catch_up.transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
+        if not self._rebalancing.transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
             return self._end("this machine's clock was set back, so expired values would return", now)
         last, self._has_begun = outlook.last, True
         restore.begin(outlook.stop, 0 if last is None else min(last.shape.replicas, len(last.places)) // 2 + 1)
@@ -96,7 +96,7 @@ class SavedState:
             self._has_reported = True
             text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
             effects.append(note(now, "restored", "", text, source="repair"))
-        if not self.is_witness or self._catch_up.is_done:
+        if not self.is_witness or self._rebalancing.is_done:
             self._end("", now)
         return effects
 

@@ -118,12 +118,12 @@ class RepairStatus(NamedTuple):
 def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
     """Take a snapshot of the progress of repair."""
     return RepairStatus(
-        pending_slots=repair.catch_up.pending,
-        left_s=repair.catch_up.seconds_left(now),
-        records_taken=repair.catch_up.transfers.records_taken,
-        bytes_taken=repair.catch_up.transfers.bytes_taken,
-        left_out=repair.catch_up.transfers.left_out,
-        left_out_total=repair.catch_up.transfers.left_out_total,
+        pending_slots=repair.rebalancing.pending,
+        left_s=repair.rebalancing.seconds_left(now),
+        records_taken=repair.rebalancing.transfers.records_taken,
+        bytes_taken=repair.rebalancing.transfers.bytes_taken,
+        left_out=repair.rebalancing.transfers.left_out,
+        left_out_total=repair.rebalancing.transfers.left_out_total,
         compared_slots=dict(repair.anti_entropy.counts),
         hints=dict(hints.counts),
         hints_pending=hints.pending,

@@ -22,9 +22,9 @@ from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusal, TreeDigests
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.catch_up import CatchUp
 from zephyr.replication.repair.comparison import Comparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, Transfer
 
@@ -41,10 +41,10 @@ _CATCHING_UP: Final = Refusal(Status.UNCONFIRMED, ("still catching up",))
 class AntiEntropy:
     """The comparisons of one node with the other owners of its slots, one member at a time."""
 
-    def __init__(self, node_id: NodeId, catch_up: CatchUp, now: Instant) -> None:
+    def __init__(self, node_id: NodeId, rebalancing: Rebalancing, now: Instant) -> None:
         self._id = node_id
-        self._catch_up = catch_up
-        self._store = catch_up.transfers.store
+        self._rebalancing = rebalancing
+        self._store = rebalancing.transfers.store
         self.counts = {"same": 0, "different": 0}
         """Slots compared since the start, by result."""
         self._members: dict[NodeId, bool] = {}
@@ -53,7 +53,9 @@ class AntiEntropy:
         self._examined: dict[NodeId, Examined] = {}
         self._comparison: Comparison | None = None
         """The comparison with the current member, once it has begun."""
-        self._transfer = Transfer(catch_up.transfers, catch_up.owns, is_refetch=False, holders=catch_up.holders)
+        self._transfer = Transfer(
+            rebalancing.transfers, rebalancing.owns, is_refetch=False, holders=rebalancing.holders
+        )
         """The ranges to fetch from the current member."""
         self._taken_before = self._postponed_before = 0
         """The counts of `TransferContext` when the transfer got these ranges."""
@@ -66,7 +68,7 @@ class AntiEntropy:
 
     @property
     def _is_paused(self) -> bool:
-        return self._catch_up.is_copying or self._catch_up.census.is_running
+        return self._rebalancing.is_copying or self._rebalancing.census.is_running
 
     def hurry(self, node_ids: Iterable[NodeId], now: Instant) -> None:
         """Compare with these members at once, because either side may have missed writes. The others follow."""
@@ -82,7 +84,7 @@ class AntiEntropy:
             return []
         if not self._members and now.monotonic_s >= self._round_s:
             self._round_s = now.monotonic_s + ROUND_S
-            self._members = {member.id: False for member in self._catch_up.ring.members if member.id != self._id}
+            self._members = {member.id: False for member in self._rebalancing.ring.members if member.id != self._id}
             self._examined = {node_id: item for node_id, item in self._examined.items() if node_id in self._members}
             self._begin_member(now)
         while self._members:
@@ -106,7 +108,7 @@ class AntiEntropy:
 
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the ranges known to differ, or else ask for digests. Return no call if the comparison is complete."""
-        transfer, transfers = self._transfer, self._catch_up.transfers
+        transfer, transfers = self._transfer, self._rebalancing.transfers
         if self._comparison is None or isinstance(self._comparison, TreeWalk) != transfers.calls.supports(CompareTree):
             self._begin_member(now)  # The cluster's version may have changed.
             self._comparison = self._new_comparison(node_id)
@@ -127,8 +129,8 @@ class AntiEntropy:
         return [call]
 
     def _new_comparison(self, node_id: NodeId) -> Comparison:
-        ring, store = self._catch_up.ring, self._store
-        if not self._catch_up.transfers.calls.supports(CompareTree):
+        ring, store = self._rebalancing.ring, self._store
+        if not self._rebalancing.transfers.calls.supports(CompareTree):
             step_s = ROUND_S / (ring.replicas * store.items / STRETCH_KEYS + 1)
             return SlotWalk(self._id, store, self._is_shared_with(node_id), step_s)
         return TreeWalk(
@@ -139,10 +141,10 @@ class AntiEntropy:
         )
 
     def _is_shared_with(self, node_id: NodeId) -> Callable[[int], bool]:
-        return lambda slot: self._catch_up.shares(slot, node_id)
+        return lambda slot: self._rebalancing.shares(slot, node_id)
 
     def _tree_shared_with(self, node_id: NodeId) -> SharedTree:
-        shared, rings = self._shared.get(node_id), self._catch_up.rings
+        shared, rings = self._shared.get(node_id), self._rebalancing.rings
         if shared is None or shared.rings is not rings:
             self._shared = {other: item for other, item in self._shared.items() if item.rings is rings}
             shared = SharedTree(self._store.tree, rings, self._id, node_id)
@@ -152,7 +154,7 @@ class AntiEntropy:
 
     def on_answered(self, event: PeerAnswered, now: Instant) -> None:
         """Note the ranges that differ, or store the records that this node lacked."""
-        comparison, transfer, transfers = self._comparison, self._transfer, self._catch_up.transfers
+        comparison, transfer, transfers = self._comparison, self._transfer, self._rebalancing.transfers
         if event.call_id != self._call_id or comparison is None:
             return
         if event.status != Status.OK:
@@ -174,14 +176,14 @@ class AntiEntropy:
 
     def serve(self, request: Compare, now: Instant) -> Differences | Refusal:
         """Reply to a peer with the slots that differ. Raises ValidationError."""
-        if not self._catch_up.is_done:
+        if not self._rebalancing.is_done:
             return _CATCHING_UP
-        unix_ms = self._catch_up.transfers.clock.now_unix_ms(now.unix_ms)
+        unix_ms = self._rebalancing.transfers.clock.now_unix_ms(now.unix_ms)
         return serve_compare(self._store, request, self._is_shared_with(request.caller), unix_ms)
 
     def serve_tree(self, request: CompareTree) -> TreeDigests | Refusal:
         """Reply to a peer with digests of the tree. Raises ValidationError."""
-        return self._tree_shared_with(request.caller).serve(request) if self._catch_up.is_done else _CATCHING_UP
+        return self._tree_shared_with(request.caller).serve(request) if self._rebalancing.is_done else _CATCHING_UP
 
 
 Comparisons = AntiEntropy

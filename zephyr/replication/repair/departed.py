@@ -1,8 +1,9 @@
 """Departed slots: slots that this node still holds, but no longer owns.
 
-After a change of the ring, the new owners copy the slots from the previous ones (`zephyr.replication.repair.catch_up`).
-The previous owner keeps its departed slots until the change is settled (`zephyr.ring.record`), because every new
-owner has then confirmed that it holds the data. Then the node drops them in slices.
+After a change of the ring, the new owners copy the slots from the previous ones
+(`zephyr.replication.repair.rebalancing`). The previous owner keeps its departed slots until the change is settled
+(`zephyr.ring.record`), because every new owner has then confirmed that it holds the data. Then the node drops them in
+slices.
 
 Two cases differ:
 

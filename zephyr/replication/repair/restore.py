@@ -27,7 +27,7 @@ from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Refusal, Vouch, Vouched, reply_of
 from zephyr.protocol.pages import SlotPart, unpack_page
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S
 from zephyr.replication.repair.witness import NEWER, NOTHING, SAVED_VERSION_BYTES, SavedVersions, testify, weigh
 from zephyr.ring.slots import key_slot
@@ -66,12 +66,12 @@ class _Question:
 class Restore:
     """The unchecked pages of one node."""
 
-    def __init__(self, catch_up: CatchUp) -> None:
+    def __init__(self, rebalancing: Rebalancing) -> None:
         self.kept = self.outdated = self.unconfirmed = 0
         """Numbers of the values that were checked."""
-        self._catch_up = catch_up
-        self._transfers = catch_up.transfers
-        self._store = catch_up.transfers.store
+        self._rebalancing = rebalancing
+        self._transfers = rebalancing.transfers
+        self._store = rebalancing.transfers.store
         self._pages: list[bytes] = []
         """The last one is checked first, so that the allocator can return its memory."""
         self._count = 0
@@ -150,13 +150,13 @@ class Restore:
         return []
 
     def _ask(self, packed: bytes, living: Container[NodeId], now: Instant) -> list[Effect]:
-        catch_up = self._catch_up
-        parts = [_Part(part) for part in _unpack(packed) if catch_up.owns(part.slot)]
+        rebalancing = self._rebalancing
+        parts = [_Part(part) for part in _unpack(packed) if rebalancing.owns(part.slot)]
         question = _Question(packed, parts, now.monotonic_s + CALL_TIMEOUT_S)
         self._questions.append(question)
         asked: dict[NodeId, list[_Part]] = {}
         for part in parts:
-            for node_id in catch_up.others(part.saved.slot) if part.keys else {}:
+            for node_id in rebalancing.others(part.saved.slot) if part.keys else {}:
                 asked.setdefault(node_id, []).append(part)
         effects: list[Effect] = []
         if not asked:
@@ -196,7 +196,7 @@ class Restore:
     def _store_page(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         self._release(question.packed)
-        parts = [self._witnessed(part, now) for part in question.parts if self._catch_up.owns(part.saved.slot)]
+        parts = [self._witnessed(part, now) for part in question.parts if self._rebalancing.owns(part.saved.slot)]
         self._transfers.take_page(parts, now)
         self._transfers.progress += 1
 
@@ -230,9 +230,9 @@ class Restore:
 
     def serve(self, request: Vouch, version: RingVersion, now: Instant) -> Vouched | Refusal:
         """Testify for another owner. One with an older ring may have lost its place, and must learn that first."""
-        catch_up = self._catch_up
-        if version < catch_up.version:
-            return Refusal(Status.OTHER_RING, (catch_up.version,))
+        rebalancing = self._rebalancing
+        if version < rebalancing.version:
+            return Refusal(Status.OTHER_RING, (rebalancing.version,))
         if request.stop and (self._unlisted or (self._pages and not self._has_begun)):
             return Refusal(Status.OVERLOADED, ("still reading the state file",))
         file = self._versions if request.stop == self._stop else None
@@ -240,7 +240,7 @@ class Restore:
         return testify(request, self._store, self._is_in_sync, file, unix_ms)
 
     def _is_in_sync(self, slot: int) -> bool:
-        return self._catch_up.owns(slot) and self._catch_up.is_in_sync(slot)
+        return self._rebalancing.owns(slot) and self._rebalancing.is_in_sync(slot)
 
 
 def _unpack(packed: bytes) -> list[SlotPart]:

@@ -21,7 +21,7 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
-from zephyr.replication.repair.catch_up import CatchUp
+from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.slot_pages import Page
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid
@@ -47,10 +47,10 @@ class _Outbox:
 class UseReports:
     """Both ends of the reports."""
 
-    def __init__(self, catch_up: CatchUp) -> None:
-        self._catch_up = catch_up
-        self._transfers = catch_up.transfers
-        self._store = catch_up.transfers.store
+    def __init__(self, rebalancing: Rebalancing) -> None:
+        self._rebalancing = rebalancing
+        self._transfers = rebalancing.transfers
+        self._store = rebalancing.transfers.store
         self._outboxes: dict[NodeId, _Outbox] = {}
         self._due_s = -inf
 
@@ -65,13 +65,13 @@ class UseReports:
         """Assign the latest reads to the other owners, and send to those that have no call in flight."""
         if now.monotonic_s < self.deadline():
             return []
-        reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._catch_up.rings)
+        reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._rebalancing.rings)
         if members < 2 or not self._transfers.calls.supports(ReportUses):
             reads.clear()
         for slot, key in reads[:SORTED_MAX]:
-            for node_id in self._catch_up.others(slot):
+            for node_id in self._rebalancing.others(slot):
                 if node_id not in self._outboxes:
-                    self._outboxes[node_id] = _Outbox(UNREPORTED_MAX * self._catch_up.ring.replicas // members)
+                    self._outboxes[node_id] = _Outbox(UNREPORTED_MAX * self._rebalancing.ring.replicas // members)
                 self._outboxes[node_id].used.append(key)
         del reads[:SORTED_MAX]
         self._due_s = now.monotonic_s + PAUSE_PER_MEMBER_S * max(members, 3)
@@ -89,7 +89,7 @@ class UseReports:
             del self._outboxes[node_id]
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
-        timeout_s = outbox.timeout_s = now.monotonic_s + self._catch_up.call_timeout_s
+        timeout_s = outbox.timeout_s = now.monotonic_s + self._rebalancing.call_timeout_s
 
         def on_answered(event: PeerAnswered, now: Instant) -> list[Effect]:
             if self._outboxes.get(node_id) is not outbox or outbox.timeout_s != timeout_s:
@@ -107,7 +107,7 @@ class UseReports:
         page, unix_ms = Page(), self._transfers.clock.now_unix_ms(now.unix_ms)
         for _ in range(min(len(keys), PULL_PAGE_KEYS_MAX)):
             slot = key_slot(keys[0])
-            record = self._store.peek(slot, keys[0], unix_ms) if self._catch_up.owns(slot) else None
+            record = self._store.peek(slot, keys[0], unix_ms) if self._rebalancing.owns(slot) else None
             if record and not page.takes(keys[0], record):
                 break
             keys.popleft()
@@ -121,7 +121,7 @@ class UseReports:
         missing = []
         for key in request.keys:
             slot = key_slot(key)
-            if not store.note_use(slot, key, unix_ms, unix_ms) and self._catch_up.owns(slot):
+            if not store.note_use(slot, key, unix_ms, unix_ms) and self._rebalancing.owns(slot):
                 missing.append(key)
         return MissingKeys(tuple(missing))
 
@@ -129,9 +129,9 @@ class UseReports:
         """Store copies of keys in use, unless the sender's ring is outdated. Raises ValidationError."""
         if not all(record_is_valid(record) for _, record in request.pairs):
             raise ValidationError("record")
-        for key, record in request.pairs if version >= self._catch_up.version else ():
+        for key, record in request.pairs if version >= self._rebalancing.version else ():
             slot = key_slot(key)
-            if self._catch_up.owns(slot) and not self._transfers.is_kept_out(key, record, now):
+            if self._rebalancing.owns(slot) and not self._transfers.is_kept_out(key, record, now):
                 self._transfers.take(slot, key, record, now, is_refetch=True, used_ms=now.unix_ms)
         return Done()
 

@@ -1,4 +1,4 @@
-"""Slots that catch up: machines of one cluster, joined in memory."""
+"""Rebalancing: machines of one cluster, joined in memory."""
 
 import random
 import struct
@@ -26,11 +26,11 @@ from zephyr.protocol.gossip import Alive, Packet
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import RING_VERSION_BYTES, Instant, Member
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.catch_up import (
+from zephyr.replication.repair.rebalancing import (
     CALL_TIMEOUT_S,
     RETRY_S,
     SCAN_SLOTS,
-    CatchUp,
+    Rebalancing,
 )
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.record import ClusterShape, Place, first_record
@@ -42,10 +42,10 @@ from zephyr.store.record import HybridLogicalClock, pack_record
 RINGS: dict[tuple, int] = {}
 
 
-def use(catch_up: CatchUp, ring: Ring, now: Instant, before: AnyRing | None = None) -> None:
+def use(rebalancing: Rebalancing, ring: Ring, now: Instant, before: AnyRing | None = None) -> None:
     """Change the ring; equal rings have equal versions, and rings that are used later have newer ones."""
     number = RINGS.setdefault((ring.members, ring.replicas), len(RINGS))
-    catch_up.ring_changed(ring, number.to_bytes(RING_VERSION_BYTES, "big"), now, before)
+    rebalancing.ring_changed(ring, number.to_bytes(RING_VERSION_BYTES, "big"), now, before)
 
 
 class Cluster:
@@ -59,7 +59,7 @@ class Cluster:
         self.pages: list[SendPeer] = []
         self.ring = self.following = ring(*ids, replicas=replicas)
         for side in self.sides.values():
-            use(side.catch_up, self.ring, at(1))
+            use(side.rebalancing, self.ring, at(1))
         self.settle()
 
     def living(self) -> dict[str, bool]:
@@ -72,31 +72,31 @@ class Cluster:
         self.following = ring(*ids, replicas=self.replicas)
         before = SurvivingRing(self.ring, tuple(self.dead), self.following)
         for node_id in self.living():
-            catch_up = self.sides[node_id].catch_up
-            while not catch_up.is_ready_for(self.following):
-                catch_up._scan()
-            use(catch_up, self.following, at(self.second), before)
+            rebalancing = self.sides[node_id].rebalancing
+            while not rebalancing.is_ready_for(self.following):
+                rebalancing._scan()
+            use(rebalancing, self.following, at(self.second), before)
 
     def step(self, duration_s: float = 0.01) -> None:
         """Let every living node ask once, and take in the answers."""
         self.second += duration_s
         for node_id in self.living():
             side = self.sides[node_id]
-            for call in side.catch_up.poll(self.living(), at(self.second)):
+            for call in side.rebalancing.poll(self.living(), at(self.second)):
                 self.pages.append(call)
                 if call.node_id not in self.dead:
                     status, payload = self.sides[call.node_id].serve(call)
-                    side.catch_up.on_answered(PeerAnswered(call.call_id, status, payload), at(self.second))
+                    side.rebalancing.on_answered(PeerAnswered(call.call_id, status, payload), at(self.second))
 
     def settle(self, steps: int = 400) -> None:
         for _ in range(steps):
-            if all(self.sides[node_id].catch_up.is_done for node_id in self.living()):
+            if all(self.sides[node_id].rebalancing.is_done for node_id in self.living()):
                 self.ring = self.following
                 for side in self.sides.values():
                     side.store.check_invariants()  # A store that breaks stays broken, and this looks at every entry.
                 return
             self.step()
-        pytest.fail(f"not in sync: { {node_id: side.catch_up.pending for node_id, side in self.sides.items()} }")
+        pytest.fail(f"not in sync: { {node_id: side.rebalancing.pending for node_id, side in self.sides.items()} }")
 
     def owners(self, key: bytes) -> tuple[str, ...]:
         return ring(*self.living(), replicas=self.replicas).owners(key_slot(key))
@@ -110,9 +110,9 @@ class Cluster:
 
 def asked(side: Side, living: dict[str, bool]) -> list[SendPeer]:
     """Have a node look at all of its slots; return its calls."""
-    calls = side.catch_up.poll(living, at(2))
-    while side.catch_up.pending and side.catch_up.deadline() == float("-inf"):
-        calls += side.catch_up.poll(living, at(2))
+    calls = side.rebalancing.poll(living, at(2))
+    while side.rebalancing.pending and side.rebalancing.deadline() == float("-inf"):
+        calls += side.rebalancing.poll(living, at(2))
     return calls
 
 
@@ -147,7 +147,7 @@ def test_a_node_that_replaces_a_dead_member_fetches_its_keys():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     cluster.dead["n2"] = True
     cluster.change("n1", "n3", "n4", "n5")
-    assert not all(cluster.sides[node_id].catch_up.is_done for node_id in cluster.living())
+    assert not all(cluster.sides[node_id].rebalancing.is_done for node_id in cluster.living())
     cluster.settle()
     assert_complete(cluster)
 
@@ -155,7 +155,7 @@ def test_a_node_that_replaces_a_dead_member_fetches_its_keys():
 def test_a_restarted_node_has_everything_again():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     cluster.sides["n2"] = Side("n2")
-    use(cluster.sides["n2"].catch_up, ring("n1", "n2", "n3", "n4", "n5"), at(1))
+    use(cluster.sides["n2"].rebalancing, ring("n1", "n2", "n3", "n4", "n5"), at(1))
     cluster.settle()
     assert_complete(cluster)
 
@@ -183,7 +183,7 @@ def test_newcomers_copy_from_the_owners_before_also_what_only_newcomers_own_now(
     newcomers = [Side(node_id) for node_id in ("n4", "n5", "n6")]
     for side in newcomers:
         cluster.sides[side.id] = side
-        side.catch_up.ring_changed(new, bytes(16), at(1), old)
+        side.rebalancing.ring_changed(new, bytes(16), at(1), old)
     cluster.settle()
     gained = [key for key in KEYS if {"n4", "n5", "n6"} == {*new.owners(key_slot(key))}]
     assert gained
@@ -192,56 +192,56 @@ def test_newcomers_copy_from_the_owners_before_also_what_only_newcomers_own_now(
 
 def test_the_next_step_of_a_change_leaves_every_slot_in_sync():
     cluster = filled("n1", "n2", "n3")
-    catch_up = cluster.sides["n1"].catch_up
-    catch_up.ring_changed(ring("n1", "n2", "n3"), b"\xff" * 16, at(2), ring("n1", "n2"))
-    assert catch_up.is_done
-    assert catch_up.deadline() == float("inf")
+    rebalancing = cluster.sides["n1"].rebalancing
+    rebalancing.ring_changed(ring("n1", "n2", "n3"), b"\xff" * 16, at(2), ring("n1", "n2"))
+    assert rebalancing.is_done
+    assert rebalancing.deadline() == float("inf")
 
 
 def test_a_member_that_leaves_goes_on_copying_what_it_owned_until_the_change_is_settled():
     old, new = ring("n1", "n2", "n3"), ring("n1", "n2", "n4")
     leaver = Side("n3")
-    leaver.catch_up.ring_changed(old, bytes(16), at(1))
+    leaver.rebalancing.ring_changed(old, bytes(16), at(1))
     asked(leaver, {"n1": True, "n2": True})
-    assert leaver.catch_up.pending == SLOTS
-    leaver.catch_up.ring_changed(new, bytes(16), at(2), old)
+    assert leaver.rebalancing.pending == SLOTS
+    leaver.rebalancing.ring_changed(new, bytes(16), at(2), old)
     asked(leaver, {"n1": True, "n2": True})
-    assert leaver.catch_up.pending == SLOTS
+    assert leaver.rebalancing.pending == SLOTS
 
 
 def test_a_slot_is_in_sync_when_all_other_owners_have_answered_and_not_before():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = Side("n2")
-    use(newcomer.catch_up, ring("n1", "n2", "n3"), at(1))
+    use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     slot = key_slot(KEYS[0])
-    assert not newcomer.catch_up.is_in_sync(slot), "not before the node has looked at it"
+    assert not newcomer.rebalancing.is_in_sync(slot), "not before the node has looked at it"
     calls = asked(newcomer, cluster.living())
-    assert not newcomer.catch_up.is_in_sync(slot)
+    assert not newcomer.rebalancing.is_in_sync(slot)
     assert {call.node_id for call in calls} == {"n1", "n3"}
     cluster.settle()
-    assert newcomer.catch_up.is_in_sync(slot)
+    assert newcomer.rebalancing.is_in_sync(slot)
 
 
 def test_the_time_left_follows_from_the_pace_until_now():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = Side("n2")
-    use(newcomer.catch_up, ring("n1", "n2", "n3"), at(cluster.second))
+    use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(cluster.second))
     began_s = cluster.second
-    while newcomer.catch_up.seconds_left(at(cluster.second)) is None:
+    while newcomer.rebalancing.seconds_left(at(cluster.second)) is None:
         cluster.step()
-    done = SLOTS - newcomer.catch_up.pending
-    left_s = newcomer.catch_up.seconds_left(at(cluster.second))
-    assert left_s == pytest.approx((cluster.second - began_s) * newcomer.catch_up.pending / done)
+    done = SLOTS - newcomer.rebalancing.pending
+    left_s = newcomer.rebalancing.seconds_left(at(cluster.second))
+    assert left_s == pytest.approx((cluster.second - began_s) * newcomer.rebalancing.pending / done)
     cluster.settle()
-    assert newcomer.catch_up.seconds_left(at(cluster.second)) == 0
+    assert newcomer.rebalancing.seconds_left(at(cluster.second)) == 0
 
 
 def test_a_slot_that_an_owner_keeps_over_a_change_of_the_ring_stays_in_sync():
     cluster = filled("n1", "n2", "n3", "n4", "n5")
     cluster.change("n1", "n2", "n3", "n4")
     kept = ring("n1", "n2", "n3", "n4", "n5")
-    catch_up = cluster.sides["n1"].catch_up
-    assert all(catch_up.is_in_sync(slot) for slot in range(SLOTS) if "n1" in kept.owners(slot))
+    rebalancing = cluster.sides["n1"].rebalancing
+    assert all(rebalancing.is_in_sync(slot) for slot in range(SLOTS) if "n1" in kept.owners(slot))
 
 
 def test_deletions_travel_and_newer_values_stay():
@@ -250,7 +250,7 @@ def test_deletions_travel_and_newer_values_stay():
     newcomer = cluster.sides["n2"] = Side("n2")
     newcomer.put(KEYS[1], b"written meanwhile", second=30.0)
     newcomer.take(KEYS[0], pack_record(HybridLogicalClock("n9").stamp(UNIX_MS - 1000), b"long ago"))
-    use(newcomer.catch_up, ring("n1", "n2", "n3"), at(1))
+    use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     cluster.settle()
     assert newcomer.value(KEYS[0]) is None
     assert newcomer.value(KEYS[1]) == b"written meanwhile"
@@ -315,7 +315,7 @@ def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_
 
 def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them():
     source, slots = Side("n1", ghosts=100_000), tuple(range(40))
-    use(source.catch_up, ring("n1"), at(1))
+    use(source.rebalancing, ring("n1"), at(1))
     version = source.clock.stamp(UNIX_MS)
     for slot in slots:
         source.store.remember_ghosts(slot, dict.fromkeys(range(slot * 20), version))
@@ -344,21 +344,21 @@ def test_a_node_sends_no_ghosts_of_a_slot_that_it_neither_holds_nor_owns():
     assert status == Status.OK
     assert [key for key, _ in payload[0]] == [KEYS[1]]
     assert payload[4] == b""
-    use(source.catch_up, ring("n1"), at(1))
-    use(source.catch_up, ring("n2"), at(2), ring("n1"))
+    use(source.rebalancing, ring("n1"), at(1))
+    use(source.rebalancing, ring("n2"), at(2), ring("n1"))
     assert len(source.serve_pull(question)[1][4]) == 26
 
 
 def test_a_ghost_from_a_clock_far_ahead_is_refused():
     side = Side("n1")
-    use(side.catch_up, ring("n1", "n2"), at(1))
+    use(side.rebalancing, ring("n1", "n2"), at(1))
     [call] = asked(side, {"n2": True})[-1:]
     [slot] = struct.unpack(">H", call.arguments[0][:2])
     ghosts = b"".join(
         struct.pack(">HQ16s", slot, number, HybridLogicalClock("n2").stamp(at(2).unix_ms + ahead_ms))
         for number, ahead_ms in enumerate((0, 10_000))
     )
-    side.catch_up.on_answered(PeerAnswered(call.call_id, Status.OK, ((), 1, b"", b"", ghosts)), at(2))
+    side.rebalancing.on_answered(PeerAnswered(call.call_id, Status.OK, ((), 1, b"", b"", ghosts)), at(2))
     assert list(side.store.slot_ghosts(slot)) == [0]
 
 
@@ -370,7 +370,7 @@ def test_pages_are_bounded_by_keys_and_by_bytes():
     for number in range(20):
         cluster.write(tag + b"large-%d" % number, b"y" * 10_000)
     cluster.sides["n2"] = Side("n2")
-    use(cluster.sides["n2"].catch_up, ring("n1", "n2", replicas=2), at(1))
+    use(cluster.sides["n2"].rebalancing, ring("n1", "n2", replicas=2), at(1))
     sizes = []
     serve = cluster.sides["n1"].serve_pull
 
@@ -391,7 +391,7 @@ def test_a_record_larger_than_a_page_travels_alone():
     cluster = Cluster("n1", "n2", replicas=2)
     cluster.write(b"large", b"z" * (4 * PULL_PAGE_BYTES_MAX))
     cluster.sides["n2"] = Side("n2")
-    use(cluster.sides["n2"].catch_up, ring("n1", "n2", replicas=2), at(1))
+    use(cluster.sides["n2"].rebalancing, ring("n1", "n2", replicas=2), at(1))
     cluster.settle()
     assert len(cluster.sides["n2"].value(b"large")) == 4 * PULL_PAGE_BYTES_MAX
 
@@ -399,13 +399,13 @@ def test_a_record_larger_than_a_page_travels_alone():
 def test_a_page_has_time_for_the_largest_value():
     store = Side("n1").store
     transfers = TransferContext(store, HybridLogicalClock("n1"), Calls())
-    catch_up = CatchUp("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S)
-    use(catch_up, ring("n1", "n2"), at(1))
+    rebalancing = Rebalancing("n1", ring(), transfers, value_max=4 * TRANSFER_BYTES_PER_S)
+    use(rebalancing, ring("n1", "n2"), at(1))
     calls: list[SendPeer] = []
     while not calls:
-        calls = catch_up.poll({"n2": True}, at(1))
+        calls = rebalancing.poll({"n2": True}, at(1))
     assert calls[0].deadline_s == 1 + CALL_TIMEOUT_S + 4
-    assert catch_up.poll({"n2": True}, at(0.9 + CALL_TIMEOUT_S + 4)) == []
+    assert rebalancing.poll({"n2": True}, at(0.9 + CALL_TIMEOUT_S + 4)) == []
 
 
 def test_fetching_evicts_nothing():
@@ -414,7 +414,7 @@ def test_fetching_evicts_nothing():
         cluster.write(b"key-%d" % number, b"v" * 1000)
     small = cluster.sides["n2"] = Side("n2", memory=100_000)
     small.put(b"own", b"value", second=5.0)
-    use(small.catch_up, ring("n1", "n2", replicas=2), at(1))
+    use(small.rebalancing, ring("n1", "n2", replicas=2), at(1))
     cluster.settle()
     assert small.store.evictions == 0
     assert small.value(b"own") == b"value"
@@ -423,22 +423,22 @@ def test_fetching_evicts_nothing():
 def test_a_source_that_fails_is_asked_again_and_one_that_dies_is_waited_for_until_it_is_out_of_the_ring():
     cluster = filled("n1", "n2", "n3")
     newcomer = cluster.sides["n2"] = Side("n2")
-    use(newcomer.catch_up, ring("n1", "n2", "n3"), at(1))
+    use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     calls = asked(newcomer, cluster.living())
     for call in calls:
-        newcomer.catch_up.on_answered(PeerAnswered(call.call_id), at(2))
-    assert newcomer.catch_up.poll(cluster.living(), at(2 + RETRY_S / 2)) == []
-    again = newcomer.catch_up.poll(cluster.living(), at(2 + RETRY_S))
+        newcomer.rebalancing.on_answered(PeerAnswered(call.call_id), at(2))
+    assert newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S / 2)) == []
+    again = newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S))
     assert {call.node_id for call in again} == {"n1", "n3"}
-    silent = newcomer.catch_up.poll(cluster.living(), at(2 + RETRY_S + CALL_TIMEOUT_S))
+    silent = newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S + CALL_TIMEOUT_S))
     assert {call.node_id for call in silent} == {"n1", "n3"}, "silence ends too"
-    assert newcomer.catch_up.poll({"n2": True}, at(10)) == []
-    assert not newcomer.catch_up.is_done, "those that are called dead may only be cut off"
-    assert newcomer.catch_up.deadline() > 10
-    use(newcomer.catch_up, ring("n2"), at(1))
-    while newcomer.catch_up.deadline() == float("-inf"):
-        newcomer.catch_up.poll({"n2": True}, at(20))
-    assert newcomer.catch_up.is_done
+    assert newcomer.rebalancing.poll({"n2": True}, at(10)) == []
+    assert not newcomer.rebalancing.is_done, "those that are called dead may only be cut off"
+    assert newcomer.rebalancing.deadline() > 10
+    use(newcomer.rebalancing, ring("n2"), at(1))
+    while newcomer.rebalancing.deadline() == float("-inf"):
+        newcomer.rebalancing.poll({"n2": True}, at(20))
+    assert newcomer.rebalancing.is_done
 
 
 def test_the_answer_of_a_source_with_an_older_ring_does_not_count():
@@ -446,12 +446,12 @@ def test_the_answer_of_a_source_with_an_older_ring_does_not_count():
     key = next(key for key in KEYS if "n2" not in before.owners(key_slot(key)))
     cluster = Cluster("n1", "n2", "n3", replicas=2)
     cluster.dead["n1"] = True
-    use(cluster.sides["n2"].catch_up, after, at(2))
+    use(cluster.sides["n2"].rebalancing, after, at(2))
     for _ in range(100):
         cluster.step(0.05)
-        assert not cluster.sides["n2"].catch_up.is_done, "it may still take a write as an owner of before"
+        assert not cluster.sides["n2"].rebalancing.is_done, "it may still take a write as an owner of before"
     cluster.sides["n3"].put(key, b"late")
-    use(cluster.sides["n3"].catch_up, after, at(cluster.second))
+    use(cluster.sides["n3"].rebalancing, after, at(cluster.second))
     cluster.settle()
     assert cluster.sides["n2"].value(key) == b"late"
 
@@ -461,8 +461,8 @@ def test_after_it_dropped_all_a_node_fetches_all_again():
     side = cluster.sides["n2"]
     for slot in side.store.occupied_slots():
         side.store.drop_slot(slot)
-    side.catch_up.refetch(at(1))
-    assert not side.catch_up.is_in_sync(key_slot(KEYS[0]))
+    side.rebalancing.refetch(at(1))
+    assert not side.rebalancing.is_in_sync(key_slot(KEYS[0]))
     cluster.settle()
     assert_complete(cluster)
 
@@ -472,9 +472,9 @@ def test_a_node_that_restarts_during_a_ring_change_also_fetches_its_slots_of_bef
     cluster.change("n1", "n2", "n3", "n4", "n5", "n6")
     before = cluster.ring
     again = cluster.sides["n2"] = Side("n2")
-    use(again.catch_up, cluster.following, at(cluster.second), before)
+    use(again.rebalancing, cluster.following, at(cluster.second), before)
     owned = [key for key in KEYS if "n2" in before.owners(key_slot(key))]
-    assert not any(again.catch_up.is_in_sync(key_slot(key)) for key in owned), "not before the node has looked at it"
+    assert not any(again.rebalancing.is_in_sync(key_slot(key)) for key in owned), "not before the node has looked at it"
     cluster.settle()
     assert [key for key in owned if again.value(key) is None] == []
 
@@ -486,7 +486,7 @@ def test_slots_that_only_newcomers_own_are_fetched_from_earlier_owners_after_any
     cluster.change(*old, "n7", "n8")
     cluster.change(*old, "n7", "n8", "n9")
     for node_id in ("n7", "n8"):
-        cluster.sides[node_id].catch_up.refetch(at(1))
+        cluster.sides[node_id].rebalancing.refetch(at(1))
     cluster.settle()
     keys = [key for key in KEYS if set(cluster.following.owners(key_slot(key))) == {"n7", "n8"}]
     assert keys
@@ -499,11 +499,11 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
     newcomer = cluster.sides["n3"]
     [call] = [item for item in asked(newcomer, cluster.living()) if item.node_id == "n1"]
     wanted = [key_slot(key) for key in KEYS if ring("n1", "n2", "n3", replicas=1).owners(key_slot(key)) == ("n3",)]
-    broken_off = next(iter(newcomer.catch_up._sources.members["n1"].slots))
-    newcomer.catch_up._sources.members["n1"].slots.pop(broken_off)
+    broken_off = next(iter(newcomer.rebalancing._sources.members["n1"].slots))
+    newcomer.rebalancing._sources.members["n1"].slots.pop(broken_off)
     answer = PeerAnswered(call.call_id, Status.OK, ((), 0, b"mark", bytes(16), b""))
-    newcomer.catch_up.on_answered(answer, at(2))
-    assert newcomer.catch_up._sources.members["n1"].request().cursor == b""
+    newcomer.rebalancing.on_answered(answer, at(2))
+    assert newcomer.rebalancing._sources.members["n1"].request().cursor == b""
     cluster.settle()
     kept = [key for key in KEYS if key_slot(key) in wanted and key_slot(key) != broken_off]
     assert [key for key in kept if newcomer.value(key) is None] == []
@@ -511,32 +511,32 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
 
 def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed():
     before, after = ring("n1", "n2", replicas=1), ring("n2", "n3", replicas=1)
-    catch_up = Side("n3").catch_up
-    use(catch_up, after, at(1), before)
+    rebalancing = Side("n3").rebalancing
+    use(rebalancing, after, at(1), before)
     for second in range(2, 60):
-        for call in catch_up.poll({"n1": True, "n2": True}, at(second)):
+        for call in rebalancing.poll({"n1": True, "n2": True}, at(second)):
             if call.node_id == "n2":
                 page = ((), len(call.arguments[0]) // 2, b"", b"\xff" * RING_VERSION_BYTES, b"")
-                catch_up.on_answered(PeerAnswered(call.call_id, Status.OK, page), at(second))
-    assert not catch_up.is_done
-    use(catch_up, after, at(60), SurvivingRing(before, ("n1",), after))
-    catch_up.poll({"n2": True}, at(60))
-    assert catch_up.is_done
+                rebalancing.on_answered(PeerAnswered(call.call_id, Status.OK, page), at(second))
+    assert not rebalancing.is_done
+    use(rebalancing, after, at(60), SurvivingRing(before, ("n1",), after))
+    rebalancing.poll({"n2": True}, at(60))
+    assert rebalancing.is_done
 
 
 def test_members_that_left_the_ring_are_given_up_as_soon_as_all_slots_were_examined():
-    catch_up = Side("n1").catch_up
-    use(catch_up, ring("n1", "n2", "n3"), at(1))
-    while catch_up._cursor < SLOTS:
-        catch_up.poll({}, at(1))
-    assert catch_up.pending == SLOTS
-    use(catch_up, ring("n1"), at(2))
+    rebalancing = Side("n1").rebalancing
+    use(rebalancing, ring("n1", "n2", "n3"), at(1))
+    while rebalancing._cursor < SLOTS:
+        rebalancing.poll({}, at(1))
+    assert rebalancing.pending == SLOTS
+    use(rebalancing, ring("n1"), at(2))
     for _ in range(SLOTS // SCAN_SLOTS):
-        assert not catch_up.is_done
-        assert catch_up.deadline() == float("-inf")
-        catch_up.poll({}, at(3))
-    assert catch_up.is_done
-    assert catch_up.pending == 0
+        assert not rebalancing.is_done
+        assert rebalancing.deadline() == float("-inf")
+        rebalancing.poll({}, at(3))
+    assert rebalancing.is_done
+    assert rebalancing.pending == 0
 
 
 class Loner:
@@ -556,13 +556,13 @@ class Loner:
             if isinstance(effect, SetPeers):
                 pages += sum(self.handle(PeerConnected(member)) for member in effect.members)
             if isinstance(effect, SendPeer) and effect.operation == Operation.PULL:
-                answer = ((), len(effect.arguments[0]) // 2, b"", self.node.catch_up.version, b"")
+                answer = ((), len(effect.arguments[0]) // 2, b"", self.node.rebalancing.version, b"")
                 pages += 1 + self.handle(PeerAnswered(effect.call_id, Status.OK, answer))
         return pages
 
     def settle(self, members: int) -> int:
         pages, until = 0, self.second + 5
-        while len(self.node.ring.members) != members or not self.node.catch_up.is_done:
+        while len(self.node.ring.members) != members or not self.node.rebalancing.is_done:
             self.second += 0.01
             assert self.second < until
             pages += self.handle(TimerFired())
@@ -590,7 +590,7 @@ def test_without_etcd_a_node_that_was_alone_fetches_what_an_older_cluster_has():
     older = first_record(UNIX_MS - 1, places, ClusterShape(3, 64), "a", "an older cluster")
     node.node.serve_peer(Operation.RING, (older.text,), older.version, at(node.second))
     pages = 0
-    while node.node.view.version != older.version or not node.node.catch_up.is_done:
+    while node.node.view.version != older.version or not node.node.rebalancing.is_done:
         node.second += 0.01
         pages += node.handle(TimerFired())
     assert pages >= 2 * PAGES
@@ -604,14 +604,14 @@ def test_without_etcd_a_member_that_comes_to_a_ring_is_asked_for_nothing():
 
 def test_no_event_looks_at_more_than_a_slice_though_the_ring_changes_again_at_once(monkeypatch):
     looked_at = []
-    scan = CatchUp._scan
+    scan = Rebalancing._scan
 
     def counted(self):
         start = self._cursor
         scan(self)
         looked_at.extend(range(start, self._cursor))
 
-    monkeypatch.setattr(CatchUp, "_scan", counted)
+    monkeypatch.setattr(Rebalancing, "_scan", counted)
     node = Loner()
     for node_id in "abcde":
         alive = (Alive(node.members[node_id], 0),)
@@ -656,13 +656,13 @@ class Asking:
 
     def __init__(self) -> None:
         self.side = Side("n1")
-        use(self.side.catch_up, ring("n1", "n2"), at(1))
+        use(self.side.rebalancing, ring("n1", "n2"), at(1))
         asked(self.side, {"n2": True})
         self.second = 10.0
 
     def call(self) -> SendPeer:
         self.second += CALL_TIMEOUT_S
-        [call] = self.side.catch_up.poll({"n2": True}, at(self.second))
+        [call] = self.side.rebalancing.poll({"n2": True}, at(self.second))
         return call
 
 
@@ -672,10 +672,10 @@ ASKING = Asking()
 @given(payload=st.lists(VALUES, max_size=6).map(tuple), status=st.sampled_from(list(Status)))
 def test_an_answer_of_another_form_is_none(payload, status):
     assume(len(payload) != 5 or type(payload[1]) is not int)
-    catch_up = ASKING.side.catch_up
-    catch_up.on_answered(PeerAnswered(ASKING.call().call_id, status, payload), at(ASKING.second))
+    rebalancing = ASKING.side.rebalancing
+    rebalancing.on_answered(PeerAnswered(ASKING.call().call_id, status, payload), at(ASKING.second))
     assert ASKING.side.store.items == 0
-    assert catch_up.pending == SLOTS
+    assert rebalancing.pending == SLOTS
 
 
 @given(arguments=st.lists(VALUES, max_size=3).map(tuple))

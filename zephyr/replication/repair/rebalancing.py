@@ -1,4 +1,4 @@
-"""Catch up: a new owner fetches the data that it missed before its answers count.
+"""Rebalancing: a new owner fetches the data that it missed before its replies count.
 
 A node becomes an owner of a slot when it starts, when it joins, or when it takes the place of a dead member. The new
 owner asks every other owner of the slot for all records of it, page by page (`zephyr.replication.repair.transfer`). The
@@ -17,7 +17,7 @@ The sources of a slot are:
 A source that gossip calls dead remains a source until it answers or is removed from the ring. It may only be cut off,
 and may hold records that the others lack.
 
-The answer of a source with an older ring does not count. That source may still accept a write by its older ring, and
+The reply of a source with an older ring does not count. That source may still accept a write by its older ring, and
 the new owner would not see it.
 
 The sources of a slot take turns (`zephyr.replication.repair.sources`). The first one sends the records, and each of the
@@ -64,7 +64,7 @@ SCAN_SLOTS: Final = 1024
 """Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
 
 
-class CatchUp:
+class Rebalancing:
     """The slots that are in sync, and the transfers of those that are not."""
 
     def __init__(self, node_id: NodeId, ring: Ring, transfers: TransferContext, *, value_max: int = 0) -> None:
@@ -299,7 +299,7 @@ class CatchUp:
             sources = self._sources if self._sources.members.get(source.source) is source else self._hand_over
             sources.pass_on(source.complete())
 
-    # --- answers to peers -----------------------------------------------------------------------------
+    # --- replies to peers -----------------------------------------------------------------------------
 
     def serve(self, request: Pull) -> PullPage:
         """Answer a peer's request for a page."""
@@ -308,3 +308,7 @@ class CatchUp:
     def serve_ranges(self, request: PullRanges) -> RangePage:
         """Answer a peer's request for a packed page."""
         return serve_ranges(self.transfers.store, request, self.version, self.owns)
+
+
+CatchUp = Rebalancing
+"""The name in earlier releases."""
