@@ -22,7 +22,7 @@ from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S, WAIT_MAX_S
 
 from zephyr.api.admission import Admission
-from zephyr.api.connection import Step
+from zephyr.api.client_socket import Step
 from zephyr.api.http.conditions import is_met
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address

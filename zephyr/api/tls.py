@@ -1,4 +1,4 @@
-"""TLS for clients, as a layer between a socket and a `Connection` of any protocol.
+"""TLS for clients, as a layer between a socket and a `ClientSocket` of any protocol.
 
     new -> handshake -> open -> ended
     new -> plaintext              The first byte is not TLS. The client gets an error, unless TLS is optional.
@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from zephyr.api import errors
-from zephyr.api.connection import Connection
+from zephyr.api.client_socket import ClientSocket
 from zephyr.api.errors import RefusedError
 from zephyr.errors import ConfigError
 from zephyr.system.pem import as_path, check_key, parse_certificates
@@ -78,11 +78,11 @@ class ServerTls:
 
 
 class TlsLayer:
-    """The protocol of one socket, and the transport of its `Connection`."""
+    """The protocol of one socket, and the transport of its `ClientSocket`."""
 
     __slots__ = ("_connection", "_engine", "_server", "_socket", "_state", "_timer")
 
-    def __init__(self, server: ServerTls, connection: Connection) -> None:
+    def __init__(self, server: ServerTls, connection: ClientSocket) -> None:
         self._server = server
         self._connection = connection
         self._state: Literal["new", "handshake", "open", "ended", "plaintext"] = "new"

@@ -22,7 +22,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "api.batch": ("api.http.batch", "api.errors"),
     "api.cache_control": ("api.http.cache_control",),
     "api.conditions": ("api.http.conditions",),
-    "api.connection": ("api.http.connection", "api.listener"),
+    "api.connection": ("api.client_socket", "api.http.connection", "api.listener"),
     "api.contract": (
         "api.errors", "api.limits", "api.http.headers", "api.http.parameters", "api.http.requests",
         "api.http.responses", "api.http.targets",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from zephyr.api.connection import ClientLimits
+from zephyr.api.client_socket import ClientLimits
 
 
 @dataclass(frozen=True, slots=True)

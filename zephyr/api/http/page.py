@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from zephyr.api.connection import Connection
+from zephyr.api.client_socket import ClientSocket
 from zephyr.api.http.targets import Target
 
 
@@ -18,7 +18,7 @@ class Page(asyncio.Transport):
     connections, and the server of the pages is an ordinary one.
     """
 
-    def __init__(self, connection: Connection, handler: Any, target: Target, header: bytes) -> None:
+    def __init__(self, connection: ClientSocket, handler: Any, target: Target, header: bytes) -> None:
         """Create the page. `handler` is the protocol of the other server."""
         super().__init__()
         self.target = target
