@@ -87,7 +87,7 @@ def test_a_full_receiver_takes_newer_versions_of_what_it_has_and_nothing_else():
     assert (receiver.store.items, receiver.store.evictions) == (25, 0)
     for key in KEYS[25:]:  # Otherwise, a read here would confirm an older value of another owner.
         version = record_version(source.store.stored(SLOT, key))
-        assert receiver.store.standing(SLOT, key, UNIX_MS) == (None, just_below(version))
+        assert receiver.store.current(SLOT, key, UNIX_MS) == (None, just_below(version))
 
 
 @pytest.mark.parametrize("is_refetch", [True, False])

@@ -98,7 +98,7 @@ def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
         elif action < 0.65 and history:
             key, record = rng.choice(history)  # An old record arrives again: a late write, or repair.
             latest = newest[key]
-            standing, mark = store.standing(key_slot(key), key, now_ms)
+            standing, mark = store.current(key_slot(key), key, now_ms)
             known = record_version(standing) if standing is not None else mark
             applied = put(store, key, record, now_ms, cold=rng.random() < 0.5)
             if applied.applied and record_version(record) < record_version(latest) and key not in dropped:
@@ -229,7 +229,7 @@ def test_forgotten_deletions_and_ghosts_say_nothing_about_other_keys():
         put(store, b"{tag}expired-%d" % number, writer.value(START_MS + 1, ttl_ms=1), START_MS + 1)
     store.expire(START_MS + 5000, 1000)
     assert store.tombstones < 50
-    assert store.standing(key_slot(b"{tag}missed"), b"{tag}missed", START_MS + 5000) == (None, VERSION_ZERO)
+    assert store.current(key_slot(b"{tag}missed"), b"{tag}missed", START_MS + 5000) == (None, VERSION_ZERO)
     assert put(store, b"{tag}missed", missed, START_MS + 5000, cold=True).applied
     store.check_invariants()
 
@@ -413,7 +413,7 @@ def test_a_deletion_before_a_value_that_expired_elsewhere_says_no_more_than_that
     other.expire(START_MS + 2000, 10)
     slot = key_slot(b"key")
     store.remember_ghosts(slot, other.slot_ghosts(slot))
-    assert store.standing(slot, b"key", START_MS)[1] > record_version(between)
+    assert store.current(slot, b"key", START_MS)[1] > record_version(between)
     assert not fetch(store, b"key", between, START_MS).applied
     assert store.digest(slot) == 0
     store.check_invariants()
@@ -480,7 +480,7 @@ def test_an_eviction_that_was_forgotten_says_nothing_about_the_copies_of_others(
     for key in keys:
         put(store, key, writer.value(START_MS, bytes(1000)), START_MS)
     assert store.ghost(key_slot(keys[0]), keys[0]) is None
-    assert store.standing(key_slot(keys[0]), keys[0], START_MS) == (None, VERSION_ZERO)
+    assert store.current(key_slot(keys[0]), keys[0], START_MS) == (None, VERSION_ZERO)
 
 
 # --- flush marks --------------------------------------------------------------------------------------------
@@ -520,7 +520,7 @@ def test_a_flush_mark_hides_older_entries_at_once_and_a_sweep_drops_them():
         assert listed == OF_B
         slot, key = key_slot(b"a/1"), b"a/1"
         assert flushed.store.peek(slot, key, START_MS) is None
-        assert flushed.store.standing(slot, key, START_MS) == (None, flushed.mark.version), "others learn of the mark"
+        assert flushed.store.current(slot, key, START_MS) == (None, flushed.mark.version), "others learn of the mark"
         assert flushed.found() == OF_B
         flushed.sweep()
 
@@ -567,7 +567,7 @@ def test_a_flush_removes_tombstones_and_leaves_no_marks_of_single_keys():
 def test_a_flush_outdates_what_was_evicted_here():
     flushed = Flushed(memory=5000)
     evicted = next(key for key in flushed.keys if key.startswith(b"a/") and flushed.store.ghost(key_slot(key), key))
-    assert flushed.store.standing(key_slot(evicted), evicted, START_MS) == (None, flushed.mark.version)
+    assert flushed.store.current(key_slot(evicted), evicted, START_MS) == (None, flushed.mark.version)
 
 
 def test_a_sweep_takes_no_more_than_its_limit():

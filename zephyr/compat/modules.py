@@ -112,6 +112,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "request_counts": ("telemetry.request_counts",),
     "runtime": ("runtime.runtime", "runtime.cluster_keys", "runtime.tuning", "runtime.faults"),
     "signals": ("system.signals",),
+    "store.deadlines": ("store.expiries",),
     "store.store": ("store.values", "store.tombstones", "store.memory", "store.ghosts", "store.flush_marks"),
     "tasks": ("system.tasks",),
     "tracing": ("telemetry.tracing",),

@@ -44,7 +44,7 @@ def serve_explain(context: Context, request: Explain, _version: RingVersion, now
     replica, key, slot = context.replica, request.key, key_slot(request.key)
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
-    record, _ = replica.store.standing(slot, key, replica.clock.now_unix_ms(now.unix_ms))
+    record, _ = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms))
     if record is None:
         ghost = replica.store.ghost(slot, key)
         return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role)

@@ -1,1 +1,1 @@
-"""The entries of one node by slot, with their versions, deadlines and memory limits."""
+"""The entries of one node by slot, with their versions, expiries and memory limits."""

@@ -95,7 +95,7 @@ def testify(
         slot, version = key_slot(key), versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
         if slot != last_slot:
             last_slot, is_current = slot, is_in_sync(slot)
-        record, mark = store.standing(slot, key, now_unix_ms)
+        record, mark = store.current(slot, key, now_unix_ms)
         if (record[:VERSION_BYTES] if record else mark) > version:
             statements.append(NEWER)
         elif is_current and record and not record_is_tombstone(record):

@@ -1,10 +1,10 @@
-"""Earliest deadlines of slots: when expired values go, and how many others are examined for that."""
+"""Earliest expiries of slots: when expired values go, and how many others are examined for that."""
 
 import random
 
 import pytest
 
-from zephyr.store.deadlines import EXAMINED_MAX, GROUP, WAIT_MAX_MS, WANTED_ONE_IN, Deadlines
+from zephyr.store.expiries import EXAMINED_MAX, GROUP, WAIT_MAX_MS, WANTED_ONE_IN, Expiries
 from zephyr.store.record import DEADLINE_END, HEADER_BYTES, HybridLogicalClock, pack_record, record_expires_unix_ms
 
 START_MS = 1_750_000_000_123
@@ -17,7 +17,7 @@ class Values(dict[bytes, bytes]):
     def __init__(self) -> None:
         super().__init__()
         self.examined = 0
-        self.deadlines = Deadlines()
+        self.expiries = Expiries()
 
     def get(self, key: bytes, default: bytes = b"") -> bytes:
         self.examined += 1
@@ -25,27 +25,27 @@ class Values(dict[bytes, bytes]):
 
     def write(self, key: bytes, now_ms: int, ttl_ms: int) -> None:
         record = pack_record(HybridLogicalClock("n1").stamp(now_ms), b"", expires_unix_ms=now_ms + ttl_ms)
-        if key not in self or not self.deadlines.replace(SLOT, self[key], record, now_ms):
-            self.deadlines.add(SLOT, record[HEADER_BYTES:DEADLINE_END])
+        if key not in self or not self.expiries.replace(SLOT, self[key], record, now_ms):
+            self.expiries.add(SLOT, record[HEADER_BYTES:DEADLINE_END])
         self[key] = record
 
     def expire(self, now_ms: int, limit: int = 200) -> int:
         """Remove values as the store does, and return their number."""
-        expired = self.deadlines.take_expired(lambda _: self, now_ms, limit)
+        expired = self.expiries.take_expired(lambda _: self, now_ms, limit)
         for slot, key, record in expired:
             assert (slot, self.pop(key)) == (SLOT, record)
             assert record_expires_unix_ms(record) <= now_ms
-        self.deadlines.check_invariants([(SLOT, key, record) for key, record in self.items()])
+        self.expiries.check_invariants([(SLOT, key, record) for key, record in self.items()])
         return len(expired)
 
     def expire_all(self, now_ms: int) -> None:
         self.expire(now_ms)
-        while self.deadlines.is_behind:
+        while self.expiries.is_behind:
             self.expire(now_ms)
 
 
 @pytest.mark.parametrize("ttl_ms", [-500, 0, 1, 1000, 60_000, 315_360_000_000])
-def test_each_of_a_few_values_expires_at_its_deadline(ttl_ms: int):
+def test_each_of_a_few_values_expires_at_its_expiry(ttl_ms: int):
     values = Values()
     for number in range(WANTED_ONE_IN):
         values.write(b"%d" % number, START_MS, ttl_ms + number)
@@ -82,7 +82,7 @@ def test_a_call_examines_a_limited_number_of_values_and_returns_a_limited_number
     for number in range(count):
         values.write(b"%d" % number, START_MS, 1000 if number % 40 == 0 else 3_600_000)
     removed = []
-    while not removed or values.deadlines.is_behind:
+    while not removed or values.expiries.is_behind:
         before = values.examined
         removed.append(values.expire(START_MS + 1000, 30))
         assert values.examined - before < EXAMINED_MAX + GROUP

@@ -1,11 +1,11 @@
-"""When to look for expired values, without memory for each deadline.
+"""When to look for expired values, without memory for each expiry.
 
-The store knows the earliest deadline of each leaf of its tree. After it has passed, the store examines the leaf, and
+The store knows the earliest expiry of each leaf of its tree. After it has passed, the store examines the leaf, and
 removes values that have expired. This would take long if a large leaf were examined for each single value. So the store
 waits longer after examinations that found few expired values, and less after others. Expired values therefore take
 little memory, and little time.
 
-A write hardly ever changes the earliest deadline, because a new deadline is nearly always later than the others.
+A write hardly ever changes the earliest expiry, because a new expiry is nearly always later than the others.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ WANTED_ONE_IN: Final = 16
 """The store waits longer if fewer than one in so many examined values had expired."""
 WAIT_STEP_MS: Final = 500
 WAIT_MAX_MS: Final = 20_000
-"""Longest time between a deadline and the examination of its leaf, if the store keeps up."""
+"""Longest time between an expiry and the examination of its leaf, if the store keeps up."""
 GROUP: Final = 64
 """Number of values that are examined together. A large leaf has several groups."""
 EXAMINED_MAX: Final = 4000
 """Limit of the values that one call examines, in about 2 ms. A group counts as ten more."""
-_DEADLINE: Final = slice(HEADER_BYTES, DEADLINE_END)
+_EXPIRY: Final = slice(HEADER_BYTES, DEADLINE_END)
 _NEVER: Final = b"\xff" * 6
 
 
-class Deadlines:
-    """The earliest deadline of each leaf. Deadlines are compared in the form that records have: six bytes."""
+class Expiries:
+    """The earliest expiry of each leaf. Expiries are compared in the form that records have: six bytes."""
 
     def __init__(self) -> None:
         """Make an empty object."""
         self._first: dict[int, bytes] = {}
-        """Leaf -> a time that is not later than any of its deadlines."""
+        """Leaf -> a time that is not later than any of its expiries."""
         self._wait_ms = 0
-        """Time from the first deadline of a leaf to its examination."""
+        """Time from the first expiry of a leaf to its examination."""
         self._examined = self._expired = 0
         """Number of examined and of expired values in the present round."""
         self._leaves: list[int] = []
@@ -48,21 +48,21 @@ class Deadlines:
         self._keys: list[Key] = []
         """The keys of that leaf that are still to be examined. They may be so many that this takes several calls."""
 
-    def add(self, leaf: int, deadline: bytes) -> None:
-        """Take note of a deadline."""
-        if deadline < self._first.get(leaf, _NEVER):
-            self._first[leaf] = deadline
+    def add(self, leaf: int, expiry: bytes) -> None:
+        """Take note of an expiry."""
+        if expiry < self._first.get(leaf, _NEVER):
+            self._first[leaf] = expiry
 
     def replace(self, leaf: int, old: bytes, record: bytes, now_unix_ms: int) -> bool:
-        """Take note of a record that replaces an older one. Both have a deadline.
+        """Take note of a record that replaces an older one. Both have an expiry.
 
         Return false, and change nothing, if the older one has expired.
         """
-        old_deadline, deadline = old[_DEADLINE], record[_DEADLINE]
-        if old_deadline <= now_unix_ms.to_bytes(6, "big"):
+        old_expiry, expiry = old[_EXPIRY], record[_EXPIRY]
+        if old_expiry <= now_unix_ms.to_bytes(6, "big"):
             return False
-        if deadline < old_deadline:
-            self.add(leaf, deadline)
+        if expiry < old_expiry:
+            self.add(leaf, expiry)
         return True
 
     def take_expired(
@@ -89,11 +89,11 @@ class Deadlines:
             for key in keys:
                 record = records.get(key)
                 if record and record[FLAGS_AT] & FLAG_DEADLINE:
-                    deadline = record[_DEADLINE]
-                    if deadline <= now:
+                    expiry = record[_EXPIRY]
+                    if expiry <= now:
                         expired.append((leaf, key, record))
-                    elif deadline < first:
-                        first = deadline
+                    elif expiry < first:
+                        first = expiry
             self.add(leaf, first)
         self._expired += len(expired)
         return expired
@@ -114,13 +114,17 @@ class Deadlines:
         return bool(self._keys or self._leaves)
 
     def relocate(self, move: Move) -> Iterator[None]:
-        """Move the deadlines for compaction."""
+        """Move the expiries for compaction."""
         for leaf in list(self._first):
             if leaf in self._first:
                 self._first[move(leaf)] = move(self._first.pop(leaf))
                 yield
 
     def check_invariants(self, records: list[tuple[int, Key, bytes]]) -> None:
-        """Assert that the store will examine the leaves of all these (leaf, key, record) with a deadline. For tests."""
+        """Assert that the store will examine the leaves of all these (leaf, key, record) with an expiry. For tests."""
         for leaf, _, record in records:
-            assert self._first.get(leaf, _NEVER) <= record[_DEADLINE] or (self._keys and leaf == self._leaf)
+            assert self._first.get(leaf, _NEVER) <= record[_EXPIRY] or (self._keys and leaf == self._leaf)
+
+
+Deadlines = Expiries
+"""The name in earlier releases."""
