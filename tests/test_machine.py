@@ -31,6 +31,7 @@ def test_members_of_one_machine_have_ports_of_their_own_and_share_zone_and_memor
     assert [member.id for member in members] == ["m-1", "m-2", "m-3"]
     assert [member.http for member in members] == ["0.0.0.0:8081", "0.0.0.0:8082", "0.0.0.0:8083"]
     assert [member.gossip for member in members] == ["0.0.0.0:7946", "0.0.0.0:7947", "0.0.0.0:7948"]
+    assert {member.machine for member in members} == {"m"}
     assert {(member.zone, member.memory, member.join) for member in members} == {("m", 100 << 20, ("127.0.0.1:7946",))}
 
 

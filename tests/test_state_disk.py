@@ -214,7 +214,7 @@ async def test_long_work_logs_its_progress(folder, monkeypatch):
     with capture_logs() as lines:
         await save(folder, [b"x" * PIECE_BYTES] * 2)
         await load(folder)
-    for event in ("state-saving", "state-loading"):
+    for event in ("state-writing", "state-loading"):
         assert [line["bytes"] for line in lines if line["event"] == event] == [0, 1000, 2000]
 
 

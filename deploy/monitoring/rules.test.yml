@@ -242,3 +242,14 @@ tests:
       - expr: *alerts
         eval_time: 10m
         exp_samples: [{labels: '{alertname="ZephyrSecretFileUnusable",instance="bad"}', value: 1}]
+
+  - name: ZephyrStateFolderUnusable
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_state_folder_unusable{instance="bad"}', values: 1x20}
+      - {series: 'zephyr_state_folder_unusable{instance="good"}', values: 0x20}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 10m
+        exp_samples: [{labels: '{alertname="ZephyrStateFolderUnusable",instance="bad"}', value: 1}]

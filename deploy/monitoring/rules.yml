@@ -258,3 +258,12 @@ groups:
           description: >-
             {{ $labels.instance }} still uses its earlier content, and would not start again.
           runbook_url: docs/runbook.md#zephyrsecretfileunusable
+      - alert: ZephyrStateFolderUnusable
+        expr: zephyr_state_folder_unusable > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A node cannot use its state folder
+          description: >-
+            {{ $labels.instance }} will not save its data when it stops.
+          runbook_url: docs/runbook.md#zephyrstatefolderunusable

@@ -103,7 +103,7 @@ class StateDisk:
     async def save(self, state: Iterator[bytes]) -> str:
         """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing."""
         assert self._folder is not None
-        progress, problem = _Progress("state-saving", file=str(self._folder.path)), ""
+        progress, problem = _Progress("state-writing", file=str(self._folder.path)), ""
         try:
             writer = await _call(self._folder.create)
             try:
@@ -114,12 +114,12 @@ class StateDisk:
                 problem = error_name(error)
             await _call(writer.finish)
         except OSError as error:
-            log.warning("state-not-saved", file=str(self._folder.path), reason=problem or error_name(error))
+            log.warning("state-not-written", file=str(self._folder.path), reason=problem or error_name(error))
             return problem or error_name(error)
         if problem:
-            log.warning("state-saved-in-part", bytes=writer.size_bytes, reason=problem, took_s=progress.took_s)
+            log.warning("state-written-in-part", bytes=writer.size_bytes, reason=problem, took_s=progress.took_s)
         else:
-            log.info("state-saved", bytes=writer.size_bytes, took_s=progress.took_s)
+            log.info("state-written", bytes=writer.size_bytes, took_s=progress.took_s)
         return problem
 
     async def _write(self, writer: StateWriter, state: Iterator[bytes], progress: _Progress) -> None:

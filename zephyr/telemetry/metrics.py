@@ -259,6 +259,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_gossip_other_rings": _gauge("Live members whose last ack reported a different ring."),
     },
     "Process": {
+        "zephyr_state_folder_unusable": _gauge("1 if this node could not use its state folder when it started."),
         "zephyr_log_errors": _counter("Failed attempts to write to the log. Lines may be lost."),
         "zephyr_log_dropped_lines": _counter("Log lines that were lost because stderr was blocked or failed."),
         "zephyr_event_loop_lag_seconds": _gauge("Worst lag of the event loop in the last ten seconds."),
