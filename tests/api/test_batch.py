@@ -395,7 +395,7 @@ def test_values_that_do_not_fit_into_one_answer_are_to_be_read_by_themselves(mon
     rows = store.carry_out(read([*[get(str(number)) for number in range(8)], put("8"), delete("0")]))
     assert [row["status"] for row in rows] == [200, 200, 413, 413, 413, 413, 413, 413, 201, 204]
     assert rows[2]["type"] == rows[7]["type"] == "urn:zephyr:problem:answer-too-large"
-    assert store.waves == [[b"0", b"1", b"2", b"3"], [b"0"], [b"8"]], "a read whose value does not fit is not sent"
+    assert store.waves == [[b"0", b"1", b"2", b"3"], [b"0", b"8"]], "a read whose value does not fit is not sent"
 
 
 def test_the_escapes_of_a_text_count_towards_the_size_of_an_answer(monkeypatch):

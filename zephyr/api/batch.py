@@ -7,13 +7,12 @@ the batch, and those on different keys at the same time. The module is pure: `ze
 from __future__ import annotations
 
 import sys
-from collections import defaultdict
-from itertools import islice
 from math import inf
 from typing import Final, TypeAlias
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
+from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
@@ -47,8 +46,8 @@ class Batch:
         self.running = 0
         """Number of operations of the current wave without a result."""
         self._client_timeout_s = client_timeout_s
-        self._waiting: defaultdict[object, list[int]] = defaultdict(list)
-        """Key -> places of its operations that have not started."""
+        self._order: KeyedQueue[int] = KeyedQueue()
+        """The places of the operations that have no result."""
         self._wave: list[int] = []
         self._value_sizes: dict[int, int] = {}
         """Place -> size, for the values that are kept."""
@@ -59,14 +58,14 @@ class Batch:
 
     def add(self, request: Request) -> None:
         """Append an operation."""
-        self._waiting[request.key].append(len(self.requests))
+        self._order.add(request.key, len(self.requests))
         self.requests.append(request)
         self.results.append(_TOO_LATE)
 
     @property
     def is_complete(self) -> bool:
         """Whether every operation has its result."""
-        return not self.running and not self._waiting
+        return not self._order.lines
 
     def left_s(self, elapsed_s: float) -> float:
         """Return the time that the whole batch has left."""
@@ -83,13 +82,12 @@ class Batch:
             self.refuse_rest(_TOO_LATE)
         timeout_s = None if self._client_timeout_s is None and left_s >= self.timeout_s else left_s
         self._wave = []
-        for key, places in list(islice(self._waiting.items(), AT_ONCE_MAX)):
-            place = places.pop(0)
-            if not places:
-                del self._waiting[key]
+        while self._order.ready and len(self._wave) < AT_ONCE_MAX:
+            place = self._order.ready.popleft()
             request = self.requests[place]
             if type(request) is ReadRequest and place > self._too_large_from:
                 self.results[place] = TOO_LARGE
+                self._order.release(request.key)
                 continue
             request.timeout_s = timeout_s
             self._wave.append(place)
@@ -103,6 +101,9 @@ class Batch:
         """Store the result of the operation with this index in the current wave."""
         place = self._wave[index]
         self.running -= 1
+        if not self.running:
+            for ended in reversed(self._wave):
+                self._order.release(self.requests[ended].key)
         self.results[place] = result
         if type(result) is Outcome and result.record is not None and type(self.requests[place]) is ReadRequest:
             if place > self._too_large_from:
@@ -121,7 +122,5 @@ class Batch:
 
     def refuse_rest(self, refused: RefusedError) -> None:
         """End all operations that have not started."""
-        for places in self._waiting.values():
-            for place in places:
-                self.results[place] = refused
-        self._waiting.clear()
+        for place in self._order.clear():
+            self.results[place] = refused

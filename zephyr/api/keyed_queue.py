@@ -1,0 +1,51 @@
+"""The order of work on keys: one item at a time for each key, and different keys at the same time.
+
+It orders pipelines (`zephyr.api.resp.window`), and batches with the commands and transactions that use them
+(`zephyr.api.batch`). They differ only in how many ready items they start.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Generic, TypeVar
+
+from zephyr.protocol.keys import Key
+
+Item = TypeVar("Item")
+
+
+class KeyedQueue(Generic[Item]):
+    """An item has its key from the moment it is `ready` until `release`."""
+
+    def __init__(self) -> None:
+        self.ready: deque[Item] = deque()
+        """The items whose turn it is. Take them from the left."""
+        self.lines: dict[Key, list[Item]] = {}
+        """Key that an item has -> the items that wait for it."""
+
+    def add(self, key: Key, item: Item) -> None:
+        """Queue an item behind the earlier ones of its key."""
+        if key in self.lines:
+            self.lines[key].append(item)
+        else:
+            self.lines[key] = []
+            self.ready.append(item)
+
+    def hold(self, key: Key) -> None:
+        """Give a free key to an item that has started without queueing."""
+        self.lines[key] = []
+
+    def release(self, key: Key) -> None:
+        """Pass a key on. Its next item goes before other ready ones, because the longest line decides the end."""
+        line = self.lines[key]
+        if line:
+            self.ready.appendleft(line.pop(0))
+        else:
+            del self.lines[key]
+
+    def clear(self) -> list[Item]:
+        """Free all keys, and return the items that have not been taken."""
+        items = [*self.ready, *[item for line in self.lines.values() for item in line]]
+        self.ready.clear()
+        self.lines.clear()
+        return items
