@@ -98,10 +98,17 @@ class Served:
     def release(self):
         self.holding.clear()
         while self._held:
-            request, done = self._held.pop()
-            result = self._driver.submit(request, now(), lambda _id, outcome, done=done: done(outcome))
-            if isinstance(result, Outcome):
-                done(result)
+            self.release_one(self.held()[-1])
+
+    def held(self):
+        return [request.key for request, _ in self._held]
+
+    def release_one(self, key):
+        """Run the request that waits for this key. Later ones are held again."""
+        request, done = self._held.pop(len(self._held) - 1 - self.held()[::-1].index(key))
+        result = self._driver.submit(request, now(), lambda _id, outcome: done(outcome))
+        if isinstance(result, Outcome):
+            done(result)
 
     async def connect(self, *arguments, **options):
         port = parse_address(self.api.bound_address)[1]

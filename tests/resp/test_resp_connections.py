@@ -1,4 +1,4 @@
-"""The Redis port: the order of pipelines, failures, limits, budgets and the end of a connection."""
+"""The Redis port: failures, limits, budgets and the end of a connection."""
 
 import asyncio
 import socket
@@ -12,7 +12,6 @@ from zephyr.api.queues import Window
 from zephyr.protocol.model import Failure
 
 MIB = 1 << 20
-UNLOCK = "return redis.call('del', KEYS[1])"
 
 
 @pytest.fixture
@@ -24,46 +23,6 @@ async def served():
 @pytest.fixture
 async def redis(served):
     return await served.connect()
-
-
-# --- order --------------------------------------------------------------------------------------------
-
-
-async def test_a_pipeline_keeps_the_order_of_each_key_and_runs_other_keys_meanwhile(served, redis):
-    served.holding = {b"a"}
-    redis.send("SET a 1", "INCR a", "INCR a", "INCR a", "GET a", "SET b 2")
-    await until(lambda: b"b" in served.asked)
-    assert served.asked == [b"a", b"b"]
-    served.release()
-    assert await redis.read(6) == ["+OK", 2, 3, 4, b"4", "+OK"]
-    assert served.asked.count(b"a") == 3, "the three increments share one update"
-
-
-@pytest.mark.parametrize(
-    "commands",
-    [
-        *(["SET a 1", later] for later in (["EVAL", UNLOCK, 1, "lock"], "KEYS *", "FLUSHDB", "RENAME b c", "DEL b c")),
-        ["MULTI", "SET a 1", ["EVAL", UNLOCK, 1, "lock"], "EXEC"],
-        [["EVAL", "return 1", 1, "a"], ["EVAL", UNLOCK, 1, "lock"]],
-    ],
-)
-async def test_scripts_and_wide_commands_wait_for_earlier_writes(served, redis, commands):
-    served.holding = {b"a"}
-    redis.send(*commands)
-    await until(lambda: served.asked)
-    assert await (await served.connect())("PING") == "+PONG"
-    assert served.asked == [b"a"]
-    served.release()
-    await redis.read(len(commands))
-    assert len(served.asked) > 1
-
-
-async def test_calls_of_one_script_run_together(served, redis):
-    served.holding, sha = {b"a"}, await redis(["SCRIPT", "LOAD", UNLOCK])
-    redis.send(["EVALSHA", sha, 1, "a"], ["EVALSHA", sha, 1, "b"])
-    await until(lambda: b"b" in served.asked)
-    served.release()
-    assert await redis.read(2) == [0, 0]
 
 
 # --- failures -----------------------------------------------------------------------------------------

@@ -30,7 +30,7 @@ from zephyr.system.clock import monotonic_s
 SMALL_BYTES: Final = 16 << 10
 """Size of a body or a response that each connection may hold without drawing on a budget."""
 TINY_BYTES: Final = SMALL_BYTES // 32
-"""Size of a reply that never waits, because a run of them is still small."""
+"""Size of a reply that never waits, because a few dozen of them are still small."""
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
 """Operations that wait for peers. More would only queue up there, ahead of the light ones."""
@@ -113,6 +113,17 @@ class Admission:
         """Return the size of the replies that an update may have without a reservation."""
         responses = self.responses
         return SMALL_BYTES if responses.shared_bytes + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
+
+    def give_back_room(self, caller: Caller, size_bytes: int) -> None:
+        """Free the room of responses that the client has read, while later ones still need theirs."""
+        caller.response_bytes = max(0, caller.response_bytes - size_bytes)
+        beyond_bytes = self.responses.held.get(caller, 0) - caller.response_bytes
+        if beyond_bytes > 0:
+            self.responses.give_back(caller, beyond_bytes)
+
+    def is_in_the_way(self, caller: Caller) -> bool:
+        """Return whether a caller holds room that others wait for. It must finish what it has, and start no more."""
+        return self.responses.waiting > 0 and caller in self.responses.held
 
     def are_responses_short(self) -> bool:
         """Return whether unread responses keep other requests waiting."""

@@ -327,6 +327,14 @@ class ClientSocket:
         if self._output_bytes > OUTPUT_BYTES_MAX:
             self.flush()
 
+    def write_large(self, pieces: list[bytes]) -> None:
+        """Like `write`. TLS makes a copy, so each piece leaves the list at once."""
+        pieces.reverse()
+        while pieces:
+            self.write(pieces.pop())
+        if self.unread_bytes:
+            self.unread_bytes = self.transport.get_write_buffer_size()
+
     def flush(self) -> None:
         """Pass the data of `write` to the transport now."""
         output, size_bytes = self._output, self._output_bytes

@@ -59,17 +59,31 @@ class Pending(NamedTuple):
 
     def reply(self) -> Reply:
         """Combine the replies of all keys. Raises the failure of any of them."""
-        failures = [share.result for share in self.shares if isinstance(share.result, Exception)]
-        if failures and len(failures) < len(self.shares) and "write" in self.spec.flags:
-            raise RefusedError(_UNKNOWN, f"{len(failures)} of {len(self.shares)} keys failed: {failures[0]}")
-        if failures:
-            raise max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS).with_traceback(None)
-        results: list[Any] = [share.result for share in self.shares]
-        replies = [result[place] for result, place in zip(results, self.places, strict=True)]
-        first: Reply = next((reply for reply in replies if type(reply) is Error), replies[0])
-        if len(replies) == 1 or isinstance(first, str | Error):
-            return first
-        return sum(replies) if type(first) is int else [reply[0] for reply in replies]
+        results = [share.result for share in self.shares]
+        places = zip(results, self.places, strict=True)
+        return combined(self.spec, [result[place] if isinstance(result, list) else result for result, place in places])
+
+
+def combined(spec: Spec, replies: list[Any]) -> Reply:
+    """Return the reply to a command, given the reply or the exception of each key. Raises the worst exception."""
+    failures = [reply for reply in replies if isinstance(reply, Exception)]
+    if failures and len(failures) < len(replies) and "write" in spec.flags:
+        raise RefusedError(_UNKNOWN, f"{len(failures)} of {len(replies)} keys failed: {failures[0]}")
+    if failures:
+        raise max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS).with_traceback(None)
+    first: Reply = next((reply for reply in replies if type(reply) is Error), replies[0])
+    if len(replies) == 1 or isinstance(first, str | Error):
+        return first
+    return sum(replies) if type(first) is int else [reply[0] for reply in replies]
+
+
+def within_limit(reply: Reply, value_max: int) -> Reply:
+    """Return the reply to a command, or an error if it is too large."""
+    return reply if reply_bytes(reply) <= VALUES_BYTES_MAX + value_max else _too_large(value_max)
+
+
+def _too_large(value_max: int) -> Error:
+    return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + value_max} bytes")
 
 
 class Blocks:
@@ -122,7 +136,7 @@ class Blocks:
 
     def too_large(self) -> Error:
         """Return what replaces a reply beyond that limit."""
-        return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + self._value_max} bytes")
+        return _too_large(self._value_max)
 
     async def run(self, *, has_scripts: bool = False) -> None:
         """Give each share its result. Those with a script go last, as an unlock does in a pipeline."""

@@ -57,6 +57,10 @@ class Shared:
         }
 
 
+def no_push(_data: bytes) -> None:
+    """Drop a message for a connection that is not there."""
+
+
 class Session:
     """What the handler of a command gets, besides the arguments."""
 
@@ -72,6 +76,8 @@ class Session:
         self.is_cluster_port = False
         self.redirect: Callable[[Session, Spec, list[bytes]], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
+        self.push: Callable[[bytes], None] = no_push
+        """Sends an encoded message between two whole replies."""
         self.burst = 0
         """Grows each time the connection has answered all commands that it has received."""
         self.reset()
