@@ -148,6 +148,8 @@ class RedisData:
                 assert (text, revived) == (b"%d:" % database + b"+" * self.changes, 0)
                 assert 0 < ttl_s <= TTL_S
         assert await self.ask(node, self.FLUSHED, "KEYS *") == [[]]
+        count, names = await self.ask(node, self.DATABASES[-1], "DBSIZE", "KEYS text-*")
+        assert (count, sorted(names)) == (2 * self.KEYS, sorted(b"text-%d" % number for number in range(self.KEYS)))
 
 
 class Traffic:
