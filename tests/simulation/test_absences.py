@@ -8,7 +8,6 @@ from dataclasses import replace
 import pytest
 
 from tests.simulation.simulated_cluster import IDS, Cluster, values
-from zephyr.chaos.sim import simulator
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import Started, StateFound, StateSaved, StopRequested
 from zephyr.protocol.model import Failure, WriteRequest
@@ -160,6 +159,7 @@ def test_in_a_rollout_each_node_may_stop_as_soon_as_the_last_one_is_ready(seed):
     assert values(cluster, "n1") == {b"old"}
 
 
+@thorough
 def test_a_node_may_return_at_another_address_with_a_clock_that_was_set_back():
     cluster = Saving()
     cluster.simulation.clock_offsets_ms["n3"] = 20_000
@@ -202,7 +202,7 @@ def test_any_other_departure_ends_the_absence_at_once(cause, staying):
     assert values(cluster, "n1") == {b"old"}
 
 
-@pytest.mark.parametrize("pause_s", [0, 1, pytest.param(DELAY_S + 0.01, marks=thorough), 5])
+@pytest.mark.parametrize("pause_s", [0, 5, *(pytest.param(item, marks=thorough) for item in (1, DELAY_S + 0.01))])
 def test_a_scale_down_from_five_to_three_loses_no_key(pause_s):
     cluster = Saving(IDS)
     cluster.keys = [b"key-%d" % number for number in range(60)]
@@ -233,6 +233,7 @@ def test_a_node_that_cannot_be_spared_hands_off(changes, reason):
     assert values(cluster, "n1") == {b"old"}
 
 
+@thorough
 def test_a_node_waits_for_one_that_still_copies_and_then_hands_off():
     cluster = Saving()
     cluster.simulation.copy_s = 1.5
@@ -242,6 +243,7 @@ def test_a_node_waits_for_one_that_still_copies_and_then_hands_off():
     assert cluster.log("n2 is copying data") == 1
 
 
+@thorough
 def test_a_drained_node_leaves_for_good():
     cluster = Saving(IDS[:4])
     cluster.drain("n4")
@@ -250,18 +252,16 @@ def test_a_drained_node_leaves_for_good():
     assert not cluster.headers
 
 
+@thorough
 def test_processes_of_one_machine_hand_off_if_they_share_slots():
     cluster = Saving(IDS, own_settings=ONE_MACHINE)
     assert cluster.stop("n4", "n5") == LEAVE
     assert cluster.log("would lack a quorum")
 
 
-def test_processes_of_one_machine_go_together_and_are_ready_together(monkeypatch):
-    member, zones = simulator.Member, {"n4": "m", "n5": "m"}
-    monkeypatch.setattr(
-        simulator, "Member", lambda *given, **more: member(*given, **more, zone=zones.get(given[0], given[0]))
-    )
-    cluster = Saving(IDS, own_settings=ONE_MACHINE)
+def test_processes_of_one_machine_go_together_and_are_ready_together():
+    zones = {item: {"zone": item} for item in THREE} | {item: {"machine": "m", "zone": "m"} for item in ONE_MACHINE}
+    cluster = Saving(IDS, own_settings=zones)
     assert cluster.stop("n4", "n5") == RESTART
     assert cluster.restarting() == ["n4", "n5"]
     cluster.start("n4")
@@ -284,6 +284,7 @@ def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
 
 
 @pytest.mark.parametrize("fault", [Saving.etcd_fails, Saving.wipe_etcd])
+@thorough
 def test_a_node_returns_although_etcd_has_failed_meanwhile(fault):
     cluster = Saving()
     cluster.stop("n3")
@@ -356,6 +357,7 @@ def test_a_full_stop_needs_etcd_neither_at_the_signal_nor_its_data_at_the_start(
     assert cluster.kept_places()
 
 
+@thorough
 def test_a_file_does_not_take_over_another_cluster():
     cluster = Saving()
     cluster.stop(*THREE)
@@ -380,6 +382,7 @@ def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     assert cluster.node("n3").comeback.outlook.kind == "single"
 
 
+@thorough
 def test_a_crash_during_the_starts_does_not_end_a_full_stop():
     cluster = Saving()
     cluster.stop(*THREE)
@@ -392,6 +395,7 @@ def test_a_crash_during_the_starts_does_not_end_a_full_stop():
     assert cluster.kept_places()
 
 
+@thorough
 def test_other_nodes_take_over_only_after_the_grace_time():
     cluster = Saving()
     cluster.stop(*THREE)
@@ -402,6 +406,7 @@ def test_other_nodes_take_over_only_after_the_grace_time():
 
 
 @pytest.mark.parametrize("goes", [Saving.stop, lambda cluster, node_id: cluster.simulation.crash(node_id)])
+@thorough
 def test_a_full_stop_includes_a_member_that_has_gone_before(goes):
     cluster = Saving(evict_after=10.0)
     goes(cluster, "n3")
@@ -412,6 +417,16 @@ def test_a_full_stop_includes_a_member_that_has_gone_before(goes):
     assert cluster.kept_places()
 
 
+@thorough
+def test_a_full_stop_waits_until_a_silent_machine_is_removed():
+    cluster = Saving(IDS[:4], drain_timeout=35.0)
+    cluster.split("n4")
+    cluster.cut_from_etcd("n4")
+    assert cluster.stop(*THREE) == RESTART
+    assert len({header.stop for header in cluster.headers.values()}) == 1
+
+
+@thorough
 def test_a_node_that_is_cut_off_does_not_stop_the_others():
     cluster = Saving()
     cluster.split("n3")

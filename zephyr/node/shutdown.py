@@ -55,6 +55,8 @@ GATHER_S: Final = 0.3
 """Least time before a decision, in which the node hears of others that got their signal at the same moment."""
 PATIENCE_SHARE: Final = 0.25
 """Share of the time after the shutdown delay in which a node waits for a chance to keep its place."""
+LAST_CHANCE_SHARE: Final = 0.6
+"""The same if no member stays that could take its data. The rest of the time is for saving."""
 PROPOSE_AGAIN_S: Final = 0.25
 ASK_MAX_S: Final = 0.25
 """Longest pause between two questions whether the other members hold their data."""
@@ -86,7 +88,7 @@ class Shutdown:
         self._phase = Phase.RUNNING
         self._due_s = inf
         self._signal_s = inf
-        self._patience_until_s = inf
+        self._delay_until_s = inf
         self._hand_over_until_s = inf
         self._proposed_s = -inf
         self._order: StopRequested | None = None
@@ -140,9 +142,8 @@ class Shutdown:
                 self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now)
         if self._phase is Phase.HANDING_OVER:
             self._due_s = min(self._due_s, now.monotonic_s + event.serve_s)
-        elif self._phase is Phase.DECIDING and self._patience_until_s == inf:
-            self._due_s = now.monotonic_s + max(event.serve_s, GATHER_S)
-            self._patience_until_s = self._due_s + PATIENCE_SHARE * (self._hand_over_until_s - self._due_s)
+        elif self._phase is Phase.DECIDING and self._delay_until_s == inf:
+            self._due_s = self._delay_until_s = now.monotonic_s + max(event.serve_s, GATHER_S)
         return effects
 
     def order_stop(self, event: StopRequested, now: Instant) -> list[Effect]:
@@ -221,7 +222,10 @@ class Shutdown:
     def _decide(self, view: ClusterView, ring: Ring, now: Instant) -> list[Effect]:
         cluster = self._control.cluster
         plan = plan_stop(cluster, view, ring, self._signal_s)
-        record, is_late = plan.record, now.monotonic_s >= self._patience_until_s
+        record, serving = plan.record, [row for row in view.members if row.member.state == "serving"]
+        has_heir = any(row.in_ring and row.gossip == "alive" and not row.is_restarting for row in serving)
+        share = PATIENCE_SHARE if has_heir or record is not None else LAST_CHANCE_SHARE
+        is_late = now.monotonic_s >= self._delay_until_s + share * (self._hand_over_until_s - self._delay_until_s)
         if record is None:
             return [] if plan.may_pass and not is_late else self._hand_over(plan.obstacle, now)
         if plan.obstacle and not is_late:
