@@ -173,6 +173,19 @@ def test_a_node_may_return_at_another_address_with_a_clock_that_was_set_back():
     assert cluster.kept_places()
 
 
+def test_an_absence_lasts_until_every_member_has_heard_of_the_return():
+    cluster = Saving(etcd=())
+    cluster.stop("n1")
+    cluster.simulation.stop("n3")
+    cluster.start("n1")
+    cluster.wait(1.5)
+    assert not cluster.restarting("n2")
+    assert cluster.node("n1").record.absence
+    cluster.simulation.resume("n3")
+    cluster.settles(THREE)
+    assert cluster.kept_places()
+
+
 def test_a_node_that_stays_away_is_removed_after_the_grace_time_and_a_newcomer_waits_for_that():
     cluster = Saving()
     cluster.stop("n3")

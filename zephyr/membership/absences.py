@@ -2,7 +2,8 @@
 
 The ring does not change while its record has an absence (`zephyr.ring.absence`). The absence ends in one of two ways:
 
-- Every member is back, and has seen the record. The next record has the same ring, and no absence.
+- Every member has seen the record, and knows that all are back. The next record has the same ring, and no absence.
+  A member that still knew only the goodbye of an earlier life would remove it as soon as the absence is gone.
 - The wait is over. The next record removes those that are still away, as if they had died.
 
 The wait is over after the grace time, or when an operator evicts a member. A single machine's absence also ends when
@@ -25,7 +26,7 @@ from zephyr.ring.record import RingRecord
 
 ASK_FIRST_S: Final = 0.02
 ASK_MAX_S: Final = 0.5
-"""First and longest pause between two questions whether all members have seen the record."""
+"""First and longest pause between two questions whether all members are back."""
 
 
 class Absences:
@@ -57,10 +58,10 @@ class Absences:
             self.until_s, self._stop, self._fewest = now.monotonic_s + absence.grace, absence.stop, len(self.away)
 
     def are_all_back(self, record: RingRecord, now: Instant) -> bool:
-        """Return whether every member of the absence runs again, and has seen the record. If not, keep asking."""
+        """Return whether every member of the ring reports this record, and misses nobody. If not, keep asking."""
         if record.absence is None or self.away:
             self._progress.unwatch("absence")
             return False
         self._progress.watch("absence", record.version, ASK_FIRST_S, ASK_MAX_S, now)
-        others = [item for item in record.absence.ids if item != self._own_id]
-        return all(self._progress.report(item).ring_version == record.version for item in others)
+        reports = [self._progress.report(item) for item in record.ids if item != self._own_id]
+        return all(item.ring_version == record.version and not item.misses_members for item in reports)

@@ -35,16 +35,20 @@ class Report(NamedTuple):
     copied: int = 0
     asked_s: float = -inf
     """Monotonic second of the ping that it answered."""
+    misses_members: bool = False
+    """Whether it has not heard of the return of some member of the record's absence."""
 
     def encode(self) -> bytes:
         """Return the payload of an ack."""
-        return self.ring_version + bytes([self.is_copying]) + (self.copied & 0xFFFFFFFF).to_bytes(_COUNT_BYTES)
+        count, more = (self.copied & 0xFFFFFFFF).to_bytes(_COUNT_BYTES), b"\x01" if self.misses_members else b""
+        return self.ring_version + bytes([self.is_copying]) + count + more
 
 
 def decode_report(payload: bytes, asked_s: float) -> Report:
     """Read the payload of an ack. Later releases may append to it."""
     version, rest = payload[:RING_VERSION_BYTES], payload[RING_VERSION_BYTES:]
-    return Report(version, rest[0] == 1, int.from_bytes(rest[1 : 1 + _COUNT_BYTES]), asked_s) if rest else Report()
+    count, more = rest[1 : 1 + _COUNT_BYTES], rest[1 + _COUNT_BYTES :]
+    return Report(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01") if rest else Report()
 
 
 class _Watch(NamedTuple):
@@ -71,10 +75,12 @@ class Progress:
         """Rises with each report that arrives."""
         return self._swim.payload_count
 
-    def publish(self, ring_version: RingVersion, *, is_copying: bool, copied: int = 0) -> None:
+    def publish(
+        self, ring_version: RingVersion, *, is_copying: bool, copied: int = 0, misses_members: bool = False
+    ) -> None:
         """Set this node's own report."""
-        if (ring_version, is_copying, copied) != self.own[:3]:
-            self.own = Report(ring_version, is_copying, copied)
+        if (ring_version, is_copying, copied) != self.own[:3] or misses_members != self.own.misses_members:
+            self.own = Report(ring_version, is_copying, copied, misses_members=misses_members)
             self._swim.ack_payload = self.own.encode()
 
     def report(self, node_id: NodeId) -> Report:
