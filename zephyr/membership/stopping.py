@@ -77,6 +77,8 @@ def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -
         return Plan(full_stop(record, view, settings, "every member got its signal"), obstacle, may_pass=True)
     if obstacle := _unwell(staying):
         return Plan(obstacle=obstacle, may_pass=True)
+    if all(cluster.progress.report(row.member.id).asked_s < since_s for row in staying):
+        return Plan(obstacle="no member that stays has answered", may_pass=True)  # This may yet be a full stop.
     machine = machine_of(cluster.swim.member)
     others = [row.member.id for row in stopping if machine_of(row.member) != machine]
     others += sorted(away) if record.absence is not None and record.absence.machine != machine else []
