@@ -103,6 +103,7 @@ VERSION_3 = {
         op.PullRanges(SLOT.to_bytes(8) + (5).to_bytes(8) + (1).to_bytes(4), b"", has_room=True, lists_all=False),
         op.RangePage(pack_page([SlotPart(SLOT, {KEY: RECORD}, [NOW_MS], GHOST.pack(7, VERSION))]), 0, RING, b"next"),
     ),
+    "slot map": (op.ReportSlotMap("n1", bytes(range(20))), op.Done()),
     "list by rank": (
         op.ListKeys(SLOT, b"a", SLOT + 2, b"k", 10, rank=7, slots=(SLOT,)),
         op.KeyList(((KEY, VERSION, False),), SLOT, KEY, (), rank=1 << 32),

@@ -126,5 +126,6 @@ async def serving(limits=PATIENT, request_timeout=NEVER_S, **values):
         await served.http.bind()
         stack.push_async_callback(served.http.close)
         await served.api.bind()
+        served.api.connect(served.node, lambda *_: None)
         served.http.serve(served.node)
         yield served

@@ -1,6 +1,5 @@
 """Real node processes: the same replies as a real redis-server, the cluster map, and `--processes`."""
 
-import contextlib
 import os
 import random
 import shutil
@@ -13,33 +12,14 @@ import lone_process
 import pytest
 from client_secrets import SECRETS, ClientSecrets
 from resp_wire import connected
+from three_nodes import three_nodes
 from waiting import block_until, until
 
 from zephyr.api.resp.table import TABLE
-from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 
 pytestmark = pytest.mark.thorough
-
-
-@contextlib.contextmanager
-def three_nodes(folder, *flags):
-    nodes = {free_port(): on_loopback(number, folder) for number in range(3)}
-    seeds = ",".join(node.gossip for node in nodes.values())
-    common = ["--etcd", "none", "--join", seeds, "--cluster", f"resp-{os.getpid()}", "--request-timeout", "30s"]
-    try:
-        for port, node in nodes.items():
-            node.start(*flags, *common, "--redis", str(port))
-        for node in nodes.values():
-            for line in ("zephyr_ring_members 3", "zephyr_ready 1", "zephyr_cluster_version 3"):
-                block_until(
-                    lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line
-                )
-        yield nodes
-    finally:
-        for node in nodes.values():
-            node.kill()
 
 
 @pytest.fixture(scope="module")
@@ -177,6 +157,7 @@ async def test_inline_commands_and_protocol_errors_get_the_same_bytes(nodes, red
 
 async def test_commands_have_the_arity_and_key_positions_of_redis(nodes, redis_port):
     names = {row.name for spec in TABLE.values() for row in (spec, *spec.subcommands.values())}
+    names = {name for name in names if not name.startswith("sentinel")}  # Only a Sentinel has these.
     command = ["COMMAND", "INFO", *names - {"client|setinfo", "command|list"}]  # Newer, and without its filters.
     async with connected(min(nodes)) as ours, connected(redis_port) as theirs:
         assert (await ours("HELLO 3")).keys() == (await theirs("HELLO 3")).keys()

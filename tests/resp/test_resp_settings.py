@@ -9,6 +9,7 @@ from zephyr.api.resp.table import TABLE
 from zephyr.config import Settings, parse_setting, validated
 from zephyr.errors import ConfigError
 from zephyr.runtime.supervisor import members_of
+from zephyr.system.addresses import announce
 
 
 def settings(**texts):
@@ -34,7 +35,7 @@ def test_a_port_beyond_loopback_must_be_locked_or_declared_open(texts):
 
 
 def test_the_manual_names_every_command():
-    named = re.findall(rb"[A-Z]+", (Path(__file__).parents[2] / "docs/redis.md").read_bytes())
+    named = re.findall(rb"[A-Z][-A-Z]*", (Path(__file__).parents[2] / "docs/redis.md").read_bytes())
     assert {word.upper() for name, spec in TABLE.items() for word in (name, *spec.subcommands)} - {*named} == {b"HELP"}
 
 
@@ -43,3 +44,33 @@ def test_settings_that_cannot_work_are_refused():
         settings(redis_cluster="yes")
     with pytest.raises(ConfigError, match="3 from --http and --redis on"):
         members_of(settings(redis="8082", processes="2"))
+    with pytest.raises(ConfigError, match="--redis-cluster-port: it needs a port in --redis"):
+        settings(redis_cluster_port="7379")
+    with pytest.raises(ConfigError, match="another port than --redis"):
+        settings(redis="6379", redis_cluster_port="6379")
+    with pytest.raises(ConfigError, match="--redis-cluster-port: other machines can reach"):
+        settings(redis="6379", redis_cluster_port="0.0.0.0:7379")
+    with pytest.raises(ConfigError, match="--redis-cluster-port on"):
+        members_of(settings(redis="6379", redis_cluster_port="6380", processes="2"))
+
+
+def test_each_process_has_a_cluster_port_of_its_own():
+    members = members_of(settings(redis="6379", redis_cluster_port="on", processes="2"))
+    assert [member.redis_cluster_port for member in members] == ["127.0.0.1:7379", "127.0.0.1:7380"]
+
+
+@pytest.mark.parametrize("name", ["redis-cluster-port", "redis-cluster", "REDIS_CLUSTER_PORT"])
+async def test_the_cluster_port_can_be_mapped(name):
+    mapped = settings(
+        redis="6379", redis_cluster_port="7379", host="127.0.0.1", advertise=f"{name}=cache:1", etcd="none"
+    )
+    assert await announce(mapped, {"redis_cluster_port": mapped.redis_cluster_port}) == {
+        "redis_cluster_port": "cache:1"
+    }
+
+
+async def test_a_standalone_port_that_others_cannot_reach_is_not_announced():
+    bound, values = {"http": "127.0.0.2:1", "redis": "127.0.0.1:2"}, settings(advertise="127.0.0.2", etcd="none")
+    assert await announce(values, bound, ("redis",)) == {"http": "127.0.0.2:1"}
+    with pytest.raises(ConfigError, match="--redis: a node that listens at"):
+        await announce(values, bound)

@@ -49,6 +49,8 @@ class Selection(NamedTuple):
     """A further filter on names, which this node applies."""
     is_primary_only: bool = False
     """Whether to cover only the slots whose first live owner this node is, because the client asks each node."""
+    passed_over: frozenset[str] = frozenset()
+    """Members that it does not ask."""
 
 
 async def scan_slots(
@@ -135,6 +137,7 @@ def _request(selection: Selection, position: ScanCursor, limit: int = _ALL_LISTE
         database=selection.database,
         value_type=selection.value_type,
         is_primary_only=selection.is_primary_only,
+        passed_over=selection.passed_over,
     )
 
 

@@ -95,7 +95,11 @@ def _text(spec: Spec, key: str, value: Any, source: str) -> str:
     match value:
         case str():
             return value
-        case False if spec.kind in LIST_KINDS or spec in (SPECS["redis"], SPECS["state_dir"]):
+        case False if spec.kind in LIST_KINDS or spec in (
+            SPECS["redis"],
+            SPECS["redis_cluster_port"],
+            SPECS["state_dir"],
+        ):
             return "none"
         case list() if spec.kind in LIST_KINDS and all(type(item) in (str, int) for item in value):
             return ",".join(map(str, value)) or "none"

@@ -126,8 +126,14 @@ def _covered(context: Context, request: ScanRequest, slots: set[int]) -> set[int
     if request.slots:
         slots = slots.intersection(request.slots)
     if request.is_primary_only:
-        slots = {slot for slot in slots if context.placements.of(slot).reachable[:1] == (context.id,)}
+        slots = {slot for slot in slots if _primary(context, request, slot) == context.id}
     return slots
+
+
+def _primary(context: Context, request: ScanRequest, slot: int) -> NodeId:
+    return next(
+        (owner for owner in context.placements.of(slot).reachable if owner not in request.passed_over), context.id
+    )
 
 
 def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:

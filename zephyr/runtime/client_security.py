@@ -90,7 +90,7 @@ class ClientSecurity:
 def exposures(settings: Settings, peer_plaintext: str) -> list[str]:
     """Describe how other machines can get in. `peer_plaintext` is why the cluster ports are unlocked, if they are."""
     found = []
-    if settings.is_reachable("http", "redis"):
+    if settings.is_reachable("http", "redis", "redis_cluster_port"):
         if not settings.tokens:
             found.append("anyone who reaches a client port can read and change all data: there is no --tokens")
         elif not settings.tls_cert:

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Literal, NamedTuple
 
 from zephyr.api.listener import LISTEN_BACKLOG
-from zephyr.config import LISTENERS, Settings, parse_address
+from zephyr.config import LISTENERS, Settings, flag, parse_address
 from zephyr.errors import ConfigError
 from zephyr.etcd.client import EtcdClient
 from zephyr.gossip.udp import RECEIVE_BUFFER_BYTES
@@ -74,14 +74,14 @@ async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIte
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 advice = "set --host to an address of this machine, or use a port above 1023"
-                yield Finding("ports", "failed", f"--{name} {address}: {error.strerror or error}", advice)
+                yield Finding("ports", "failed", f"{flag(name)} {address}: {error.strerror or error}", advice)
             elif await asyncio.to_thread(is_running):
-                yield Finding("ports", "ok", f"--{name} {address} is used by the node that runs here")
+                yield Finding("ports", "ok", f"{flag(name)} {address} is used by the node that runs here")
             else:
-                advice = f"`ss -lnptu 'sport = :{port}'` names the program; end it, or set another --{name}"
-                yield Finding("ports", "failed", f"--{name} {address} is taken by another program", advice)
+                advice = f"`ss -lnptu 'sport = :{port}'` names the program; end it, or set another {flag(name)}"
+                yield Finding("ports", "failed", f"{flag(name)} {address} is taken by another program", advice)
         else:
-            yield Finding("ports", "ok", f"--{name} {address} is free")
+            yield Finding("ports", "ok", f"{flag(name)} {address} is free")
 
 
 async def _address(settings: Settings) -> AsyncIterator[Finding]:

@@ -5,7 +5,7 @@ name and ports.
 
 Clients see one address. All members listen at the port of `--http`, and the kernel distributes the connections
 (`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the pages at `/debug`.
-`--redis` works alike, and its own ports are for cluster clients.
+`--redis` works alike, and its own ports are for Sentinel's clients. Nobody shares a `--redis-cluster-port`.
 
 The members form one zone, unless `--zone` names a larger one. A machine that dies therefore loses only one copy of a
 key, if there are at least as many machines as copies.
@@ -26,6 +26,7 @@ import structlog
 from zephyr.config import (
     LOOPBACK,
     Settings,
+    flag,
     format_address,
     is_unspecified,
     parse_address,
@@ -59,13 +60,14 @@ def members_of(settings: Settings) -> list[Settings]:
     for name in settings.listeners:
         hosts[name], firsts[name] = parse_address(getattr(settings, name))
         if not firsts[name]:
-            raise ConfigError(f"--processes: --{name} needs a port that stays, not port 0")
+            raise ConfigError(f"--processes: {flag(name)} needs a port that stays, not port 0")
     shared = {name: firsts[name] for name in SHARED if name in firsts}
     firsts |= {name: port + 1 for name, port in shared.items()}
     taken = {*shared.values(), *(first + number for first in firsts.values() for number in range(count))}
     if len(taken) < len(firsts) * count + len(shared) or max(taken) > PORT_MAX:
+        unshared = " and ".join(flag(name) for name in firsts if name not in shared)
         raise ConfigError(
-            f"--processes: {count} processes need {count} ports in a row from --peer and --gossip on, and "
+            f"--processes: {count} processes need {count} ports in a row from {unshared} on, and "
             f"{count + 1} from --{' and --'.join(shared)} on"
         )
     seed = LOOPBACK if is_unspecified(hosts["gossip"]) else hosts["gossip"]
@@ -84,6 +86,7 @@ def members_of(settings: Settings) -> list[Settings]:
             peer=own["peer"],
             gossip=own["gossip"],
             redis=own.get("redis", ""),
+            redis_cluster_port=own.get("redis_cluster_port", ""),
         )
         members.append(validated(member))
     return members

@@ -13,12 +13,13 @@ A node refuses to start with settings that cannot work, and names the setting. I
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import ipaddress
 import socket
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 
-from zephyr.config import ALL_ADDRESSES, Settings, format_address, is_loopback, is_unspecified, parse_address
+from zephyr.config import ALL_ADDRESSES, Settings, flag, format_address, is_loopback, is_unspecified, parse_address
 from zephyr.errors import ConfigError
 from zephyr.protocol.model import Address
 from zephyr.system.dns import Resolver, is_literal, resolve_seeds
@@ -94,8 +95,8 @@ def refusal(settings: Settings, name: str, error: OSError) -> ConfigError:
     """Return the error that explains why a listener cannot bind its address."""
     address = getattr(settings, name)
     if error.errno == errno.EADDRINUSE:
-        return ConfigError(f"--{name}: {address} is taken by another program")
-    return ConfigError(f"--{_setting_of_host(settings, name)}: cannot listen at {address}: {error_name(error)}")
+        return ConfigError(f"{flag(name)}: {address} is taken by another program")
+    return ConfigError(f"{flag(_setting_of_host(settings, name))}: cannot listen at {address}: {error_name(error)}")
 
 
 def _setting_of_host(settings: Settings, name: str) -> str:
@@ -106,31 +107,45 @@ def _setting_of_host(settings: Settings, name: str) -> str:
 # --- announcing ---------------------------------------------------------------------------------------
 
 
-async def announce(settings: Settings, bound: Mapping[str, Address]) -> dict[str, Address]:
+async def announce(
+    settings: Settings, bound: Mapping[str, Address], optional: Container[str] = ()
+) -> dict[str, Address]:
     """Return the address that each listener announces, by the listener's name.
 
-    `bound` has the addresses at which they listen. Raises ConfigError with one line.
+    `bound` has the addresses at which they listen. Raises ConfigError with one line if other machines could not reach
+    one of them. If that one is `optional`, it is left out instead.
     """
     announced = dict(settings.mapped)
     advertised = "" if announced else settings.advertise
     hosts = await _hosts_here(advertised, bound) if advertised else []
     cluster = await _cluster_hosts(settings)
     unmapped = [name for name in bound if name not in announced]
-    for name in unmapped:
-        listening, port = parse_address(bound[name])
-        if advertised and not any(_receives(listening, host) for host in hosts):
-            raise ConfigError(
-                f"--{name}: a node that listens at {bound[name]} cannot be reached at {advertised}; "
-                "listen at that address, or at all addresses"
-            )
-        host = advertised or listening
-        if is_unspecified(host):
-            host = _leading_host(cluster, listening) or _only_host()
-        if not host:
-            raise ConfigError(f"--advertise: no route leads from {listening} to other machines; set an address")
-        announced[name] = format_address(host, port)
-    _check_loopback(settings, {name: announced[name] for name in unmapped}, cluster)
-    return announced
+    needed = {
+        name: _announced(name, bound[name], advertised, hosts, cluster) for name in unmapped if name not in optional
+    }
+    _check_loopback(settings, needed, cluster)
+    for name in filter(optional.__contains__, unmapped):
+        with contextlib.suppress(ConfigError):
+            address = _announced(name, bound[name], advertised, hosts, cluster)
+            _check_loopback(settings, {name: address}, cluster)
+            announced[name] = address
+    return announced | needed
+
+
+def _announced(name: str, bound: Address, advertised: str, hosts: Iterable[str], cluster: Iterable[str]) -> Address:
+    """Return the address of a listener that is not mapped. `hosts` are those of `advertised`. Raises ConfigError."""
+    listening, port = parse_address(bound)
+    if advertised and not any(_receives(listening, host) for host in hosts):
+        raise ConfigError(
+            f"{flag(name)}: a node that listens at {bound} cannot be reached at {advertised}; "
+            "listen at that address, or at all addresses"
+        )
+    host = advertised or listening
+    if is_unspecified(host):
+        host = _leading_host(cluster, listening) or _only_host()
+    if not host:
+        raise ConfigError(f"--advertise: no route leads from {listening} to other machines; set an address")
+    return format_address(host, port)
 
 
 async def _hosts_here(advertised: str, bound: Mapping[str, Address]) -> list[str]:
@@ -155,14 +170,14 @@ def _check_loopback(settings: Settings, announced: Mapping[str, Address], cluste
         name, address = next(iter(inside.items()))
         setting = "advertise" if settings.advertise else _setting_of_host(settings, name)
         raise ConfigError(
-            f"--{setting}: other machines, such as {outside}, cannot reach {address}; "
+            f"{flag(setting)}: other machines, such as {outside}, cannot reach {address}; "
             f"listen at 0.0.0.0, or, if no other machine needs to, set {_as_mapped(inside)}"
         )
 
 
 def _as_mapped(addresses: Mapping[str, Address]) -> str:
     """Write the `--advertise` setting that announces these addresses without a check."""
-    return "--advertise " + ",".join(f"{name}={address}" for name, address in addresses.items())
+    return "--advertise " + ",".join(f"{flag(name)[2:]}={address}" for name, address in addresses.items())
 
 
 async def _cluster_hosts(settings: Settings) -> list[str]:

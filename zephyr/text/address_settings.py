@@ -25,6 +25,8 @@ LISTENERS = tuple(DEFAULT_PORTS)
 """Settings of the listeners. Each listener has a port of its own."""
 ETCD_PORT = 2379
 REDIS_PORT = 6379
+REDIS_LISTENERS = {"redis": REDIS_PORT, "redis_cluster_port": 7379}
+"""Settings of the listeners that can be off, with their usual ports."""
 LOOPBACK = "127.0.0.1"
 ALL_ADDRESSES = "::"
 """Host at which a listener receives both IPv6 and IPv4."""
@@ -99,14 +101,14 @@ def parse_listener(text: str, default_port: int) -> str:
     return _completed(address, default_port)
 
 
-def parse_redis_listener(text: str) -> str:
+def parse_redis_listener(text: str, usual_port: int = REDIS_PORT) -> str:
     """Like `parse_listener`, for a listener that can be turned off and on. Return an empty text for off."""
     if not text or is_word(text, *_OFF_WORDS):
         return ""
     if not text.isdigit() and is_word(text, *TRUE_WORDS):
-        return str(REDIS_PORT)
+        return str(usual_port)
     url = re.fullmatch(r"redis://([^/]*)(/0?)?", text, re.IGNORECASE)
-    return parse_listener(url[1] if url else text, REDIS_PORT)
+    return parse_listener(url[1] if url else text, usual_port)
 
 
 def parse_advertised(text: str) -> str:
@@ -117,9 +119,10 @@ def parse_advertised(text: str) -> str:
     for pair in split_list("=".join(part.strip() for part in text.split("="))):
         listener, address = pair.split("=")
         _, host, port = _address(address)
-        if listener.lower() not in (*LISTENERS, "redis") or not parse_host(host) or not port:
+        listener = re.sub("^redis-cluster$", "redis-cluster-port", listener.lower().replace("_", "-"))
+        if listener.replace("-", "_") not in (*LISTENERS, *REDIS_LISTENERS) or not parse_host(host) or not port:
             raise ValueError(text)
-        pairs.append(f"{listener.lower()}={format_address(host, port)}")
+        pairs.append(f"{listener}={format_address(host, port)}")
     return ",".join(pairs)
 
 

@@ -1,20 +1,23 @@
-"""The ring as a Redis Cluster, for `--redis-cluster`.
+"""The ring as a Redis Cluster, for `--redis-cluster-port` and `--redis-cluster`.
 
-Each member appears as a primary without replicas, which holds the slots whose first live owner it is. The map only
-saves a hop and lists the nodes to fail over to: any node answers for any key, and none sends MOVED.
+Each member appears as a primary without replicas (`zephyr.api.resp.slot_map`). Both Redis ports describe the same map.
 """
 
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import Final
 
 from zephyr.api.resp.encoding import verbatim
+from zephyr.api.resp.redirects import CUT_OFF
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.slot_map import SlotMap, hex_id
 from zephyr.config import SLOTS
+from zephyr.protocol.model import NodeId
 from zephyr.redis.replies import OK, CommandError
 from zephyr.ring.slots import key_slot
+from zephyr.system.clock import monotonic_s
 
 SETTLE_S: Final = 0.01
 """Clients ask for the map the moment a node dies, and redis-py does not ask again for a second. So the reply waits
@@ -23,25 +26,45 @@ until this node has seen its own connection to that node break, which takes a fe
 
 def accept(session: Session) -> object:
     """READONLY, READWRITE and ASKING, which change nothing here."""
-    if not session.api.is_cluster:
+    if not session.commands.settings.cluster_listener:
         raise CommandError("ERR This instance has cluster support disabled")
     return OK
 
 
 def _slot_map(session: Session) -> SlotMap:
     accept(session)
-    api, node = session.api, session.commands.served_node()
-    if not node.view.owners:
+    topology = session.api.topology
+    if topology is None or not session.commands.served_node().view.owners:
         raise CommandError("CLUSTERDOWN this node has no ring yet")
-    if api.slot_map is None or not api.slot_map.is_current(node):
-        api.slot_map = SlotMap(node)
-    return api.slot_map
+    topology.poll(monotonic_s())
+    if topology.is_cut_off and session.api.cluster_address:  # Its map would make the client forget all other nodes.
+        raise CommandError(CUT_OFF)
+    return topology.map
+
+
+def _epoch(session: Session) -> int:
+    return session.commands.served_node().view.number
 
 
 async def _settled_map(session: Session) -> SlotMap:
     accept(session)
     await asyncio.sleep(SETTLE_S)
-    return _slot_map(session)
+    slot_map = _slot_map(session)
+    session.informed_s = monotonic_s()
+    return slot_map
+
+
+def passed_over(session: Session, *, is_exact: bool) -> frozenset[NodeId] | None:
+    """Return the members whose slots this node's scans cover in their place. None if they cover all slots.
+
+    A client that has seen no MOVED since a member came does not ask that member. It is better to list a key twice than
+    never, so a scan covers those slots too, unless it `is_exact`.
+    """
+    topology = session.api.topology
+    if topology is None or not session.is_cluster:
+        return None
+    topology.poll(monotonic_s())
+    return topology.passed_over(session.informed_s if session.is_cluster_port and not is_exact else inf)
 
 
 async def slots(session: Session) -> object:
@@ -77,7 +100,7 @@ async def nodes(session: Session) -> object:
     for shard in slot_map.shards:
         flags = "myself,master" if shard is slot_map.own else "master"
         ranges = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in shard.ranges)
-        lines.append(f"{shard.id} {shard.host}:{shard.port}@0 {flags} - 0 0 {slot_map.epoch} connected{ranges}\n")
+        lines.append(f"{shard.id} {shard.host}:{shard.port}@0 {flags} - 0 0 {_epoch(session)} connected{ranges}\n")
     return verbatim("".join(lines))
 
 
@@ -92,8 +115,8 @@ def info(session: Session) -> object:
         "slots_fail": slot_map.failed,
         "known_nodes": len(slot_map.shards),
         "size": sum(bool(shard.ranges) for shard in slot_map.shards),
-        "current_epoch": slot_map.epoch,
-        "my_epoch": slot_map.epoch,
+        "current_epoch": _epoch(session),
+        "my_epoch": _epoch(session),
     }
     return verbatim("".join(f"cluster_{name}:{value}\r\n" for name, value in fields.items()))
 

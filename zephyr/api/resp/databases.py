@@ -10,6 +10,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
+from zephyr.api.resp.cluster import passed_over
 from zephyr.api.resp.encoding import Pieces
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
@@ -32,12 +33,17 @@ def select(session: Session, index: bytes) -> object:
     return OK
 
 
-async def _selection(session: Session, pattern: bytes = b"*", value_type: int | None = None) -> Selection:
+async def _selection(
+    session: Session, pattern: bytes = b"*", value_type: int | None = None, *, is_exact: bool = False
+) -> Selection:
     """Describe the keys of a scan, and wait for its turn."""
     matches, prefix = glob(pattern), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(Stage.NEW)
     is_prefix = pattern == prefix + b"*"
-    return Selection(session.database, prefix, value_type, None if is_prefix else matches, session.api.is_cluster)
+    others = passed_over(session, is_exact=is_exact)
+    return Selection(
+        session.database, prefix, value_type, None if is_prefix else matches, others is not None, others or frozenset()
+    )
 
 
 async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
@@ -99,7 +105,7 @@ class _KeysReply:
 
 async def dbsize(session: Session) -> object:
     """DBSIZE."""
-    return await count_keys(session.commands, session.caller, await _selection(session))
+    return await count_keys(session.commands, session.caller, await _selection(session, is_exact=True))
 
 
 async def flushdb(session: Session, *options: bytes) -> object:

@@ -49,7 +49,7 @@ def hello(session: Session, version: bytes | None = None, *options: bytes) -> ob
         b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": b"cluster" if session.api.is_cluster else b"standalone",
+        b"mode": b"cluster" if session.is_cluster else b"standalone",
         b"role": b"master",
         b"modules": [],
     }
@@ -79,10 +79,12 @@ def reset(session: Session) -> object:
     return "RESET"
 
 
-def ping(_session: Session, *text: bytes) -> object:
+def ping(session: Session, *text: bytes) -> object:
     """PING [message]."""
     if len(text) > 1:
         raise CommandError(wrong_arity("ping"))
+    if session.subscription_count and session.protocol == 2:
+        return [b"pong", text[0] if text else b""]
     return text[0] if text else "PONG"
 
 
@@ -118,9 +120,11 @@ def client_list(session: Session, *options: bytes) -> object:
     """CLIENT LIST [TYPE type | ID id [id ...]], for the clients of this node."""
     sessions = [*session.api.sessions.values()]
     match [option.lower() for option in options]:
-        case [] | [b"type", b"normal"]:
+        case []:
             pass
-        case [b"type", b"master" | b"replica" | b"slave" | b"pubsub"]:
+        case [b"type", b"normal" | b"pubsub" as kind]:
+            sessions = [other for other in sessions if bool(other.subscription_count) == (kind == b"pubsub")]
+        case [b"type", b"master" | b"replica" | b"slave"]:
             sessions = []
         case [b"id", *texts] if texts:
             ids = {integer(text, "ERR Invalid client ID") for text in texts}
@@ -139,8 +143,8 @@ def _described(session: Session) -> str:
         "age": int(monotonic_s() - session.opened_s),
         "flags": "N" if transaction is None else "x",
         "db": session.database,
-        "sub": 0,
-        "psub": 0,
+        "sub": len(session.channels),
+        "psub": len(session.patterns),
         "multi": -1 if transaction is None else len(transaction.commands),
         "user": "default" if token is session.commands.access.anonymous else token.name,
         "resp": session.protocol,

@@ -12,7 +12,6 @@ from zephyr import __version__
 from zephyr.api.resp.encoding import verbatim
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.slot_map import hex_id
-from zephyr.config import parse_address
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
 from zephyr.redis.arguments import glob
@@ -40,14 +39,14 @@ def config_get(session: Session, *patterns: bytes) -> object:
     settings = session.commands.settings
     values = {
         b"appendonly": "no",
-        b"cluster-enabled": "yes" if session.api.is_cluster else "no",
+        b"cluster-enabled": "yes" if session.is_cluster else "no",
         b"cluster-require-full-coverage": "no",
         b"databases": DATABASES,
         b"maxclients": settings.connections_max,
         b"maxmemory": settings.memory,
         b"maxmemory-policy": EVICTION_POLICY,
         b"notify-keyspace-events": "",
-        b"port": parse_address(session.api.bound_address)[1],
+        b"port": session.port,
         b"proto-max-bulk-len": settings.value_max,
         b"save": "",
         b"timeout": 0,
@@ -77,12 +76,12 @@ def _server(session: Session, _store: StoreStatus) -> Fields:
         "redis_version": REDIS_VERSION,
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
-        "redis_mode": "cluster" if api.is_cluster else "standalone",
+        "redis_mode": "cluster" if session.is_cluster else "standalone",
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
         "run_id": hex_id(f"{session.commands.settings.id} {api.started.unix_ms}"),
-        "tcp_port": parse_address(api.bound_address)[1],
+        "tcp_port": session.port,
         "server_time_usec": now.unix_ms * 1000,
         "uptime_in_seconds": uptime_s,
         "uptime_in_days": uptime_s // 86400,
@@ -132,6 +131,6 @@ _SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Stats": _stats,
     "Replication": lambda *_: {"role": "master", "connected_slaves": 0},
     "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},
-    "Cluster": lambda session, _: {"cluster_enabled": int(session.api.is_cluster)},
+    "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
     "Keyspace": _keyspace,
 }

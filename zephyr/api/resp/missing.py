@@ -18,9 +18,7 @@ _BY_REASON: Final = {
         "zrangebylex zremrangebyscore zremrangebyrank zpopmin zpopmax bzpopmin bzpopmax zscan zunionstore zinterstore"
     ),
     "has no streams": "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim",
-    "has no publish/subscribe": (
-        "publish subscribe unsubscribe psubscribe punsubscribe spublish ssubscribe sunsubscribe pubsub"
-    ),
+    "has no publish/subscribe": ("publish spublish ssubscribe sunsubscribe pubsub"),
     "has no bitmaps, HyperLogLogs or geospatial indexes": (
         "setbit getbit bitcount bitpos bitop bitfield pfadd pfcount pfmerge geoadd geopos geodist geosearch georadius"
     ),

@@ -1,22 +1,37 @@
-"""The Redis port of a node."""
+"""The Redis ports of a node, and how they follow its view of the cluster."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import socket
+from collections.abc import Callable
 from dataclasses import replace
 
+from zephyr.api.listener import Listener
+from zephyr.api.resp import subscriptions
 from zephyr.api.resp.connection import RedisConnection
+from zephyr.api.resp.masters import Masters
+from zephyr.api.resp.redirects import Redirects
 from zephyr.api.resp.session import Shared
+from zephyr.api.resp.topology import REPEAT_S, Topology
 from zephyr.config import format_address
-from zephyr.protocol.model import Address
+from zephyr.node import Node
+from zephyr.protocol.model import Address, NodeId
+from zephyr.protocol.operations import Fields, ReportSlotMap
 from zephyr.system.addresses import open_listener
+from zephyr.system.clock import monotonic_s
 
 
 class RedisApi(Shared):
-    """Adds a Redis port to a listener, which drains and closes it together with the others."""
+    """Adds the Redis ports to a listener, which drains and closes them together with the others."""
+
+    def __init__(self, listener: Listener) -> None:
+        super().__init__(listener)
+        self.view_changed = asyncio.Event()
 
     async def bind(self, shared: Address = "") -> None:
-        """Listen at `settings.redis`, and at an address that several processes share. Raises ConfigError."""
+        """Listen at the node's own ports, and at an address that several processes share. Raises ConfigError."""
         settings = self.commands.settings
         own = await open_listener(settings, "redis")
         self.bound_address = format_address(*own.getsockname()[:2])
@@ -24,13 +39,47 @@ class RedisApi(Shared):
         if shared:
             bound = await open_listener(replace(settings, redis=shared), "redis", is_shared=True)
             self.listen(bound)
+        if settings.redis_cluster_port:
+            bound = await open_listener(settings, "redis_cluster_port")
+            self.cluster_address = format_address(*bound.getsockname()[:2])
+            self.listen(bound, is_cluster_port=True)
 
     def listen(self, bound: socket.socket, *, is_cluster_port: bool = False) -> None:
         """Accept Redis clients at a bound socket."""
 
         def connection(accept_reading_s: float) -> RedisConnection:
             made = RedisConnection(self, accept_reading_s)
-            made.session.is_cluster_port = is_cluster_port
+            if is_cluster_port:
+                made.session.is_cluster_port, made.session.redirect = True, Redirects().check
             return made
 
         self.listener.listen(bound, connection)
+
+    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
+        """Begin to talk to a node's peers. `tell` sends them a request that gets no answer."""
+        if node.settings.runs_scripts:
+            self.scripts.connect(node, tell)
+        if node.settings.cluster_listener:
+            self.topology = Topology(node, tell, monotonic_s())
+            node.services.add(ReportSlotMap, self.topology.receive)
+        self.masters = Masters(node, self.bound_address)
+
+    async def follow(self) -> None:
+        """Keep the slot map current, and tell Sentinel's subscribers of the peers that go."""
+        assert self.masters is not None
+        while True:
+            self.view_changed.clear()
+            for text in self.masters.switches():
+                self._publish(b"+switch-master", text)
+            wait_s: float | None = None
+            if self.topology is not None:
+                self.topology.poll(monotonic_s())
+                wait_s = min(self.topology.due_s - monotonic_s(), REPEAT_S)
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await self.view_changed.wait()
+
+    def _publish(self, channel: bytes, text: bytes) -> None:
+        for session in [*self.sessions.values()]:
+            if session.subscription_count and (data := subscriptions.message(session, channel, text)):
+                session.push(data)

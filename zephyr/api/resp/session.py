@@ -11,10 +11,12 @@ from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
+from zephyr.api.resp.masters import Masters
 from zephyr.api.resp.queued import Transaction, Watch
 from zephyr.api.resp.script_cache import ScriptCache
-from zephyr.api.resp.slot_map import SlotMap
 from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.topology import Topology
+from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address
@@ -30,13 +32,15 @@ class Shared:
         self.commands = listener.commands
         settings = self.commands.settings
         self.bound_address: Address = settings.redis
-        self.is_cluster: bool = settings.redis_cluster == "on"
+        self.cluster_address: Address = settings.redis_cluster_port
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
         """Limit of the memory of one command, and of one part of a transaction."""
         self.key_list_bytes_max = key_list_bytes_max(settings)
         self.started = self.commands.now()
         self.scripts = ScriptCache()
-        self.slot_map: SlotMap | None = None
+        self.topology: Topology | None = None
+        """None while the node starts, and if it takes no cluster clients."""
+        self.masters: Masters | None = None
         self.sessions: dict[int, Session] = {}
         self.session_count = 0
         self.calls: defaultdict[str, int] = defaultdict(int)
@@ -74,6 +78,8 @@ class Session:
         """Fields of CLIENT INFO."""
         self.has_quit = False
         self.is_cluster_port = False
+        self.informed_s = self.opened_s
+        """The client's slot map is at least this new, as far as this node can tell."""
         self.redirect: Callable[[Session, Spec, list[bytes]], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], None] = no_push
@@ -88,6 +94,8 @@ class Session:
         self.database = 0
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
+        self.channels: list[bytes] = []
+        self.patterns: list[bytes] = []
         self.labels["name"] = ""
         self.caller.token = self.commands.access.anonymous
 
@@ -95,6 +103,21 @@ class Session:
     def is_authenticated(self) -> bool:
         """Whether the client has shown a token that is still valid, or needs none."""
         return bool(self.caller.token.role)
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether this connection's port acts as a primary of a Redis Cluster."""
+        return self.is_cluster_port or self.commands.settings.cluster_listener == "redis"
+
+    @property
+    def subscription_count(self) -> int:
+        """The number of channels and patterns."""
+        return len(self.channels) + len(self.patterns)
+
+    @property
+    def port(self) -> int:
+        """The node's own port for this kind of client."""
+        return parse_address(self.api.cluster_address if self.is_cluster_port else self.api.bound_address)[1]
 
     def key(self, name: bytes) -> Key:
         """Return the key with this name in the selected database."""

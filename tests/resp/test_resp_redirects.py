@@ -1,0 +1,186 @@
+"""MOVED among nodes whose views a test sets, and whose reports it delivers."""
+
+import random
+from collections import deque
+from types import SimpleNamespace
+
+import pytest
+
+from zephyr.api.resp.redirects import PROOF_SLOTS, STICKY_S, Redirects
+from zephyr.api.resp.table import find
+from zephyr.api.resp.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
+from zephyr.config import Settings
+from zephyr.protocol.model import Instant, Member
+from zephyr.protocol.operations import ReportSlotMap
+from zephyr.redis.replies import CommandError
+from zephyr.ring.slots import key_slot
+
+PORTS = {"a": 1, "b": 2, "c": 3}
+
+
+class World:
+    def __init__(self, monkeypatch):
+        self.now_s, self.reports, self.nodes, self.topologies = 0.0, deque(), {}, {}
+        monkeypatch.setattr("zephyr.api.resp.redirects.monotonic_s", lambda: self.now_s)
+        for name in PORTS:
+            self.nodes[name] = node = SimpleNamespace(
+                member=self.member(name),
+                settings=Settings(redis_cluster_port="1"),
+                calls=SimpleNamespace(supports=bool),
+                placement_generation=0,
+                live_owners=lambda _slot: (),
+                readiness=tuple,
+            )
+            self.topologies[name] = Topology(node, self.tell, 0.0)
+        self.agree("abc")
+
+    def member(self, name, state="serving"):
+        return Member(name, "h:1", "h:1", "h:1", 1, state=state).extended(redis=f"h:{PORTS[name]}")
+
+    def tell(self, names, _operation, fields):
+        self.reports += [(name, ReportSlotMap.decode(fields)) for name in names if name != fields[0]]
+
+    def see(self, name, owners, lost="", leaving=""):
+        """Give one node a ring in which all slots have these owners."""
+        node = self.nodes[name]
+        members = [self.member(other, "leaving" if other in leaving else "serving") for other in PORTS]
+        rows = [SimpleNamespace(member=item, in_ring=True, routable=item.id not in lost) for item in members]
+        node.view = SimpleNamespace(members=rows, owners=(*PORTS,))
+        live = tuple(owner for owner in owners if owner not in lost)
+        node.live_owners, node.placement_generation = lambda _slot: live, node.placement_generation + 1
+        self.topologies[name].poll(self.now_s)
+
+    def agree(self, *view, **options):
+        for name in PORTS:
+            self.see(name, *view, **options)
+        self.wait(HOLD_S)
+
+    def wait(self, seconds, *, is_lost=False):
+        self.deliver(is_lost=is_lost)
+        self.now_s += seconds
+        for topology in self.topologies.values():
+            topology.poll(self.now_s)
+        self.deliver(is_lost=is_lost)
+
+    def deliver(self, *, is_lost=False):
+        while self.reports:
+            name, report = self.reports.popleft()
+            if not is_lost:
+                self.topologies[name].receive(report, b"", Instant(self.now_s, 0))
+
+    def connect(self, name):
+        return Connection(self, name)
+
+
+class Connection(SimpleNamespace):
+    def __init__(self, world, name):
+        super().__init__(transaction=None, watch=None, burst=0, has_quit=False, informed_s=world.now_s)
+        self.api = SimpleNamespace(topology=world.topologies[name])
+        self.commands, self.redirects = world.nodes[name], Redirects()
+
+    def __call__(self, text):
+        """Return the node that a command is sent to, an error, or None if it runs here."""
+        words = text.encode().split()
+        try:
+            self.redirects.check(self, find(words), words)
+        except CommandError as error:
+            return {f":{port}": name for name, port in PORTS.items()}.get(str(error)[-2:], str(error))
+        return None
+
+
+@pytest.fixture
+def world(monkeypatch):
+    return World(monkeypatch)
+
+
+@pytest.mark.parametrize(
+    ("command", "target"),
+    [("GET k", "a"), ("EVALSHA 00 1 k", "a"), ("MSET {k}1 x {k}2 y", "a"), ("RENAME {k}1 {k}2", "a"),
+     ("MGET j k", None), ("EVAL x 0 k", None), ("WATCH k", None), ("SCAN 0", None), ("PING", None)],
+)  # fmt: skip
+def test_only_a_command_on_one_slot_of_another_node_is_redirected(world, command, target):
+    assert (world.connect("b")(command), world.connect("a")(command)) == (target, None)
+
+
+def test_a_node_that_stops_sends_its_clients_to_the_next_owner(world):
+    world.agree("abc", leaving="a")
+    assert [world.connect(name)("GET k") for name in PORTS] == ["b", None, "b"]
+
+
+@pytest.mark.parametrize("view", [{"owners": "bac"}, {"owners": "abc", "leaving": "a"}])
+def test_nodes_that_disagree_serve_for_as_long_as_that_lasts(world, view):
+    world.see("a", **view)
+    for seconds in (0, HOLD_S, REPEAT_S, TRUST_S):
+        world.wait(seconds)
+        assert [world.connect(name)("GET k") for name in PORTS] == [None] * 3
+
+
+def test_a_lost_report_is_repeated_and_an_old_one_is_not_trusted(world):
+    world.wait(TRUST_S, is_lost=True)
+    assert world.connect("b")("GET k") is None
+    world.wait(REPEAT_S)
+    assert world.connect("b")("GET k") == "a"
+
+
+@pytest.mark.thorough
+def test_no_client_is_sent_back_however_the_views_change(world):
+    rng, connections, hops = random.Random(1), {name: world.connect(name) for name in PORTS}, 0
+    for _ in range(60):
+        owners = rng.choice(["abc", "bac", "cba"])
+        for name in rng.sample([*PORTS], rng.choice([1, 3, 3])):
+            world.see(name, owners)
+            for _ in range(rng.choice([0, 1, 8])):
+                for first in PORTS:
+                    path = [first]
+                    while target := connections[path[-1]]("GET k"):
+                        connections[path[-1]].burst += 1
+                        assert target not in path
+                        path.append(target)
+                    hops += len(path) - 1
+                world.wait(0.1)
+    assert hops > 100
+
+
+def test_commands_behind_a_redirected_one_follow_it_although_the_slot_has_come_back(world):
+    connection = world.connect("b")
+    assert connection("SET k 1") == "a"
+    world.see("b", "bac")
+    assert [connection(text) for text in ("SET k 2", "MGET j k", "GET j")] == ["a", "a", None]
+    connection.burst += 1
+    connection.transaction = object()
+    assert connection("SET k 3") == "a", "it may have crossed the MOVED on its way"
+    connection.burst += 1
+    world.wait(STICKY_S + 0.01)
+    assert (connection("SET k 4"), connection.has_quit) == (None, False)
+
+
+def test_a_pipeline_that_outlasts_the_hold_ends_its_connection(world):
+    connection = world.connect("b")
+    connection("SET k 1")
+    world.wait(HOLD_S)
+    assert (connection("SET k 2"), connection.has_quit) == ("a", False)
+    world.agree("bac")
+    assert (connection("SET k 3"), connection.has_quit) == ("a", True)
+
+
+def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
+    world.nodes["a"].readiness = lambda: ("too few owners",)
+    world.see("a", "abc", lost="bc")
+    connection = world.connect("a")
+    assert connection("GET k").startswith("CLUSTERDOWN")
+    assert connection.has_quit
+    world.nodes["a"].settings = Settings(read_quorum="1")
+    assert world.connect("a")("GET k") is None
+
+
+def test_a_scan_covers_a_new_members_slots_until_the_client_shows_that_it_knows_them(world):
+    world.agree("bac", lost="c")
+    connection, topology = world.connect("b"), world.topologies["b"]
+    world.wait(1)
+    world.agree("bac")
+    keys = [*{key_slot(b"%d" % number): number for number in range(2 * PROOF_SLOTS)}.values()][:PROOF_SLOTS]
+    for key in keys[1:] * 2:
+        connection(f"GET {key}")
+    assert topology.passed_over(connection.informed_s) == {"c"}
+    connection(f"GET {keys[0]}")
+    assert topology.passed_over(connection.informed_s) == set()
