@@ -220,17 +220,6 @@ async def test_an_unfinished_command_times_out_and_an_idle_client_does_not():
         assert await idle("PING") == await silent("PING") == "+PONG"
 
 
-async def test_draining_finishes_the_pipelines_that_have_arrived(served, redis):
-    served.holding, idle = {b"a"}, await served.connect()
-    redis.send("INCR a", "MULTI", "INCR a", "EXEC")
-    await until(lambda: served.asked)
-    drained = asyncio.create_task(served.http.drain(WAIT_MAX_S))
-    assert await idle.ended() == b""
-    served.release()
-    assert await redis.ended() == b":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n"
-    await drained
-
-
 async def test_a_lost_connection_leaves_nothing_behind(served, redis):
     served.holding = {b"a"}
     redis.send(["MSET", "a", bytes(MIB), "b", "1"], "SET c 1")

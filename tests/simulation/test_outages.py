@@ -5,6 +5,7 @@ from dataclasses import replace
 import pytest
 from simulated_cluster import IDS, KEYS, MACHINE_SILENT_S, SEEDS, Cluster, values
 
+from zephyr.api.commands import CUT_OFF_S
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 
@@ -233,6 +234,8 @@ def test_a_minority_without_etcd_refuses_strict_requests_and_marks_others(cluste
     assert cluster.authorities()["n4"] == "none"
     assert cluster.node("n4").readiness()
     assert cluster.rings()["n1"] == ["n1", "n2", "n3"]
+    assert cluster.node("n4").unconfirmed_s(cluster.simulation.instant("n4")) > CUT_OFF_S
+    assert cluster.node("n1").unconfirmed_s(cluster.simulation.instant("n1")) == 0
     for key in KEYS:
         assert cluster.ask("n4", WriteRequest(key, b"v")).failure is Failure.UNAVAILABLE
         outcome = cluster.ask("n4", ReadRequest(key, quorum="1"))

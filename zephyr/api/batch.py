@@ -67,6 +67,11 @@ class Batch:
         """Whether every operation has its result."""
         return not self._order.lines
 
+    def has_unserved(self) -> bool:
+        """Return whether an operation did not reach enough owners."""
+        unserved = (Failure.UNAVAILABLE, Failure.UNKNOWN)
+        return any(type(result) is Outcome and result.failure in unserved for result in self.results)
+
     def left_s(self, elapsed_s: float) -> float:
         """Return the time that the whole batch has left."""
         return (self._client_timeout_s or TIMEOUT_S_MAX) - elapsed_s

@@ -63,6 +63,10 @@ class ClientLimits:
     """Replaces `body_progress_s` and `stall_s` while other requests wait for the memory that a client holds."""
     linger_s: float = 10.0
     """Time for which a lingering connection reads and drops data."""
+    quiet_s: float = 0.05
+    """Silence after which a draining node closes a connection whose protocol cannot announce that."""
+    last_read_s: float = 0.5
+    """Time that a client gets to read its last response before the process ends, which resets the connection."""
     close_s: float = 2.0
     """Time for the requests in flight when the server closes. It is the default deadline of a request."""
 
@@ -96,7 +100,9 @@ class Connections:
         self.tasks: Tasks = set()
         """Requests of several steps that run in tasks."""
         self.is_draining = False
-        """Whether a connection ends after its next response."""
+        """Whether a connection ends after its next response, if its protocol can say so, or else once it is quiet."""
+        self.is_hurried = False
+        """Whether the node no longer waits for a connection to be quiet, but ends it between two requests."""
         self.is_stopping = False
         """Whether a connection ends as soon as it is idle."""
         self.read_buffer = mmap.mmap(-1, READ_BYTES_MAX)  # A slice of it is `bytes`, with one copy.
@@ -173,6 +179,10 @@ class ClientSocket:
         self.since_s = self._moved_s = self.loop.time()
         """Second of the loop at which the step began, and at which the client last made progress in it."""
         self.is_half_closed = False
+        self.is_leaving = False
+        """Whether the connection starts no more requests, and ends once it has answered those in progress."""
+        self.responded_s = -inf
+        """For a connection that is being closed: the second of the loop of its last response, at the latest."""
         self.unread_bytes = 0
         """Size of the responses that the kernel had not taken when the node last checked. No request may begin unless
         it is 0."""
@@ -210,6 +220,10 @@ class ClientSocket:
     def may_stay_idle(self) -> bool:
         """Return whether the client is exempt from the idle timeout."""
         return False
+
+    def is_between_requests(self) -> bool:
+        """Return whether the client would lose nothing if the connection ended now."""
+        return self.step in {"opened", "idle"}
 
     # --- time limits --------------------------------------------------------------------------------
 
@@ -383,6 +397,12 @@ class ClientSocket:
         self._let_go()
         self.transport.close()
 
+    def leave(self, cause: str) -> None:
+        """Start no more requests. Those that have arrived meanwhile have no effect, so the client can repeat them."""
+        if not self.is_leaving and self.step != "end":
+            self.is_leaving = True
+            self.all.count_closed(cause)
+
     def linger(self) -> None:
         """End this direction. Drop data until the client has closed the connection, or the time is over."""
         self._let_go()
@@ -398,6 +418,8 @@ class ClientSocket:
         """Stop counting the connection as open. If it has not ended after `linger_s`, it is aborted."""
         self.all.forget(self)
         self.all.closing[self] = None
+        if self.step != "opened":
+            self.responded_s = self.since_s if self.step == "idle" else self.loop.time()
         self.enter("end")
         self.flush()
 

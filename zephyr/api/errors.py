@@ -106,6 +106,8 @@ FLUSH_FAILURES: Final[dict[Failure, Problem]] = {
     Failure.OVERLOADED: TOO_MANY_FLUSHES,
     Failure.UNKNOWN: FLUSH_UNCONFIRMED,
 }
+UNSERVED_STATUSES: Final = (503, 504)
+"""Statuses of requests that this node could not serve, although another might."""
 WAIT_STATUSES: Final = (429, 503)
 """Statuses with a `Retry-After` header."""
 

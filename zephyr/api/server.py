@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 
 from zephyr.api.admin.pages import Pages
 from zephyr.api.backend import Backend
@@ -76,10 +77,10 @@ class HttpApi:
         """Handle requests for this node from now on."""
         self.pages.node = self.commands.node = self.commands.metrics.node = node
 
-    def stop_accepting(self) -> None:
-        """Accept no new connections, close each open one after its next response, and end all event streams."""
+    def stop_accepting(self, left_s: float = inf) -> None:
+        """Accept no new connections, close each open one within `left_s`, and end all event streams."""
         self.pages.end_streams()
-        self.listener.stop_accepting()
+        self.listener.stop_accepting(left_s)
         for connection in [page.connection for page in self.pages.streams]:
             if connection.step == "answer":
                 connection.end("stopping")  # Otherwise it would wait for a client that does not read.

@@ -1,0 +1,135 @@
+"""A node that drains, or cannot serve, sends its clients away. Both ports, with a real node."""
+
+import asyncio
+from dataclasses import replace
+
+import aiohttp
+import pytest
+from api.http_served import PATIENT
+from resp_wire import serving
+from waiting import NEVER_S, WAIT_MAX_S, until
+
+from zephyr.api import listener
+from zephyr.node import Node
+from zephyr.protocol.model import Failure
+
+
+@pytest.fixture
+async def served(monkeypatch):
+    monkeypatch.setattr(listener, "QUIET_WAIT_S_MAX", NEVER_S)
+    async with serving() as served:
+        yield served
+
+
+@pytest.fixture
+async def redis(served):
+    return await served.connect()
+
+
+# --- draining -----------------------------------------------------------------------------------------
+
+
+async def test_draining_finishes_the_pipelines_that_have_arrived(served, redis):
+    served.holding, idle = {b"a"}, await served.connect()
+    redis.send("INCR a", "MULTI", "INCR a", "EXEC")
+    await until(lambda: served.asked)
+    drained = asyncio.create_task(served.http.drain(WAIT_MAX_S))
+    assert await idle.ended() == b""
+    served.release()
+    assert await redis.ended() == b":1\r\n+OK\r\n+QUEUED\r\n*1\r\n:2\r\n"
+    await drained
+
+
+async def test_a_draining_node_serves_a_client_until_it_is_quiet_or_time_runs_short():
+    async with serving(replace(PATIENT, quiet_s=NEVER_S)) as served:
+        redis = await served.connect()
+        await redis("WATCH a")
+        served.http.stop_accepting()
+        await until(lambda: served.api.listener.is_hurried)
+        assert [await redis(command) for command in ("MULTI", "INCR a", "EXEC")] == ["+OK", "+QUEUED", [1]]
+        assert await redis.ended() == b""
+
+
+async def test_a_busy_client_is_not_closed_after_a_reply_while_there_is_time(monkeypatch):
+    monkeypatch.setattr(listener, "QUIET_WAIT_S_MAX", NEVER_S)
+    async with serving(replace(PATIENT, quiet_s=NEVER_S)) as served:
+        redis = await served.connect()
+        await redis("PING")
+        served.http.stop_accepting()
+        assert [await redis("INCR a") for _ in range(5)] == [1, 2, 3, 4, 5]
+
+
+async def test_a_client_that_never_pauses_gets_the_reply_of_each_command_that_ran(served, redis):
+    served.holding = {b"a"}
+    redis.send("INCR a", "INCR b", "INCR a")
+    await until(served.held)
+    served.http.stop_accepting(0)
+    await until(lambda: 'cause="stopping"} 1' in served.metrics())
+    redis.send("INCR c")
+    served.release()
+    assert await redis.ended() == b":1\r\n:1\r\n:2\r\n"
+    assert b"c" not in served.asked
+
+
+async def test_a_transaction_whose_reply_has_begun_is_finished(served, redis, monkeypatch):
+    monkeypatch.setattr("zephyr.api.resp.parts.PART_COMMANDS_USUAL", 1)
+    served.holding = {b"a"}
+    await redis("MULTI", "INCR a", "INCR b", "INCR c")
+    redis.send("EXEC", "INCR d")
+    await until(served.held)
+    served.http.stop_accepting(0)
+    await until(lambda: 'cause="stopping"} 1' in served.metrics())
+    served.release()
+    assert await redis.ended() == b"*3\r\n:1\r\n:1\r\n:1\r\n"
+
+
+async def test_the_node_does_not_end_before_a_client_can_have_read_its_last_reply():
+    async with serving(replace(PATIENT, last_read_s=NEVER_S, close_s=NEVER_S)) as served:
+        redis = await served.connect()
+        await redis("INCR a")
+        closed = asyncio.create_task(served.http.close())
+        assert await redis.ended() == b""
+        assert not (await asyncio.wait([closed], timeout=0.1))[0]
+        redis.writer.close()
+        await asyncio.wait_for(closed, WAIT_MAX_S)
+
+
+# --- without a confirmed ring -------------------------------------------------------------------------
+
+
+@pytest.fixture(params=[2.0, 4.0], ids=["briefly", "for long"])
+def is_cut_off(request, served, monkeypatch):
+    served.failing = {b"down": Failure.UNAVAILABLE, b"lost": Failure.UNKNOWN}
+    monkeypatch.setattr(Node, "unconfirmed_s", lambda *_: request.param)
+    return request.param > 3
+
+
+@pytest.mark.parametrize("commands", [["GET down"], ["INCR lost"], ["MGET a down"], ["MULTI", "INCR down", "EXEC"]])
+async def test_a_refusal_of_a_node_that_is_cut_off_ends_a_redis_connection(served, redis, is_cut_off, commands):
+    assert (await redis("GET a", "INFO", "NONSENSE"))[0] == "$-1"
+    assert "by the test" in str(await redis(*commands))
+    if is_cut_off:
+        assert await redis.ended() == b""
+        assert 'cause="cut-off"} 1' in served.metrics()
+    else:
+        assert await redis("PING") == "+PONG"
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "body", "is_refused"),
+    [
+        ("GET", "/kv/down", None, True),
+        ("PUT", "/kv/lost", "v", True),
+        ("POST", "/batch", '[{"op": "get", "key": "down"}]', True),
+        ("GET", "/kv/a?r=1", None, False),
+        ("GET", "/readyz", None, False),
+    ],
+)
+async def test_a_refusal_of_a_node_that_is_cut_off_ends_an_http_connection(
+    served, is_cut_off, *, method, path, body, is_refused
+):
+    async with (
+        aiohttp.ClientSession() as session,
+        session.request(method, f"http://{served.http.bound_address}{path}", data=body) as response,
+    ):
+        assert (response.headers.get("Connection") == "close") is (is_refused and is_cut_off)
