@@ -169,6 +169,7 @@ def route(coordinator, unreachable=(), suspects=(), old=()):
     rows = [
         SimpleNamespace(
             member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else 3),
+            is_restarting=False,
             routable=node_id not in unreachable,
             in_ring=True,
             gossip="suspect" if node_id in suspects else "alive",

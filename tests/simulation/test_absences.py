@@ -135,14 +135,17 @@ def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     assert not cluster.log("member-suspected") + cluster.log("member-dead")
 
 
-def test_a_node_that_saves_acknowledges_nothing_and_exits_only_afterwards():
+def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     cluster = Saving()
-    cluster.simulation.save_s = 5
+    cluster.simulation.save_s = 20
     cluster.signal("n3")
     cluster.until(lambda: cluster.headers)
     node, now = cluster.node("n3"), cluster.simulation.instant()
     assert node.coordinator.replica.objection(key_slot(b"key"), node.view.version, now) is not None
-    assert cluster.ask("n3", WriteRequest(b"key", b"late", quorum="1")).failure is Failure.UNAVAILABLE
+    assert cluster.ask("n3", WriteRequest(b"key", b"late")).failure is None
+    assert cluster.ask("n3", WriteRequest(b"key", b"later", quorum="all")).failure is Failure.UNAVAILABLE
+    assert node.store.peek(key_slot(b"key"), b"key", 0) is None
+    assert values(cluster, "n3") == {b"old"}
     assert not cluster.simulation.nodes["n3"].stopped
     assert cluster.exits("n3") == RESTART
 
