@@ -1,6 +1,7 @@
 """What a restarted node keeps of its state file. Mutants show that the main safeguards are needed."""
 
 from dataclasses import replace
+from math import inf
 
 import pytest
 
@@ -8,7 +9,6 @@ from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
-from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.replication.repair import restore, witness
 from zephyr.ring.slots import key_slot
@@ -246,23 +246,33 @@ def deleted_and_forgotten_before_the_last_node_starts():
     for node_id in "n1", "n2":
         cluster.simulation.start(node_id)
     cluster.wait(3)
-    failure = cluster.ask(WriteRequest(KEY, None)).failure
+    cluster.write(KEY, None)
     cluster.forget_deletions()
-    cluster.wait(3)
-    cluster.simulation.crash("n1")  # With its hints.
-    cluster.start("n1", "n3")
-    return failure, cluster.read(KEY)
+    cluster.start("n3")
+    return cluster.read(KEY), cluster.read(OTHER)
 
 
 @pytest.mark.thorough
-def test_no_write_is_acknowledged_while_files_count():
-    assert deleted_and_forgotten_before_the_last_node_starts() == (Failure.UNAVAILABLE, b"old")
-
-
-@pytest.mark.thorough
-def test_its_value_would_return_otherwise(monkeypatch):
-    monkeypatch.setattr(SavedState, "is_witness", False)
+def test_a_deletion_holds_that_is_forgotten_before_the_files_are_checked():
     assert deleted_and_forgotten_before_the_last_node_starts() == (None, b"old")
+
+
+@pytest.mark.thorough
+def test_it_would_not_if_writes_were_not_noted_in_the_versions_of_the_file(monkeypatch):
+    monkeypatch.setattr(witness.SavedVersions, "note_write", lambda *_: None)
+    assert deleted_and_forgotten_before_the_last_node_starts() == (b"old", b"old")
+
+
+def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch):
+    cluster = Restarts(1)
+    cluster.stop_all()
+    monkeypatch.setattr(restore.Restore, "poll", lambda *_: [])
+    monkeypatch.setattr(restore.Restore, "deadline", lambda _: inf)
+    cluster.simulation.start("n1")
+    cluster.until(lambda: cluster.node("n1").restore.is_checking)
+    assert cluster.ask(ReadRequest(KEY)).failure is Failure.UNAVAILABLE
+    monkeypatch.undo()
+    assert cluster.read(KEY) == b"old"
 
 
 def test_less_memory_costs_entries_and_is_never_exceeded():

@@ -47,13 +47,22 @@ class SavedState:
 
     def reader(self) -> StateReader:
         """Return the reader of the file that this node starts with."""
-        self._reader = StateReader(self._restore.has_room, self._restore.keep)
+        self._reader = StateReader(self._restore.has_room, self._restore.keep, self._on_header)
         return self._reader
 
+    def _on_header(self, departure: Departure) -> None:
+        try:
+            last = decode_record(departure.record)
+        except ValueError:
+            return  # `Comeback` refuses the file.
+        if last.absence is not None and last.absence.is_full_stop and _majority(last) > 1:
+            self._restore.list_versions()
+
     @property
-    def is_witness(self) -> bool:
-        """Whether the file still counts for a full stop. The node must not act as an owner meanwhile."""
-        return self._reader is not None and self._comeback.outlook.kind == "full"
+    def is_only_copy(self) -> bool:
+        """Whether no other owner has what the unchecked pages have. The node must not act as an owner meanwhile."""
+        last = self._comeback.outlook.last
+        return self._restore.pages_left > 0 and last is not None and _majority(last) == 1
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
@@ -84,7 +93,7 @@ class SavedState:
         if not self._rebalancing.transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
             return self._end("this machine's clock was set back, so expired values would return", now)
         last, self._has_begun = outlook.last, True
-        restore.begin(outlook.stop, 0 if last is None else min(last.shape.replicas, len(last.places)) // 2 + 1)
+        restore.begin(outlook.stop, 0 if last is None else _majority(last))
         return self._follow(now)
 
     def _follow(self, now: Instant) -> list[Effect]:
@@ -96,7 +105,7 @@ class SavedState:
             self._has_reported = True
             text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
             effects.append(note(now, "restored", "", text, source="repair"))
-        if not self.is_witness or self._rebalancing.is_done:
+        if restore.versions is None or self._rebalancing.is_done:
             self._end("", now)
         return effects
 
@@ -106,3 +115,8 @@ class SavedState:
         if self._has_reported:
             return []
         return [note(now, "restored", "", f"the state file is dropped: {reason}", source="repair")]
+
+
+def _majority(record: RingRecord) -> int:
+    """Return the majority of a slot's owners."""
+    return min(record.shape.replicas, len(record.places)) // 2 + 1

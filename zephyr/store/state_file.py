@@ -118,12 +118,18 @@ class Loaded(NamedTuple):
 class StateReader:
     """Finds the pages in the bytes of a file, and passes them on still packed. No input makes it raise."""
 
-    def __init__(self, has_room: Callable[[int, int], bool], keep: Callable[[bytes, int], None]) -> None:
+    def __init__(
+        self,
+        has_room: Callable[[int, int], bool],
+        keep: Callable[[bytes, int], None],
+        on_header: Callable[[Departure], None] = lambda _departure: None,
+    ) -> None:
         """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
         self.is_over = False
         """Whether further bytes would be ignored."""
         self._has_room = has_room
         self._keep = keep
+        self._on_header = on_header
         self._buffer = bytearray()
         self._wanted = len(_START)
         self._take: Callable[[bytes], None] = self._take_start
@@ -192,6 +198,8 @@ class StateReader:
             self.departure, self._seed = _read_header(body) if is_valid else None, self._checksum
             if self.departure is None:
                 self._end("the header is damaged")
+            else:
+                self._on_header(self.departure)
         elif is_valid:
             self._keep(body, self._count)
             self._entries += self._count

@@ -7,9 +7,6 @@ no other owner has, and their older values must not outlive it.
 
 Until the last page is done, the node neither fetches slots nor lets others fetch them. Catching up then brings what has
 changed. After a full stop, nobody is therefore in sync before all owners have checked their files.
-
-A file can only testify that its node has seen no later write. So after a full stop, the node acts as no owner until it
-has caught up: it could acknowledge a deletion, and forget it, before the last owner has asked.
 """
 
 from __future__ import annotations
@@ -74,16 +71,15 @@ class Restore:
         self._store = rebalancing.transfers.store
         self._pages: list[bytes] = []
         """The last one is checked first, so that the allocator can return its memory."""
-        self._count = 0
         self._questions: list[_Question] = []
         self._has_begun = False
         self._due_s = inf
         self._stop = ""
         self._files_needed = 0
         """The full stop whose files count, and how many of them are a majority. Empty and 0 without one."""
-        self._versions: SavedVersions | None = None
-        self._unlisted = 0
-        """Number of pages that are not in `_versions` yet."""
+        self.versions: SavedVersions | None = None
+        """What this node's file says to the other owners. None unless they need it."""
+        self._versions_bytes = 0
 
     # --- state for other modules ----------------------------------------------------------------------
 
@@ -106,46 +102,52 @@ class Restore:
 
     def has_room(self, size_bytes: int, count: int) -> bool:
         """Return whether a page with that many entries fits into memory."""
-        return self._fits(size_bytes + (self._count + count) * SAVED_VERSION_BYTES)
+        return self._fits(size_bytes + (0 if self.versions is None else count * SAVED_VERSION_BYTES))
 
     def _fits(self, size_bytes: int) -> bool:
         store = self._store
         fixed_bytes = store.memory.restored_bytes + store.tombstone_bytes + store.hint_bytes
         return fixed_bytes + size_bytes <= store.memory.limit_bytes * PACKED_SHARE_MAX
 
+    def list_versions(self) -> None:
+        """Let the file be a witness. Call this before its first page."""
+        self.versions = SavedVersions(self._store.bytes_max)
+
     def keep(self, packed: bytes, count: int) -> None:
         """Hold a page of the file."""
         self._pages.append(packed)
-        self._count += count
         self._store.memory.restored_bytes += len(packed)
+        if self.versions is not None:
+            for part in _unpack(packed):
+                self.versions.add(part)
+            self._versions_bytes += count * SAVED_VERSION_BYTES
+            self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
 
     def begin(self, stop: str, files_needed: int) -> None:
         """Begin the check, when this node has a place in the ring. The arguments are those of a full stop."""
         self._has_begun, self._due_s = True, -inf
         self._stop, self._files_needed = stop, files_needed
-        if files_needed > 1:
-            self._versions, self._unlisted = SavedVersions(self._count), len(self._pages)
-            self._store.memory.restored_bytes += self._versions.size_bytes
+        if not stop:
+            self._forget_versions()
 
     def abandon(self) -> None:
         """Drop all that is left of the file."""
-        self._stop, self._files_needed, self._versions, self._unlisted = "", 0, None, 0
+        self._forget_versions()
         self._pages, self._questions, self._store.memory.restored_bytes = [], [], 0
+
+    def _forget_versions(self) -> None:
+        self._store.memory.restored_bytes -= self._versions_bytes
+        self.versions, self._versions_bytes = None, 0
 
     # --- the check ------------------------------------------------------------------------------------
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
-        """List, ask about or store one page."""
+        """Ask about the next page, or store it if there is nobody to ask."""
         while self._questions and now.monotonic_s >= self._questions[0].deadline_s:
             self._put_back(self._questions[0], now)
         while self._pages and not self._fits(0):
             self._release(self._pages.pop())
-        if self._versions is not None and self._unlisted:
-            self._unlisted = max(0, min(self._unlisted, len(self._pages)) - 1)
-            for part in _unpack(self._pages[self._unlisted]) if self._pages else []:
-                self._versions.add(part)
-            self._transfers.progress += 1
-        elif self._pages and len(self._questions) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
+        if self._pages and len(self._questions) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
             return self._ask(self._pages.pop(), living, now)
         return []
 
@@ -202,17 +204,17 @@ class Restore:
 
     def _witnessed(self, part: _Part, now: Instant) -> SlotPart:
         """Return a part without the values that must not be kept."""
-        saved, store = part.saved, self._store
+        saved, store, versions = part.saved, self._store, self.versions
         dropped: set[Key] = set()
         for number, key in enumerate(part.keys):
             verdict = weigh(part.answers, number, self._files_needed)
-            if verdict == NEWER:
+            version = part.versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
+            if verdict == NEWER or (versions is not None and versions.statement(key, version) == NEWER):
                 self.outdated += 1
                 dropped.add(key)
             elif verdict == NOTHING:
                 self.unconfirmed += 1
                 dropped.add(key)
-                version = saved.entries[key][:VERSION_BYTES]
                 is_newest = (store.stored(saved.slot, key) or b"") < version
                 if is_newest and self._transfers.clock.observe(version, now.unix_ms):
                     store.discard(saved.slot, key, version)
@@ -233,9 +235,9 @@ class Restore:
         rebalancing = self._rebalancing
         if version < rebalancing.version:
             return Refusal(Status.OTHER_RING, (rebalancing.version,))
-        if request.stop and (self._unlisted or (self._pages and not self._has_begun)):
-            return Refusal(Status.OVERLOADED, ("still reading the state file",))
-        file = self._versions if request.stop == self._stop else None
+        if request.stop and self.versions is not None and not self._has_begun:
+            return Refusal(Status.OVERLOADED, ("does not know yet whether its state file counts",))
+        file = self.versions if request.stop == self._stop else None
         unix_ms = self._transfers.clock.now_unix_ms(now.unix_ms)
         return testify(request, self._store, self._is_in_sync, file, unix_ms)
 

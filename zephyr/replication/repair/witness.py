@@ -11,7 +11,8 @@ a value of its key. That value may be older than the saved one, because a deleti
                         have taken part in any write or deletion that a majority acknowledged
     unconfirmed         otherwise
 
-A file is a witness only while its node has acknowledged nothing since (`zephyr.replication.repair.restore`).
+A node that is back from a full stop acknowledges writes before the last owner has asked it. It notes them in the
+versions of its file, because its store may forget them.
 """
 
 from __future__ import annotations
@@ -39,7 +40,8 @@ NEWER: Final = 3
 
 SAVED_VERSION_BYTES: Final = 32
 """Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
-_BUCKET_ROWS: Final = 32
+_MEMORY_PER_BUCKET_BYTES: Final = 8192
+"""With the smallest entries, a bucket has about 50 rows."""
 _HASH_BYTES: Final = GHOST_ROW_BYTES - VERSION_BYTES
 _ROW_BYTES: Final = GHOST_ROW_BYTES + 1
 
@@ -47,10 +49,8 @@ _ROW_BYTES: Final = GHOST_ROW_BYTES + 1
 class SavedVersions:
     """The versions in this node's file. They outlast its pages, because other owners may check theirs later."""
 
-    def __init__(self, count: int) -> None:
-        """Make room for about `count` entries and ghosts."""
-        self.size_bytes = count * SAVED_VERSION_BYTES
-        self._buckets = [b""] * (count // _BUCKET_ROWS + 1)
+    def __init__(self, memory_bytes: int) -> None:
+        self._buckets = [b""] * (memory_bytes // _MEMORY_PER_BUCKET_BYTES + 1)
         """Rows: hash of the key, version, and a byte that is 1 for a value."""
 
     def add(self, part: SlotPart) -> None:
@@ -60,6 +60,17 @@ class SavedVersions:
         ghosts = part.ghosts
         for at in range(0, len(ghosts), GHOST_ROW_BYTES):
             self._add(ghosts[at : at + GHOST_ROW_BYTES] + b"\0")
+
+    def note_write(self, key: Key, version: Version) -> None:
+        """Replace an older version of a key by this one, of which the file has no value."""
+        wanted = _hash(key)
+        number = self._number(wanted)
+        rows = self._buckets[number]
+        at = _find(rows, wanted, 0)
+        while at >= 0:
+            if rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES] < version:
+                rows = self._buckets[number] = rows[:at] + wanted + version + b"\0" + rows[at + _ROW_BYTES :]
+            at = _find(rows, wanted, at + _ROW_BYTES)
 
     def _add(self, row: bytes) -> None:
         self._buckets[self._number(row)] += row
@@ -71,14 +82,13 @@ class SavedVersions:
         """Return what the file says of a value with this version."""
         wanted = _hash(key)
         rows = self._buckets[self._number(wanted)]
-        said, at = NOTHING, rows.find(wanted)
+        said, at = NOTHING, _find(rows, wanted, 0)
         while at >= 0:
-            if at % _ROW_BYTES == 0:
-                if rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES] > version:
-                    return NEWER
-                if rows[at + GHOST_ROW_BYTES]:
-                    said = IN_FILE
-            at = rows.find(wanted, at + 1)
+            if rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES] > version:
+                return NEWER
+            if rows[at + GHOST_ROW_BYTES]:
+                said = IN_FILE
+            at = _find(rows, wanted, at + _ROW_BYTES)
         return said
 
 
@@ -126,3 +136,11 @@ def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
 def _hash(key: Key) -> bytes:
     """Return the hash by which a ghost knows a key."""
     return key_hash_bytes(key)[_HASH_BYTES - 1 :: -1]
+
+
+def _find(rows: bytes, wanted: bytes, start: int) -> int:
+    """Return the position of the next row with this hash, or -1."""
+    at = rows.find(wanted, start)
+    while at > 0 and at % _ROW_BYTES:
+        at = rows.find(wanted, at + 1)
+    return at
