@@ -1,7 +1,9 @@
 """Gates and budgets on a clock that the test moves: who waits, who goes first, and who is refused."""
 
 import asyncio
+import itertools
 from collections import Counter
+from math import inf
 
 import pytest
 from http_served import until
@@ -75,7 +77,9 @@ async def test_a_burst_waits_and_a_standing_queue_sheds_new_work_early(world):
     assert world.shed == {"deadline": 1, "overload": 1}
 
 
-async def test_early_refusals_are_paced(world):
+async def test_early_refusals_are_paced(world, monkeypatch):
+    monkeypatch.setattr(queues, "PUNCTUAL_S", inf)
+    monkeypatch.setattr(queues, "thread_time", float)
     world.is_held = True
     for number in range(3 * SHED_PER_SWEEP_MAX):
         world.gate.wait(Stage.NEW, world.waiter(number))
@@ -84,11 +88,38 @@ async def test_early_refusals_are_paced(world):
     assert world.refused == list(range(SHED_PER_SWEEP_MAX))
 
 
+async def test_a_starved_node_refuses_in_proportion_to_its_cpu_time_but_never_forgets(world, monkeypatch):
+    monkeypatch.setattr(queues, "PUNCTUAL_S", -inf)
+    monkeypatch.setattr(queues, "thread_time", itertools.count(0, 5.1 * queues.CPU_S_PER_REFUSAL).__next__)
+    for number in range(100):
+        world.gate.wait(Stage.NEW, world.waiter(number))
+    world.now_s += 2.0
+    world.gate._sweep()
+    assert world.refused == list(range(5))
+    assert world.gate.is_open(Stage.NEW, world.now_s), "new work does not wait for the refusals"
+    world.now_s += queues.OVERDUE_S_MAX + 1
+    world.gate._sweep()
+    assert (world.refused, world.started) == (list(range(100)), [])
+
+
+@pytest.mark.parametrize("has_newer", [False, True])
+async def test_a_standing_queue_passes_over_old_work_only_for_newer_work(world, has_newer):
+    for name in "ab":
+        world.gate.wait(Stage.NEW, world.waiter(name))
+    assert world.gate.share() == 0
+    world.now_s += 1.5
+    assert world.gate.share() == 1
+    if has_newer:
+        world.gate.wait(Stage.NEW, world.waiter("new"))
+    await until(lambda: len(world.started + world.refused) == 2 + has_newer, "all have their verdict")
+    assert world.started == (["new"] if has_newer else ["a", "b"])
+
+
 async def test_work_never_starts_after_its_deadline(world):
     world.gate.wait(Stage.RUNNING, world.waiter("late"))
     world.now_s += 2.0
-    await asyncio.sleep(0)
-    assert (world.started, world.refused) == ([], ["late"])
+    await until(lambda: world.refused == ["late"], "it is refused")
+    assert world.started == []
 
 
 async def test_operations_that_wait_for_a_silent_peer_do_not_keep_the_gate_closed(world):

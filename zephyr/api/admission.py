@@ -130,6 +130,10 @@ class Admission:
         responses = self.responses
         return bool(responses.waiting or (self.heavy.waiting and responses.shared_bytes > responses.bytes_max))
 
+    def gate_share(self) -> float:
+        """Return how full the fuller gate is, from 0 to 1."""
+        return max(self.light.share(), self.heavy.share())
+
     def metrics(self) -> dict[str, dict[str, float]]:
         """Return the length and the delay of each queue, and the work that was shed."""
         now_s = monotonic_s()

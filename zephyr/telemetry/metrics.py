@@ -352,7 +352,7 @@ class Metrics(Collector):
             node = self.node.status(self.now())
             if self.connections is not None:
                 saturation["connections"] = self.connections() / node.settings.connections_max
-            saturation["requests"] = node.requests.in_flight / REQUESTS_MAX
+            saturation["requests"] = max(saturation.get("requests", 0.0), node.requests.in_flight / REQUESTS_MAX)
             saturation["hints"] = node.store.hint_bytes / memory_shares(node.settings).hints
             yield from _data(node)
             yield from _membership(node)
