@@ -155,7 +155,7 @@ async def test_chunked_bodies_that_exceed_the_budget_together_all_arrive():
 @on_both_loops
 async def test_unread_responses_hold_up_large_reads_only():
     async with patient_server() as served:
-        stored(served, b"a", 12 << 20)
+        stored(served, b"a", 11 << 20)
         stored(served, b"small", 100)
         responses = served.admission.responses
         readers = [await served.connect(receive_buffer_bytes=65_536) for _ in range(4)]
@@ -166,7 +166,7 @@ async def test_unread_responses_hold_up_large_reads_only():
         assert (await other.ask("GET", "/kv/small")).status == 200
         assert (await other.ask("GET", "/kv/a?timeout=50ms")).problem == "overloaded"
         answers = await asyncio.gather(*(client.answer() for client in readers))
-        assert [len(answer.body) for answer in answers] == [12 << 20] * 4
+        assert [len(answer.body) for answer in answers] == [11 << 20] * 4
         await until(lambda: responses.used_bytes == 0, "all is given back")
         assert served.metrics.requests.hits == 5
 

@@ -36,7 +36,7 @@ async def redis(served):
 
 
 def fill(budget):
-    assert budget.take("a slow reader", budget.bytes_max)
+    budget.charge("a slow reader", budget.bytes_max)
     assert budget.take("one beyond the limit", 1)
 
 
@@ -97,7 +97,7 @@ async def test_small_replies_neither_wait_nor_run_twice(served, redis, is_full):
 
 async def test_slow_readers_of_updates_hold_no_more_than_the_budget(served, redis):
     budget = served.admission.responses
-    budget.bytes_max = 1 << 20
+    budget.bytes_max, budget.reserve_bytes = 1 << 20, 0
     await redis(["SET", "a", bytes(1_000_000)])
     for _ in range(6):
         (await served.connect(4096)).send(*["GETEX a EX 600"] * 32)
@@ -106,7 +106,18 @@ async def test_slow_readers_of_updates_hold_no_more_than_the_budget(served, redi
     assert max(unread, budget.used_bytes) < 3 << 20
 
 
-async def test_large_replies_end_a_run_whose_commands_wait_for_their_key(served, redis):
+async def test_readers_that_stall_on_large_replies_leave_room_for_the_usual_ones(served, redis):
+    budget = served.admission.responses
+    await redis(*(["SET", name, bytes(1_000_000)] for name in range(10)))
+    for _ in range(3):
+        (await served.connect(4096)).send(["MGET", *range(10)])
+    await until(lambda: budget.waiting)
+    assert len(await redis("GET 0")) == 1_000_000
+    assert await redis("MGET a a") == [VALUE] * 2
+    assert budget.waiting
+
+
+async def test_a_large_reply_is_written_before_the_next_command_on_its_key_starts(served, redis):
     await redis(["SET", "a", bytes(300_000)])
     served.holding = {b"a"}
     served.asked.clear()

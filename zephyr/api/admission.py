@@ -39,6 +39,8 @@ LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
 HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
 RUNNING_PATIENCE: Final = 5
 """A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
+RESERVE_SHARE: Final = 1 / 4
+"""Share of the `responses` budget that only modest responses may use, which includes any of 1 MiB."""
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
 
@@ -55,7 +57,13 @@ class Admission:
         self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
         self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy)
         self.bodies = Budget(shed, shares.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
-        self.responses = Budget(shed, shares.responses, "other clients to read their responses", errors.OVERLOADED)
+        self.responses = Budget(
+            shed,
+            shares.responses,
+            "other clients to read their responses",
+            errors.OVERLOADED,
+            int(shares.responses * RESERVE_SHARE),
+        )
         self.are_peers_behind: Callable[[], bool] = lambda: False
         """Returns whether writes reach the queues to peers faster than these empty."""
         self._queues = {"light": self.light, "heavy": self.heavy, "bodies": self.bodies, "responses": self.responses}

@@ -59,8 +59,9 @@ class ClientLimits:
     """Period in which a client must read some of its response."""
     answer_s: float = 120.0
     """Time for a client to read a whole response. It is as long as the time to send a body."""
-    hoard_s: float = 3.0
-    """Replaces `body_progress_s` and `stall_s` while other requests wait for the memory that a client holds."""
+    hoard_s: float = 1.0
+    """Replaces `body_progress_s` and `stall_s` while other requests wait for the memory that a client holds. It is
+    half of the default deadline, so that they get it in time."""
     linger_s: float = 10.0
     """Time for which a lingering connection reads and drops data."""
     quiet_s: float = 0.05
