@@ -17,6 +17,7 @@ from http_served import PATIENT, now, reloading, serving, stored, until
 from steady_loops import SteadyUvloop
 
 from zephyr.api import tls
+from zephyr.api.queues import Window
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
@@ -146,6 +147,20 @@ async def test_a_damaged_handshake_or_record_ends_only_its_connection(files):
         session.client.send(session.outgoing.read()[:-8] + bytes(8))
         await until(lambda: served.closed("tls-error") == 2 and served.is_every_connection_gone(), "both are closed")
         assert await (await connect(served, files)).is_usable()
+
+
+@on_uvloop
+async def test_handshakes_wait_for_their_turn_while_established_clients_are_served(files):
+    async with secured(files) as served:
+        established, gate = await connect(served, files), served.api.listener.tls.gate
+        assert await established.is_usable()
+        gate.window, room = Window(0, 0, float("inf")), gate.window
+        storm = asyncio.gather(*(connect(served, files) for _ in range(20)))
+        await until(lambda: gate.waiting == 20, "all wait")
+        assert await established.is_usable()
+        assert not served.api.listener.tls.handshakes
+        gate.window = room
+        assert all([await client.is_usable() for client in await storm])
 
 
 @on_uvloop

@@ -3,6 +3,7 @@
     new -> handshake -> open -> ended
     new -> plaintext              The first byte is not TLS. The client gets an error, unless TLS is optional.
 
+A step of a handshake costs as much as dozens of requests, so handshakes pass a gate of their own.
 A connection counts towards `--connections-max` from its first moment.
 """
 
@@ -10,19 +11,25 @@ from __future__ import annotations
 
 import asyncio
 import ssl
+from collections import Counter
 from collections.abc import Iterable
+from functools import partial
+from math import inf
 from typing import Any, Final, Literal, NamedTuple, cast
 
 from zephyr.api import errors
 from zephyr.api.client_socket import ClientSocket
 from zephyr.api.errors import RefusedError
+from zephyr.api.queues import Gate, Stage, Turn, Window
 from zephyr.errors import ConfigError
+from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, check_key, parse_certificates
 from zephyr.system.tls import HANDSHAKE_RECORD, TlsEngine
 from zephyr.text.readers import decode_text
 
 HANDSHAKES_MAX: Final = 1024
 """Limit of unfinished handshakes, each of which holds about 50 KiB. Beyond it, the oldest one is closed."""
+HANDSHAKE_TURN: Final = Turn(slice_s=0.005, new_max=64)
 PIECE_BYTES: Final = 4 << 10
 """Bytes that pass a memory buffer at a time. It never shrinks, and each of thousands of connections has two."""
 _SOCKET_METHODS: Final = frozenset((
@@ -71,6 +78,8 @@ class ServerTls:
         self.context = context
         """For new connections. Open ones keep theirs."""
         self.is_optional = is_optional
+        self.gate = Gate(Counter(), Window(1, 1), HANDSHAKE_TURN)
+        """It refuses nothing, because each handshake has a timer."""
         self.handshakes: dict[TlsLayer, None] = {}
         """The unfinished ones, oldest first."""
         self.plaintext: set[TlsLayer] = set()
@@ -106,21 +115,42 @@ class TlsLayer:
     def buffer_updated(self, size_bytes: int) -> None:
         """Pass on what the client has sent."""
         connection = self._connection
-        if self._state == "new":
-            self._begin(is_tls=connection.all.read_buffer[0] == HANDSHAKE_RECORD)
+        if self._state == "new" and connection.all.read_buffer[0] != HANDSHAKE_RECORD:
+            self._begin_plaintext()
         if self._state == "plaintext":
             connection.buffer_updated(size_bytes)
         elif connection.step != "end" and not connection.is_half_closed:
-            self._receive(connection.all.read_buffer[:size_bytes])
+            data = connection.all.read_buffer[:size_bytes]
+            if self._state == "open":
+                self._receive(data)
+            else:
+                self._shake_hands_in_turn(data)
 
-    def _begin(self, *, is_tls: bool) -> None:
-        server, connection = self._server, self._connection
-        if is_tls:
+    def _shake_hands_in_turn(self, data: bytes) -> None:
+        gate, stage = self._server.gate, Stage.NEW if self._state == "new" else Stage.RUNNING
+        if gate.is_open(stage, monotonic_s()):
+            self._shake_hands(data)
+            return
+        self._socket.pause_reading()
+        self._connection.backlog.update(is_unfinished=True)
+        gate.wait(stage, self._connection.caller.waiter(partial(self._resume_handshake, data), lambda _: None, inf))
+
+    def _resume_handshake(self, data: bytes) -> None:
+        if self._connection.step != "end":
+            self._socket.resume_reading()
+            self._shake_hands(data)
+
+    def _shake_hands(self, data: bytes) -> None:
+        server = self._server
+        if self._state == "new":
             if len(server.handshakes) >= HANDSHAKES_MAX:
                 TlsLayer._fail(next(iter(server.handshakes)), "slow-handshake")
             self._state, server.handshakes[self] = "handshake", None
             self._engine = TlsEngine(server.context, PIECE_BYTES)
-            return
+        self._receive(data)
+
+    def _begin_plaintext(self) -> None:
+        server, connection = self._server, self._connection
         self._state = "plaintext"
         self._timer.cancel()
         if server.is_optional:
