@@ -53,13 +53,13 @@ from zephyr.replication.repair.census import Census
 from zephyr.replication.repair.holders import Holders
 from zephyr.replication.repair.range_pages import serve_ranges
 from zephyr.replication.repair.sources import Source, Sources
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, TransferContext
+from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, TransferContext
 from zephyr.ring.ring import Ring
 from zephyr.ring.transition import AnyRing
 
 OLDER_RING_RETRY_S: Final = 0.1
-"""Pause before this node asks a source with an older ring again. The request itself tells that source about the new
-ring."""
+"""Longest pause before this node asks a source with an older ring again. The request itself tells that source about the
+new ring. Most learn of it at the same moment anyway, so the pause is no longer than the time since the change."""
 SCAN_SLOTS: Final = 1024
 """Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
 
@@ -291,7 +291,7 @@ class Rebalancing:
         source.tries, source.silent_since_s = 0, inf
         source.due_s = now.monotonic_s + source.pause_s(now.monotonic_s - source.asked_s)
         if is_complete and source.version < self.version:
-            source.due_s = now.monotonic_s + OLDER_RING_RETRY_S
+            source.due_s = now.monotonic_s + min(max(PAUSE_S, now.monotonic_s - self._changed_s), OLDER_RING_RETRY_S)
             source.restart()
             return
         self.transfers.progress += source.version >= self.version
