@@ -45,12 +45,12 @@ _END: Final = b"\xff" * (_POSITION_BYTES + 1)
 class PageWriter:
     """A page that is being filled. It accepts entries up to its limits, and a first one of any size."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, keys_max: int = PAGE_KEYS_MAX) -> None:
         self.parts: list[SlotPart] = []
         self.cursor = b""
         """Where the range continues that did not fit. Empty for its start."""
         self._store = store
-        self._keys_left = PAGE_KEYS_MAX
+        self._keys_left = keys_max
         self._bytes_left = PAGE_BYTES_MAX
 
     def add_range(self, key_range: int, cursor: bytes, *, versions_only: bool) -> bool:

@@ -33,6 +33,8 @@ RANGES_MIN: Final = 64
 """Least number of ranges in a request. Usually it names four times as many as the last page has completed."""
 INNER_RANGES_MAX: Final = 32
 """Limit of ranges in one page that are smaller than a slot. The digest of each may take a walk over 1,000 entries."""
+FULL_PAGE_KEYS_MAX: Final = PAGE_KEYS_MAX // 2
+"""Limit of entries for a caller that is short of memory. It weighs each against its own, which takes longer."""
 LISTED_MAX: Final = 2 * PAGE_KEYS_MAX
 """A range with more entries is large."""
 
@@ -50,7 +52,8 @@ def serve_ranges(
     """
     if not 0 < len(request.ranges) <= PAGE_RANGES_MAX * _RANGE.size or len(request.ranges) % _RANGE.size:
         raise ValidationError("ranges")
-    page, cursor = PageWriter(store), request.cursor
+    is_roomy = request.has_room and not request.lists_all
+    page, cursor = PageWriter(store, PAGE_KEYS_MAX if is_roomy else FULL_PAGE_KEYS_MAX), request.cursor
     done = inner_count = 0
     for item in _RANGE.iter_unpack(request.ranges):
         key_range: int = item[0]
