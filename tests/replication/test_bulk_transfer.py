@@ -182,6 +182,7 @@ def test_the_parts_of_a_slot_fill_another_store():
         receiver.transfers.take_page(parts, NOW)
     assert everything(receiver) == everything(source)
     assert receiver.store.ghost(SLOT, TAGGED[0])
+    assert receiver.transfers.records_taken == 0
 
 
 def test_a_new_owner_takes_each_slot_from_one_source_and_spreads_them():
