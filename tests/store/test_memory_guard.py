@@ -18,3 +18,16 @@ async def test_processes_share_the_limit_of_their_container(monkeypatch, process
     await asyncio.sleep(0)
     guard.cancel()
     assert (store.memory.limit_bytes < store.bytes_max) == is_lowered
+
+
+async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkeypatch):
+    store, trimmed_at = Cache().store, []
+    monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)
+    monkeypatch.setattr(memory_guard.heap, "resident_bytes", lambda: 1 << 20)
+    monkeypatch.setattr(memory_guard.heap, "trim", lambda: trimmed_at.append(store.memory.restored_bytes >> 20))
+    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, 1).run())
+    for mebibytes in 0, 40, 30, 20, 10, 0, 0:
+        store.memory.restored_bytes = mebibytes << 20
+        await asyncio.sleep(0)
+    guard.cancel()
+    assert trimmed_at == [20, 0]

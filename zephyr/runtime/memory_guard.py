@@ -6,6 +6,8 @@ cannot use. The guard therefore watches the resident size, and above a *soft* li
 1. It returns the free pages of the C heap to the system.
 2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit.
 3. It compacts the store (`zephyr.store.compaction`), after which the store gets its memory back.
+
+It also returns the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ PRESSED_PERIOD_S = 0.02
 TRIM_TIME_SHARE = 1 / 20
 TRIM_GROWTH_BYTES = 4 << 20
 """Trimming takes at most this share of the time, unless the process has grown by this much since."""
+TRIM_RESTORED_BYTES = 16 << 20
 SLICE_PAUSE_S = 0.003
 BURST_MAX_S = 0.02
 """After each pause, compaction runs for half of the pause's real length up to this limit, so a busy node finishes."""
@@ -83,11 +86,14 @@ class MemoryGuard:
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
         self._resident_bytes = self._trimmed_bytes = 0
         self._trim_at_s = 0.0
+        self._restored_bytes = 0
+        """The most memory that a state file has taken since the last trim."""
 
     async def run(self) -> None:
         """Watch the process until the task is cancelled."""
         rest_s, compact_at_s = REST_MIN_S, 0.0
         while True:
+            self._return_restored()
             is_pressed = self._adjust()
             gaps_bytes = self._resident_bytes - PROCESS_BYTES - self._store.bytes_used
             if is_pressed and gaps_bytes > self._gaps_bytes_min and monotonic_s() >= compact_at_s:
@@ -95,6 +101,14 @@ class MemoryGuard:
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust() else REST_MIN_S
                 compact_at_s = monotonic_s() + rest_s
             await asyncio.sleep(PRESSED_PERIOD_S if is_pressed else CALM_PERIOD_S)
+
+    def _return_restored(self) -> None:
+        left_bytes = self._store.memory.restored_bytes
+        freed_bytes = self._restored_bytes - left_bytes
+        if freed_bytes > (TRIM_RESTORED_BYTES if left_bytes else 0):
+            heap.trim()
+            self._restored_bytes = left_bytes
+        self._restored_bytes = max(self._restored_bytes, left_bytes)
 
     def _adjust(self) -> bool:
         """Measure the process, and set the store's limit. Return whether the process is above its soft limit."""
