@@ -9,6 +9,7 @@ from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.config import SLOTS
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.replication.repair import restore, witness
 from zephyr.ring.slots import key_slot
@@ -271,6 +272,9 @@ def test_a_sole_owner_answers_no_read_before_it_has_stored_its_file(monkeypatch)
     cluster.simulation.start("n1")
     cluster.until(lambda: cluster.node("n1").restore.is_checking)
     assert cluster.ask(ReadRequest(KEY)).failure is Failure.UNAVAILABLE
+    node = cluster.node("n1")
+    assert node.readiness() == ("checking the state file: 1 pages are left",)
+    assert node.status(cluster.simulation.instant()).repair.pending_slots == SLOTS
     monkeypatch.undo()
     assert cluster.read(KEY) == b"old"
 

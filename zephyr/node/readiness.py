@@ -25,6 +25,7 @@ from zephyr.membership.ownership import Ownership
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.rebalancing import Rebalancing
+from zephyr.replication.repair.restore import Restore
 
 LOOK_AROUND_FIRST_S: Final = 0.05
 LOOK_AROUND_MAX_S: Final = 0.5
@@ -47,6 +48,7 @@ class Readiness:
         ownership: Ownership,
         *,
         rebalancing: Rebalancing,
+        restore: Restore,
         coordinator: Coordinator,
         now: Instant,
     ) -> None:
@@ -54,6 +56,7 @@ class Readiness:
         self._cluster = cluster
         self._ownership = ownership
         self._rebalancing = rebalancing
+        self._restore = restore
         self._coordinator = coordinator
         self._has_settled = False
         """Whether every member has held its data once since this node started, or since it joined the ring again."""
@@ -109,10 +112,13 @@ class Readiness:
         served = self._slots_served()
         if 2 * served < SLOTS_SAMPLED:
             return f"too few owners can be reached: about {100 * served // SLOTS_SAMPLED} % of the keys can be served"
-        if self._has_settled:
-            return ""
+        return "" if self._has_settled else self._why_unsettled(view)
+
+    def _why_unsettled(self, view: ClusterView) -> str:
         if _awaits_place(self._settings.id, view):
             return _why_no_place(self._cluster.swim.member.peer, view)
+        if self._restore.is_checking:
+            return f"checking the state file: {self._restore.pages_left} pages are left"
         if not self._rebalancing.is_done:
             return f"copying data: {self._rebalancing.pending} slots must still be fetched from other nodes"
         if self._awaits_return(view) and self._cluster.absences.away:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zephyr.config import Settings
+from zephyr.config import SLOTS, Settings
 from zephyr.node.ring_installer import Installed
 from zephyr.node.timeline import note
 from zephyr.protocol.calls import Services
@@ -53,6 +53,13 @@ class Repair:
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
         return self.rebalancing.is_copying
+
+    @property
+    def pending_slots(self) -> int:
+        """Number of slots that are not in sync. While the state file is checked, none of this node's is."""
+        if not self.restore.is_checking:
+            return self.rebalancing.pending
+        return sum([self._own_id in owners for owners in self.rebalancing.ring.owners_of_range(range(SLOTS))])
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""

@@ -118,7 +118,7 @@ class RepairStatus(NamedTuple):
 def of_repair(repair: Repair, hints: Hints, now: Instant) -> RepairStatus:
     """Take a snapshot of the progress of repair."""
     return RepairStatus(
-        pending_slots=repair.rebalancing.pending,
+        pending_slots=repair.pending_slots,
         left_s=repair.rebalancing.seconds_left(now),
         records_taken=repair.rebalancing.transfers.records_taken,
         bytes_taken=repair.rebalancing.transfers.bytes_taken,
