@@ -2,11 +2,13 @@
 
 import signal
 
+import lone_process
 import pytest
 from resp_wire import connected, serving
 from three_nodes import cluster_flags, three_nodes
 from waiting import until
 
+from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 
 NAMES = sorted(b"key %d" % number for number in range(100))
@@ -90,12 +92,9 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
         text = b"any 127.0.0.1 %d 127.0.0.1 %d" % (second, first)
         assert [b"message", b"+switch-master", text] in await events.read(3)
         assert [b"pmessage", b"*", b"+switch-master", text] in await patterns.read(3)
-    nodes[third].signal(signal.SIGKILL)
-
-    async def knows_none():
-        return (await ask(first, "SENTINEL MASTER any"))[:10] == "-IDONTKNOW"
-
-    await until(knows_none)
+        nodes[third].kill()
+        assert [b"pmessage", b"*", b"+sdown", b"master any 127.0.0.1 %d" % first] in await patterns.read(3)
+    assert (await ask(first, "SENTINEL MASTER any")).startswith("-IDONTKNOW")
     assert await ask(first, "SENTINEL MASTERS") == []
     assert (await ask(first, "CLUSTER SLOTS")).startswith("-CLUSTERDOWN")
 
@@ -141,3 +140,24 @@ async def test_a_connection_subscribes_only_to_sentinels_events_and_then_runs_no
         redis.send("SUBSCRIBE +sdown", "RESET", "GET a")
         assert await redis.reader.readuntil(b":1\r\n") == b">3\r\n$9\r\nsubscribe\r\n$6\r\n+sdown\r\n:1\r\n"
         assert await redis.read(2) == ["+RESET", b"1"]
+
+
+@pytest.mark.thorough
+async def test_a_node_without_a_ring_is_loading_and_in_the_end_sends_away_a_client_that_waits_for_it():
+    port = free_port()
+    with lone_process.node("--redis", str(port), "--etcd", f"127.0.0.1:{free_port()}") as node:
+        await until(lambda: "started" in node.log.text())
+        async with connected(port) as redis:
+
+            async def is_sent_away():
+                redis.send("INFO persistence")
+                try:
+                    assert b"loading:1" in await redis.read()
+                except (EOFError, ConnectionError):
+                    return True
+                return False
+
+            assert not await is_sent_away()
+            await until(is_sent_away)
+    async with serving() as served:
+        assert b"loading:0" in await (await served.connect())("INFO")

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from zephyr.api.access import Role
 from zephyr.api.resp.redirects import PROOF_SLOTS, STICKY_S, Redirects
 from zephyr.api.resp.table import find
 from zephyr.api.resp.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
@@ -44,7 +45,10 @@ class World:
         """Give one node a ring in which all slots have these owners."""
         node = self.nodes[name]
         members = [self.member(other, "leaving" if other in leaving else "serving") for other in PORTS]
-        rows = [SimpleNamespace(member=item, in_ring=True, routable=item.id not in lost) for item in members]
+        rows = [
+            SimpleNamespace(member=item, in_ring=True, routable=item.id not in lost, is_restarting=False)
+            for item in members
+        ]
         node.view = SimpleNamespace(members=rows, owners=(*PORTS,))
         live = tuple(owner for owner in owners if owner not in lost)
         node.live_owners, node.placement_generation = lambda _slot: live, node.placement_generation + 1
@@ -76,6 +80,7 @@ class Connection(SimpleNamespace):
     def __init__(self, world, name):
         super().__init__(transaction=None, watch=None, burst=0, has_quit=False, informed_s=world.now_s)
         self.api = SimpleNamespace(topology=world.topologies[name])
+        self.caller = SimpleNamespace(token=SimpleNamespace(role=Role.WRITE))
         self.commands, self.redirects = world.nodes[name], Redirects()
 
     def __call__(self, text):
@@ -100,6 +105,12 @@ def world(monkeypatch):
 )  # fmt: skip
 def test_only_a_command_on_one_slot_of_another_node_is_redirected(world, command, target):
     assert (world.connect("b")(command), world.connect("a")(command)) == (target, None)
+
+
+def test_a_client_that_has_not_logged_in_learns_no_address(world):
+    connection = world.connect("b")
+    connection.caller.token.role = Role.NONE
+    assert connection("GET k") is None
 
 
 def test_a_node_that_stops_sends_its_clients_to_the_next_owner(world):
@@ -169,6 +180,10 @@ def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
     connection = world.connect("a")
     assert connection("GET k").startswith("CLUSTERDOWN")
     assert connection.has_quit
+    world.wait(TRUST_S, is_lost=True)
+    target = world.connect("a")("GET k")
+    assert (target in "bc", world.connect(target)("GET k")) == (True, None), "it does not send the client back"
+    assert world.connect("a")("GET k").startswith("CLUSTERDOWN"), "nor could one that is cut off too, for ever"
     world.nodes["a"].settings = Settings(read_quorum="1")
     assert world.connect("a")("GET k") is None
 

@@ -104,6 +104,14 @@ def _memory(session: Session, store: StoreStatus) -> Fields:
     }
 
 
+def _persistence(session: Session, _store: StoreStatus) -> Fields:
+    """Ioredis holds its commands back while a server is loading. It sends nothing that could get it sent away."""
+    is_loading = not session.commands.served_node().view.owners
+    if is_loading and session.commands.is_cut_off():
+        session.has_quit = True
+    return {"loading": int(is_loading), "aof_enabled": 0}
+
+
 def _stats(session: Session, store: StoreStatus) -> Fields:
     return {
         "total_connections_received": session.api.session_count,
@@ -127,7 +135,7 @@ _SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Server": _server,
     "Clients": _clients,
     "Memory": _memory,
-    "Persistence": lambda *_: {"loading": 0, "aof_enabled": 0},
+    "Persistence": _persistence,
     "Stats": _stats,
     "Replication": lambda *_: {"role": "master", "connected_slaves": 0},
     "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},

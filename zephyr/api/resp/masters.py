@@ -35,6 +35,7 @@ class Masters:
         """The most recent one comes last."""
         self._known: dict[NodeId, Peer] = {}
         """The peers that have not been announced as gone."""
+        self._is_cut_off = False
 
     def peers(self) -> list[Peer]:
         """Return the other members that serve, beginning after this node's id."""
@@ -49,19 +50,21 @@ class Masters:
         return None if is_cut_off(self._node) else next(iter(self.peers()), None)
 
     def remember(self, name: bytes) -> None:
-        """Keep a name for `switches`."""
+        """Keep a name for `events`."""
         if len(name) <= NAME_BYTES_MAX:
             self._asked_names.pop(name, None)
             self._asked_names[name] = None
             if len(self._asked_names) > NAMES_MAX:
                 del self._asked_names[next(iter(self._asked_names))]
 
-    def switches(self) -> list[bytes]:
-        """Return the messages of `+switch-master` about the peers that have gone since the last call."""
-        before, own = self._known, self._own
-        self._known = {peer.id: peer for peer in self.peers()}
+    def events(self) -> list[tuple[bytes, bytes]]:
+        """Return what has happened since the last call, as (channel, message)."""
+        before, was_cut_off, own = self._known, self._is_cut_off, f"{self._own.host} {self._own.port}".encode()
+        self._known, self._is_cut_off = {peer.id: peer for peer in self.peers()}, is_cut_off(self._node)
+        names = dict.fromkeys([*self.listed_names, *self._asked_names])
+        if self._is_cut_off and not was_cut_off:
+            return [(b"+sdown", b"master %b %b" % (name, own)) for name in names]
         gone = next((peer for peer in before.values() if peer.id not in self._known), None)
         if gone is None or self._node.readiness():
             return []
-        addresses = f" {gone.host} {gone.port} {own.host} {own.port}".encode()
-        return [name + addresses for name in dict.fromkeys([*self.listed_names, *self._asked_names])]
+        return [(b"+switch-master", b"%b %b %d %b" % (name, gone.host.encode(), gone.port, own)) for name in names]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from zephyr.api.resp.session import Session
-from zephyr.api.resp.slot_map import SlotMap
+from zephyr.api.resp.slot_map import Shard, SlotMap
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.topology import HOLD_S, Topology
 from zephyr.config import SLOTS
@@ -49,14 +49,15 @@ class Redirects:
     def check(self, session: Session, spec: Spec, words: list[bytes]) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
         topology, names = session.api.topology, _names(spec, words)
-        if topology is None or not names:
+        if topology is None or not names or session.caller.token.role < spec.role:
             return
         moved, slot = self._moved, key_slot(names[0])
         if moved is not None and moved.burst != session.burst and monotonic_s() > moved.until_s:
             moved = self._moved = None
         if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
             session.has_quit = True
-            raise CommandError(CUT_OFF)
+            other = topology.way_out(slot, monotonic_s())
+            raise CommandError(CUT_OFF if other is None else _moved_to(other, slot))
         if topology.map.by_slot[slot] is not topology.map.own:
             self._proof.clear()
             if _may_move(session, spec, names, slot) and topology.is_agreed(topology.map.by_slot[slot], monotonic_s()):
@@ -83,8 +84,12 @@ class Redirects:
 
 
 def _send(session: Session, moved: _Moved, slot: int) -> NoReturn:
-    moved.burst, shard = session.burst, moved.map.by_slot[slot]
-    raise CommandError(f"MOVED {slot} {shard.host}:{shard.port}")  # As in Redis, an IPv6 host has no brackets.
+    moved.burst = session.burst
+    raise CommandError(_moved_to(moved.map.by_slot[slot], slot))
+
+
+def _moved_to(shard: Shard, slot: int) -> str:
+    return f"MOVED {slot} {shard.host}:{shard.port}"  # As in Redis, an IPv6 host has no brackets.
 
 
 def _may_move(session: Session, spec: Spec, names: list[bytes], slot: int) -> bool:

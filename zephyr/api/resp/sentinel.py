@@ -2,7 +2,7 @@
 
 Each node is a sentinel, and for any name its own master. One that is not ready names a peer. There are no replicas.
 Most clients ask again when their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself
-there whenever a peer goes away.
+there whenever a peer goes away. node-redis first reconnects to the same node, so one that is cut off says `+sdown`.
 """
 
 from __future__ import annotations

@@ -65,12 +65,12 @@ class RedisApi(Shared):
         self.masters = Masters(node, self.bound_address)
 
     async def follow(self) -> None:
-        """Keep the slot map current, and tell Sentinel's subscribers of the peers that go."""
+        """Keep the slot map current, and tell Sentinel's subscribers of failures."""
         assert self.masters is not None
         while True:
             self.view_changed.clear()
-            for text in self.masters.switches():
-                self._publish(b"+switch-master", text)
+            for channel, text in self.masters.events():
+                self._publish(channel, text)
             wait_s: float | None = None
             if self.topology is not None:
                 self.topology.poll(monotonic_s())

@@ -7,6 +7,10 @@ Any node can serve any key, so a redirection is never needed. A node sends one o
   hear of the withdrawal before it can send their clients back.
 
 While nodes disagree about the ring or about who is alive, each therefore serves whatever it is asked.
+
+A node that is cut off can serve nothing. Some clients fetch a new map only after a MOVED, so it names a member that it
+does not reach, once no peer trusts its last report. That member may be cut off too, so it names one only once a second
+for each slot.
 """
 
 from __future__ import annotations
@@ -17,13 +21,14 @@ from typing import Final
 
 from zephyr.api.resp.slot_map import CLUSTER_PORT, Primaries, Shard, SlotMap, is_cut_off, serving_members
 from zephyr.node import Node
+from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ReportSlotMap, call_of
 
 HOLD_S: Final = 0.5
-REPEAT_S: Final = 5.0
+REPEAT_S: Final = 1.0
 """Reports get no answer, and are lost while a link is down. So they are repeated."""
-TRUST_S: Final = 2.5 * REPEAT_S
+TRUST_S: Final = 3 * REPEAT_S
 
 
 class Topology:
@@ -41,21 +46,32 @@ class Topology:
         """Peer -> (the digest of its map, the end of the trust in that)."""
         self._held_until_s = inf
         self.map = SlotMap(node.member, {}, node.live_owners)
-        self.is_cut_off = False
+        self._cut_off_s = inf
+        """Since when this node has been cut off."""
+        self._sent_off_s: dict[int, float] = {}
+        """Slot -> when a client was last sent off with it."""
         self.gained_s = now_s
         """When the last member became a primary."""
         self.due_s = inf
         """When `poll` has work, unless the view changes before."""
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether this node cannot serve, and the members that it does not reach may well do so."""
+        return self._cut_off_s < inf
+
     def poll(self, now_s: float) -> None:
         """Follow the node's view, and report the map if that is due."""
         node = self._node
-        primaries, self.is_cut_off = serving_members(node, CLUSTER_PORT), is_cut_off(node)
+        primaries = serving_members(node, CLUSTER_PORT)
+        self._cut_off_s = min(self._cut_off_s, now_s) if is_cut_off(node) else inf
+        if not self.is_cut_off:
+            self._sent_off_s.clear()
         if (node.placement_generation, primaries) != (self._generation, self._primaries):
             self._change(primaries, now_s)
         if now_s >= self.due_s:
             self.due_s = now_s + REPEAT_S
-            self._report(self.map.digest)
+            self._report(b"" if self.is_cut_off else self.map.digest)
 
     def _change(self, primaries: Primaries, now_s: float) -> None:
         node, before = self._node, self.map
@@ -89,6 +105,17 @@ class Topology:
         if report is None or self._generation != self._node.placement_generation:
             return False
         return report[0] == self.map.digest and self._held_until_s <= now_s < report[1]
+
+    def way_out(self, slot: int, now_s: float) -> Shard | None:
+        """Return a member to which a node that is cut off may send a client."""
+        if now_s < self._cut_off_s + TRUST_S or now_s < self._sent_off_s.get(slot, -inf) + REPEAT_S:
+            return None
+        rows = [row for row in self._node.view.members if row.in_ring and not row.routable and not row.is_restarting]
+        lost = [row.member for row in rows if is_address(row.member.extension(CLUSTER_PORT))]
+        if not lost:
+            return None
+        self._sent_off_s[slot], member = now_s, lost[slot % len(lost)]
+        return Shard(member.id, member.extension(CLUSTER_PORT))
 
     def passed_over(self, informed_s: float) -> frozenset[NodeId]:
         """Return the other members that a client does not ask, if its map dates from `informed_s`."""
