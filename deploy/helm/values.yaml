@@ -34,6 +34,7 @@ failureDomain: none
 
 redis:
   enabled: true
+  cluster: true  # Opens port 7379 of each pod. Cluster clients start at the service's 6379, and are sent there.
 
 keyring:
   existingSecret: ""  # With the key `keyring`.

@@ -68,6 +68,7 @@ def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
         processes.start_etcd("etcd", map(local, pod_of(etcd)["containers"][0]["command"][1:]))
         environment = environment_of(nodes)
         assert environment["ZEPHYR_REDIS"] == "6379"
+        assert environment["ZEPHYR_REDIS_CLUSTER_PORT"] == "7379"
         for name in ("zephyr-0", "zephyr-1", "zephyr-2"):
             processes.start_node(name, ["node"], {key: local(value) for key, value in environment.items()})
             processes.wait_ready(name, ca)
@@ -150,7 +151,10 @@ def test_each_release_has_a_valid_cluster_name_of_its_own():
     assert len(names) == len(places)
 
 
-@pytest.mark.parametrize(("values", "open_ports"), [("", [8080, 6379]), ("networkPolicy: {clients: []}", [])])
+@pytest.mark.parametrize(
+    ("values", "open_ports"),
+    [("", [8080, 6379, 7379]), ("redis: {cluster: false}", [8080, 6379]), ("networkPolicy: {clients: []}", [])],
+)
 def test_only_nodes_reach_the_cluster_ports_and_etcd(values, open_ports):
     objects = render(values)
     nodes = [{"podSelector": objects["StatefulSet/zephyr"]["spec"]["selector"]}]

@@ -29,7 +29,7 @@ from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
 from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
 from zephyr.local.process import NodeProcess
-from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_PORT
+from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_LISTENERS, REDIS_PORT
 
 PEER_PORT_OFFSET = -234
 """Added to a node's HTTP port: 8080 gives 7846."""
@@ -116,11 +116,11 @@ def addresses(plan: Plan, number: int) -> tuple[str, str, str]:
     return (f"127.0.0.1:{port}", f"127.0.0.1:{port + PEER_PORT_OFFSET}", f"127.0.0.1:{port + GOSSIP_PORT_OFFSET}")
 
 
-def redis_address(plan: Plan, number: int) -> str:
+def redis_address(plan: Plan, number: int, usual_port: int = REDIS_PORT) -> str:
     """Return a node's Redis address: beside the default HTTP ports the usual one, if it is free, or else any."""
     if plan.base_port == DEFAULT_PORTS["http"]:
-        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", REDIS_PORT + number - 1)):
-            return f"127.0.0.1:{REDIS_PORT + number - 1}"
+        with contextlib.suppress(OSError), socket.create_server(("127.0.0.1", usual_port + number - 1)):
+            return f"127.0.0.1:{usual_port + number - 1}"
     planned = {address for other in range(1, plan.nodes + 1) for address in addresses(plan, other)}
     while (address := f"127.0.0.1:{free_port()}") in planned:
         pass
@@ -216,6 +216,7 @@ class Demo:
                 *addresses(plan, number),
                 log=self.directory / f"n{number}.log",
                 redis=redis_address(plan, number),
+                redis_cluster=redis_address(plan, number, REDIS_LISTENERS["redis_cluster_port"]),
             )
             for number in range(1, plan.nodes + 1)
         ]
@@ -258,6 +259,7 @@ class Demo:
         )  # fmt: skip
         self.show(("id", "url", "pid"), [(node["id"], node["url"], node["pid"]) for node in self.report.nodes])
         self.say(f"Redis clients can use {', '.join(node['redis'] for node in self.report.nodes)}")
+        self.say("Sentinel and cluster clients can start there too")
         self.say(f"Watch the cluster at http://{self.nodes[0].http}/debug")
 
     async def _stop(self) -> None:

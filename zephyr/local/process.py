@@ -41,6 +41,8 @@ class NodeProcess:
     program: tuple[str, ...] = (sys.executable, "-m", "zephyr")
     redis: str = ""
     """The address for Redis clients, if any."""
+    redis_cluster: str = ""
+    """The same for cluster clients."""
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
 
@@ -49,6 +51,7 @@ class NodeProcess:
         command = [*self.program, "node", "--id", self.id, "--http", self.http, "--peer", self.peer]
         # No load balancer uses this node, so its shutdown needs no delay.
         command += ["--gossip", self.gossip, "--shutdown-delay", "0s"]
+        command += ["--redis-cluster-port", self.redis_cluster] if self.redis_cluster else []
         command += ["--redis", self.redis, *arguments] if self.redis else arguments
         # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}

@@ -16,6 +16,9 @@ tls-key: /etc/zephyr/tls.key
 {{- end }}
 {{- if .Values.redis.enabled }}
 redis: "6379"
+{{- if .Values.redis.cluster }}
+redis-cluster-port: "7379"
+{{- end }}
 {{- end }}
 {{- if eq .Values.failureDomain "zone" }}
 zone: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
@@ -40,7 +43,7 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
 {{- $settings := include "zephyr.settings" . | fromYaml -}}
 {{- range $key, $value := .Values.settings -}}
   {{- $setting := kebabcase $key -}}
-  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "processes" "state-dir")) -}}
+  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "processes" "state-dir")) -}}
     {{- fail (printf "settings.%s: the chart decides this setting; see its values.yaml" $key) -}}
   {{- else if not (kindIs "invalid" $value) -}}
     {{- $_ := set $settings $setting $value -}}

@@ -18,6 +18,9 @@ spec:
         - port: 8080
         {{- if $.Values.redis.enabled }}
         - port: 6379
+        {{- if $.Values.redis.cluster }}
+        - port: 7379
+        {{- end }}
         {{- end }}
     {{- end }}
     {{- with and .Values.monitoring.enabled .Values.networkPolicy.scrapers }}

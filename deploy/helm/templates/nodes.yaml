@@ -51,6 +51,9 @@ spec:
             - {name: http, containerPort: 8080}
             {{- if .Values.redis.enabled }}
             - {name: redis, containerPort: 6379}
+            {{- if .Values.redis.cluster }}
+            - {name: redis-cluster, containerPort: 7379}
+            {{- end }}
             {{- end }}
             - {name: peer, containerPort: 7846}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
