@@ -7,6 +7,7 @@ ignore `Retry-After`. Batches let one Python process offer that much.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import itertools
 import resource
@@ -21,6 +22,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from bench.load import SMALL, failed_rows, on_load_core
 from bench.rows import OPTIONS, Measured, NotMeasurableError, median, row
 from bench.servers import Nodes, Server, cpu_s, running, stop_servers
+from bench.throttle import throttled
 from zephyr.errors import ZephyrError
 from zephyr.local.etcd import EmbeddedEtcd
 
@@ -148,12 +150,13 @@ async def _level(nodes: list[Server], factor: int) -> Level:
     )  # fmt: skip
 
 
-async def _measure() -> list[Level]:
+async def _measure(core_share: float) -> list[Level]:
     etcd = EmbeddedEtcd()
     try:
         await etcd.start()
         nodes = running(Nodes(3, etcd=etcd.endpoint))
-        with on_load_core():
+        pids = [node.process.pid for node in nodes]
+        with on_load_core(), throttled(pids, core_share) if core_share < 1 else contextlib.nullcontext():
             return [await _level(nodes, factor) for factor in FACTORS]
     except ZephyrError as error:
         raise NotMeasurableError(str(error)) from None
@@ -163,10 +166,10 @@ async def _measure() -> list[Level]:
 
 
 @functools.cache
-def _levels() -> list[Level]:
+def _levels(core_share: float = 1.0) -> list[Level]:
     _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
-    return uvloop.run(_measure())
+    return uvloop.run(_measure(core_share))
 
 
 def _worst(values: list[float], unit: str) -> Measured:
@@ -176,7 +179,16 @@ def _worst(values: list[float], unit: str) -> Measured:
 @row("overload-completed", "writes completed at 1 / 3 / 10 times the capacity", baseline="the peak", low=0.7)
 def completed() -> Measured:
     """Compare the lowest rate with the highest one."""
-    levels = _levels()
+    return _share_of_peak(_levels())
+
+
+@row("overload-throttled", "the same with a fifth of a core for each node", baseline="the peak", low=0.7)
+def completed_throttled() -> Measured:
+    """Do so under a CPU limit, as a container has it."""
+    return _share_of_peak(_levels(0.2))
+
+
+def _share_of_peak(levels: list[Level]) -> Measured:
     rates = [level.completed for level in levels]
     peak = max(median(level.capacity for level in levels), *rates)
     return Measured(

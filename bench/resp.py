@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from bench.compare import Side, compare
 from bench.load import Resp
+from bench.resp_setups import ClusterResp, DistantNodes
 from bench.servers import Nodes, Redis
 
 ARGUMENTS = ("--redis", "127.0.0.1:{redis}")
@@ -19,11 +20,26 @@ for name, command, label, count, depth, requests, goal in (
     ("set", "SET", "one node", 1, 1, 30_000, 1.9),
     ("pipeline-get", "GET", "one node, `-P 16`", 1, 16, 60_000, 2.5),
     ("pipeline-set", "SET", "one node, `-P 16`", 1, 16, 40_000, 3.4),
-    ("quorum-get", "GET", "three nodes", 3, 1, 9000, 6),
-    ("quorum-set", "SET", "three nodes", 3, 1, 6000, 7.5),
-    ("quorum-incr", "INCR", "three nodes", 3, 1, 2400, 24),
+    ("quorum-get", "GET", "three nodes", 3, 1, 9000, 4.5),
+    ("quorum-set", "SET", "three nodes", 3, 1, 6000, 6),
+    ("quorum-incr", "INCR", "three nodes", 3, 1, 2400, 15),
 ):
     traffic = Resp(command, depth=depth, requests=requests)
     SIDES[name] = Side(f"{command}, {label}", Nodes(count, arguments=ARGUMENTS), traffic)
     redis = Side("redis-server", Redis(), replace(traffic, requests=REDIS_REQUESTS[depth]))
     compare("resp", f"resp-{name}", SIDES[name], redis, by_cpu=True, goal=goal, is_headline=True)
+
+for command in ("GET", "SET", "INCR"):
+    name, three = command.lower(), SIDES[f"quorum-{command.lower()}"]
+    eight, few = (Nodes(count, arguments=(*ARGUMENTS, "--redis-cluster-port", "127.0.0.1:0")) for count in (8, 3))
+    routed = Side(f"{command} by cluster clients, eight nodes", eight, ClusterResp(command))
+    compare("resp", f"resp-eight-{name}", routed, Side("three nodes", few, routed.traffic), by_cpu=True, goal=1.3)
+    distant = Side(f"{three.label} 2 ms apart", DistantNodes(3, arguments=ARGUMENTS), three.traffic)
+    compare("resp", f"resp-distant-{name}", distant, replace(three, label="no distance"))
+
+# Redis's own replication promises no more than these quorums.
+for command in ("GET", "SET"):
+    lax = Nodes(3, arguments=(*ARGUMENTS, "--read-quorum", "1", "--write-quorum", "1"))
+    ours = Side(f"{command}, three nodes with `r=1` and `w=1`", lax, Resp(command, requests=15_000))
+    redis = Side("redis-server", Redis(), Resp(command, requests=REDIS_REQUESTS[1]))
+    compare("resp", f"resp-one-{command.lower()}", ours, redis, by_cpu=True)

@@ -159,6 +159,10 @@ class Nodes:
         """Whether this is one node, small enough to run several times over."""
         return self.count == 1 and self.memory == Nodes.memory
 
+    def own_arguments(self, number: int) -> list[str]:  # noqa: ARG002  # for subclasses
+        """Return the flags of one node. Numbers begin at 1."""
+        return []
+
     def start(self, servers: list[Server]) -> None:
         """Add the nodes to `servers`, and wait until the cluster is healthy."""
         program = program_of(self.code)
@@ -172,6 +176,7 @@ class Nodes:
                 "--http", "127.0.0.1:{http}", "--peer", f"127.0.0.1:{free_port()}", "--gossip", gossip,
                 "--etcd", self.etcd, "--join", ",".join(seeds) if len(seeds) > 1 else "none", "--shutdown-delay", "0s",
                 "--replicas", str(min(self.replicas, self.count)), "--memory", self.memory, *locks, *self.arguments,
+                *self.own_arguments(number),
             ]  # fmt: skip
             servers.append(Server(command, [*self.headers, *token], is_pinned=self.is_pinned))
         _wait_healthy(servers)

@@ -1,0 +1,91 @@
+"""The Redis port with cluster clients, and with a distance between the nodes."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import itertools
+import os
+import selectors
+import socket
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import redis
+
+from bench.load import ROUND_S, Resp, Sent, on_load_core
+from bench.servers import RESPONSE_MAX_S, Nodes, Server
+from zephyr.local.etcd import free_port
+from zephyr.local.process import launch
+from zephyr.ring.slots import key_slot
+
+CLUSTER_CONNECTIONS = 48
+"""Three nodes and eight can share them equally."""
+
+
+@dataclass(frozen=True)
+class DistantNodes(Nodes):
+    """Nodes whose requests to each other pass a relay. It runs on the load's core, and its CPU time does not count."""
+
+    round_trip_ms: float = 2.0
+
+    def own_arguments(self, number: int) -> list[str]:
+        """Let peers reach a node through the relay."""
+        relayed, own = _relayed_ports(self)[number - 1]
+        return ["--peer", f"127.0.0.1:{own}", "--advertise", f"peer=127.0.0.1:{relayed}"]
+
+
+@functools.cache
+def _relayed_ports(nodes: DistantNodes) -> list[tuple[int, int]]:
+    """Start a relay that ends with this process. Return for each node the relay's port and the one behind it."""
+    pairs = [(free_port(), free_port()) for _ in range(nodes.count)]
+    command = [sys.executable, "-P", str(Path(__file__).with_name("relay.py")), str(nodes.round_trip_ms)]
+    with on_load_core():
+        launch(command + [f"{port}:{target}" for port, target in pairs], {}, Path(os.devnull))
+    return pairs
+
+
+class ClusterResp(Resp):
+    """Each key goes to its primary. redis-benchmark's `--cluster` is no use here: it puts a hash tag into every key."""
+
+    def send(self, servers: Sequence[Server]) -> Sent:
+        """Send one round. Each connection has one command under way."""
+        completed = failed = 0
+        with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+            for address, commands in self._commands_by_primary(servers[0]).items():
+                for _ in range(CLUSTER_CONNECTIONS // len(servers)):
+                    client = stack.enter_context(socket.create_connection(address, RESPONSE_MAX_S))
+                    selector.register(client, selectors.EVENT_READ, (client, commands))
+                    client.sendall(next(commands))
+            began_s = time.monotonic()
+            while (seconds := time.monotonic() - began_s) < ROUND_S:
+                for key, _ in selector.select(ROUND_S):
+                    client, commands = key.data
+                    if client.recv(1 << 16).startswith(b"-"):  # On loopback, such a short reply arrives in one piece.
+                        failed += 1
+                    else:
+                        completed += 1
+                    client.sendall(next(commands))
+            for key in selector.get_map().values():
+                completed += not key.data[0].recv(1 << 16).startswith(b"-")
+        return Sent(completed, failed, seconds)
+
+    def prepare(self, servers: Sequence[Server]) -> None:
+        """Write the keys through the standalone ports."""
+        Resp(self.command, self.data).prepare(servers)
+
+    def _commands_by_primary(self, server: Server) -> dict[tuple[str, int], Iterator[bytes]]:
+        with redis.Redis(port=server.redis_port, host="127.0.0.1") as client:
+            ranges = client.execute_command("CLUSTER", "SLOTS")
+        primaries = [(node[0].decode(), node[1]) for first, last, node in ranges for _ in range(first, last + 1)]
+        value = [b"v" * ((self.data.bytes_min + self.data.bytes_max) // 2)] if self.command == "SET" else []
+        commands: dict[tuple[str, int], list[bytes]] = {}
+        for number in range(self.data.keys):
+            key = b"%b:%012d" % (b"counter" if self.command == "INCR" else b"key", number)  # As redis-benchmark's.
+            words = [self.command.encode(), key, *value]
+            encoded = b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+            commands.setdefault(primaries[key_slot(key)], []).append(encoded)
+        return {address: itertools.cycle(items) for address, items in commands.items()}
