@@ -34,7 +34,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-suites monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-suites monitoring reference names site check simulate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -46,6 +46,7 @@ help:
 	@echo "make etcd         unpack the distribution's etcd into $(BIN) unless it is on PATH; demo and test do this too"
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
+	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
@@ -114,7 +115,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough browser redis-clients redis-suites chaos etcd-faults convergence bench soak: etcd
+test thorough browser redis-clients redis-failover redis-suites chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -131,9 +132,15 @@ thorough: $(INSTALLED)
 browser: $(INSTALLED)-browser
 	$(PYTEST) -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end
 
-redis-clients: $(INSTALLED)-redis
+NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
+$(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients
+
+redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py
+
+redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_following.py
 
 redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites

@@ -20,7 +20,7 @@ def nodes(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def cluster_nodes(tmp_path_factory):
-    with redis_nodes(tmp_path_factory.mktemp("cluster"), "--redis-cluster") as started:
+    with redis_nodes(tmp_path_factory.mktemp("cluster"), "--redis-cluster-port", "127.0.0.1:0") as started:
         yield started
 
 
