@@ -5,6 +5,7 @@ from test_redis_updates import block
 from test_update_rounds import KEY, Scene
 
 from zephyr.protocol.model import Condition, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.replication.routes import SEARCH_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import pack_record
 
@@ -65,6 +66,6 @@ def test_a_read_that_finds_ghosts_gets_the_last_copy_unless_its_owner_is_silent(
         assert scene.ask(node_id, ReadRequest(KEY), 0.02).record == record
     leave_one_copy(scene)
     scene.simulation.tcp_stalled[scene.third] = True
-    outcome = scene.ask(scene.first, ReadRequest(KEY), 0.2)
+    outcomes = [scene.ask(scene.first, ReadRequest(KEY), wait_s) for wait_s in (SEARCH_S + 0.15, 0.2)]
     scene.simulation.tcp_stalled.clear()
-    assert (outcome.failure, outcome.record) == (None, None)
+    assert [(outcome.failure, outcome.record) for outcome in outcomes] == [(None, None)] * 2
