@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace as changed
 from transports import VERSION, Node, polled
+from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
@@ -257,6 +258,23 @@ async def test_a_peer_that_is_left_out_receives_a_goodbye_and_its_calls_fail(wor
     assert peer.frames[-1] == Goodbye("s1 is no peer any more")
     assert len(peer.requests) == 1
     assert len(n1.connections) == 1
+
+
+@pytest.mark.parametrize("does_answer", [True, False])
+async def test_a_peer_that_is_left_out_may_still_answer_and_is_not_dialled_again(world, monkeypatch, does_answer):
+    monkeypatch.setattr("zephyr.peer.tcp.PARTING_S", WAIT_MAX_S)
+    n1, peer = await world.node("n1"), await world.stranger()
+    await n1.join(peer)
+    written = n1.send("s1", Operation.READ, b"k")
+    await world.changes.until(lambda: peer.requests)
+    n1.set_peers()
+    if does_answer:
+        peer.answer(peer.requests[0], b"value")
+        await world.changes.until(lambda: written in n1.replies)
+    peer.close()
+    await polled(lambda: not n1.transport.connections)
+    assert does_answer or (await n1.failure(written))[1]
+    assert (n1.disconnections(), [task for task in n1.transport.tasks if not task.done()]) == ([], [])
 
 
 async def test_closing_fails_what_is_open_and_says_goodbye(world):
