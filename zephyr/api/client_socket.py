@@ -109,7 +109,7 @@ class Connections:
         self.read_buffer = mmap.mmap(-1, READ_BYTES_MAX)  # A slice of it is `bytes`, with one copy.
         self.read_view = memoryview(self.read_buffer)
         self.unflushed: list[ClientSocket] = []
-        self._deferred: list[tuple[ClientSocket, Callable[[Any], None], Any]] = []
+        self._deferred: list[tuple[ClientSocket, Callable[[Any, Any], None], Any]] = []
         self._is_due = False
         self._stage_began: Instant | None = None
 
@@ -128,11 +128,12 @@ class Connections:
         """Count connections that the node has closed."""
         self.commands.metrics.connections_closed[cause] += count
 
-    def defer(self, connection: ClientSocket, action: Callable[[Any], None], argument: Any) -> None:
+    def defer(self, connection: ClientSocket, action: Callable[[Any, Any], None], argument: Any) -> None:
         """Run the next part of a request in this turn of the event loop, after the parts that other requests have due.
 
         The requests of a turn thus go through each part together. The CPU runs a short piece of code that repeats much
-        faster than a long one, which saves a third of the time spent in Python.
+        faster than a long one, which saves a third of the time spent in Python. `action` is a method of the
+        connection's class, because binding it would cost each part an object.
         """
         if not self._is_due:
             self.schedule()
@@ -156,7 +157,7 @@ class Connections:
             for connection, action, argument in deferred:
                 if connection.step != "end":
                     try:
-                        action(argument)
+                        action(connection, argument)
                     except Exception as error:  # noqa: BLE001  # every request gets a response
                         connection.fail(error)
         self._is_due = False
