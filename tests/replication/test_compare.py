@@ -10,7 +10,7 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, CompareTree, Refusal
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.anti_entropy import CALL_TIMEOUT_S, ROUND_S, SPARE_ENTRIES, AntiEntropy
-from zephyr.replication.repair.merkle import DIVIDED_MAX, ROOT
+from zephyr.replication.repair.merkle import DIVIDED_MAX, FULL_PAGE_PAUSE_S, ROOT
 from zephyr.replication.repair.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
@@ -205,6 +205,16 @@ def test_a_gap_that_stays_is_examined_once():
     assert pair.round() <= 40, "dropping the values has changed the gaps once more"
     assert pair.round() == 0
     assert len(pair.calls) == 2
+
+
+def test_full_pages_that_bring_nothing_are_followed_by_long_pauses():
+    pair = Pair(3, TAGGED)
+    for key in TAGGED[:200]:
+        pair.sides["n2"].put(key, b"newer", second=1)
+    pair.machines["n1"] = AntiEntropy("n1", pair.sides["n1"].rebalancing, at(10 * ROUND_S))
+    pair.round()
+    moments = [second for second, _, operation in pair.calls if operation == Operation.PULL_RANGES]
+    assert min(later - earlier for earlier, later in itertools.pairwise(moments)) > FULL_PAGE_PAUSE_S / 2
 
 
 def test_a_value_that_a_ghost_has_removed_at_one_owner_goes_at_the_other():

@@ -160,17 +160,18 @@ class AntiEntropy:
         if event.status != Status.OK:
             self._end_member(now)
             return
-        taken_before = transfers.records_taken
+        taken_before, pause_s = transfers.records_taken, comparison.pause_s
         try:
             if not transfer.slots:
                 comparison.take(event.payload)
             elif transfer.take(event, now):
                 comparison.listed(transfer.complete(), is_settled=transfers.postponed == self._postponed_before)
+                pause_s = max(pause_s, transfer.pause_s(comparison.full_page_pause_s))
         except ValidationError:
             self._end_member(now)
             return
         is_hurried = next(iter(self._members.values())) or transfer.lacking or transfers.records_taken > taken_before
-        self._call_id, self._due_s = 0, now.monotonic_s + (HURRY_PAUSE_S if is_hurried else comparison.pause_s)
+        self._call_id, self._due_s = 0, now.monotonic_s + (HURRY_PAUSE_S if is_hurried else pause_s)
 
     # --- replies to peers -----------------------------------------------------------------------------
 

@@ -11,9 +11,10 @@ from zephyr.protocol.operations import Fields, Message
 class Comparison(ABC):
     """One comparison with one member. It asks for digests, and names the ranges that a transfer should list."""
 
-    def __init__(self, pause_s: float) -> None:
+    def __init__(self, pause_s: float, full_page_pause_s: float = 0.0) -> None:
         self.pause_s = pause_s
-        """Pause between two steps, unless there is a reason to hurry."""
+        self.full_page_pause_s = full_page_pause_s
+        """Least pause after any step, and after a full page, unless there is a reason to hurry."""
         self.same_count = 0
         self.different_count = 0
         """Numbers of slots so far, by whether they had to be listed."""

@@ -42,7 +42,8 @@ _CHILD_WIDTHS: Final = {SLOTS: 1024, 1024: 64, 64: 4, 4: 1}
 DIVIDED_MAX: Final = 2
 """Limit of ranges in one reply that the store has not split. Their digests take a walk over up to 1,024 entries."""
 PAUSE_S: Final = 0.1
-"""Pause between two steps. Even while each of them lists a full page, they use less than 5 % of a core."""
+FULL_PAGE_PAUSE_S: Final = 0.4
+"""A full page of versions takes 7 ms at both ends together. Even a long listing thus uses less than 2 % of a core."""
 RANGE_COST: Final = 10
 """Listing a range takes as long as listing this many more entries."""
 _CHILD: Final = struct.Struct(">BQQ")
@@ -141,7 +142,7 @@ class TreeWalk(Comparison):
 
     def __init__(self, own_id: NodeId, shared: SharedTree, examined: Examined, *, spare_entries: int) -> None:
         """Begin at the root. List at most about `spare_entries` entries in vain in ranges without a new gap."""
-        super().__init__(PAUSE_S)
+        super().__init__(PAUSE_S, FULL_PAGE_PAUSE_S)
         self._id = own_id
         self._shared = shared
         self._examined = examined
