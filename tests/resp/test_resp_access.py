@@ -12,7 +12,7 @@ LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in ROL
 ALLOWED = {
     Role.NONE: "auth hello quit reset",
     Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
-    "multi exec discard unwatch",
+    "multi exec discard unwatch sentinel subscribe psubscribe unsubscribe punsubscribe",
     Role.READ: "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
     "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump",
 }

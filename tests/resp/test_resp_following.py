@@ -88,6 +88,8 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
     async with connected(first) as events, connected(first) as patterns:
         await events("SUBSCRIBE +switch-master")
         await patterns("PSUBSCRIBE *")
+        lists = await ask(first, "CLIENT LIST TYPE pubsub", "CLIENT LIST TYPE normal")
+        assert [text.count(b"sub=1") for text in lists] == [2, 0]
         nodes[second].kill()
         text = b"any 127.0.0.1 %d 127.0.0.1 %d" % (second, first)
         assert [b"message", b"+switch-master", text] in await events.read(3)
