@@ -236,6 +236,24 @@ def test_a_record_from_a_clock_that_is_ahead_is_fetched_when_its_time_has_come()
     assert pair.sides["n2"].value(KEYS[0]) == b"newer"
 
 
+def test_an_old_value_goes_if_the_newer_one_is_evicted_between_its_listing_and_its_fetch():
+    pair = Pair(3)
+    pair.fill()
+    pair.sides["n1"].put(KEYS[0], b"newer", second=5)
+    serve = pair.serve
+
+    def evict_and_serve(call, now):
+        if call.operation == Operation.FETCH:
+            pair.evict("n1", KEYS[:1])
+        return serve(call, now)
+
+    pair.serve = evict_and_serve
+    pair.round()
+    assert pair.sides["n1"].value(KEYS[0]) is None
+    pair.round()
+    assert pair.sides["n2"].value(KEYS[0]) is None
+
+
 def test_a_store_with_room_fetches_all_that_it_once_left_out(monkeypatch):
     monkeypatch.setattr("zephyr.replication.repair.anti_entropy.SPARE_ENTRIES", SPARE_ENTRIES // 10)
     pair = Pair(3)
