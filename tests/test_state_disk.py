@@ -92,6 +92,9 @@ async def test_a_file_that_cannot_be_removed_is_not_loaded(folder, monkeypatch):
         disk = await opened(folder)
     assert disk.metrics() == {"zephyr_state_folder_unusable": 1}
     assert [(line["event"], line["reason"]) for line in lines] == [("state-folder-unusable", "Read-only file system")]
+    monkeypatch.undo()
+    await disk.close()
+    assert await load(folder) is None, "the node has run without it, and the next one must not go back to it"
 
 
 async def test_a_process_that_dies_while_it_saves_leaves_no_state_and_no_lock(folder):

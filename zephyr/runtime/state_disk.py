@@ -29,7 +29,7 @@ PIECE_BYTES = 4 << 20
 STALL_MAX_S = 20.0
 FINISH_S = 2.0
 """Saving ends this long before the exit, so that the part that is written still gets its name."""
-RELEASE_MAX_S = 0.2
+RELEASE_MAX_S = 1.0
 PROGRESS_PERIOD_S = 2.0
 HEADROOM_SHARE = 1 / 2
 """A file in memory (tmpfs) may take this share of what the process has left below its limit."""
@@ -64,7 +64,7 @@ class StateDisk:
         if not settings.state_dir:
             return
         try:
-            self._folder = await _call(partial(StateFolder, Path(settings.state_dir), settings.cluster, settings.id))
+            self._folder = await _call(self._claim)
         except OSError as error:
             detail = "this node loads and saves nothing; fix --state-dir, and restart it"
             log.warning("state-folder-unusable", folder=settings.state_dir, reason=error_name(error), detail=detail)
@@ -74,10 +74,21 @@ class StateDisk:
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
 
     async def close(self) -> None:
-        """Give up the claim."""
-        if self._folder is not None:
-            with contextlib.suppress(OSError):
+        """Give up the claim. In a folder that has become usable since the start, remove the outdated file."""
+        with contextlib.suppress(OSError):
+            if self._folder is not None:
                 await _call(self._folder.release, RELEASE_MAX_S)
+            elif self._settings.state_dir:
+                await _call(self._discard, RELEASE_MAX_S)
+
+    def _claim(self) -> StateFolder:
+        return StateFolder(Path(self._settings.state_dir), self._settings.cluster, self._settings.id)
+
+    def _discard(self) -> None:
+        folder = self._claim()
+        if reader := folder.take():
+            reader.close()
+        folder.release()
 
     async def load(self, feed: Callable[[bytes], bool]) -> bool:
         """Pass the saved state to `feed` in pieces, while it wants more. Return whether there was a file to read.
