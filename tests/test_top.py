@@ -113,3 +113,11 @@ def test_a_node_that_is_silent_says_why(table):
 
 def test_the_number_of_the_ring_does_not_read_as_a_share_of_its_owners(table):
     assert "ring 7 has 2 owners" in table.summary
+
+
+@pytest.mark.parametrize(("since_s", "words"), [(20, "1 of 1 nodes answer, n4 died;"), (3600, "1 of 1 nodes answer;")])
+def test_the_summary_names_a_recent_death_after_its_row_has_gone(since_s, words):
+    survivor, table = node("n1"), Table()
+    survivor["views"]["members"] = [{"id": "n4", "gossip": {"state": "dead", "since_s": since_s}}]
+    table.take(answer(0, survivor), None)
+    assert table.summary.startswith(words)

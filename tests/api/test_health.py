@@ -88,6 +88,15 @@ def test_a_dead_member_is_a_problem_only_while_it_is_in_the_ring():
     assert health_page("n1", [first, *others], [])["problems"] == ["n3: gossip says dead"]
 
 
+def test_a_node_that_is_starting_says_so_and_blames_nobody_else():
+    rows = [(name, "etcd cannot be reached from here") for name in NAMES]
+    nodes = [said("n1"), said("n2", ring=("0", ""), verdict="unconfirmed", doubts=rows), said("n3")]
+    assert health_page("n2", nodes, [])["problems"] == ["n2 is starting, and knows no ring yet"]
+    assert health_page("n1", nodes, [])["problems"] == ["n2 has no ring, n1 has ring 7"]
+    nodes[1] = said("n2", ring=("0", ""), etcd="connection refused")
+    assert "n2 cannot reach etcd: connection refused" in health_page("n2", nodes, [])["problems"]
+
+
 def test_a_drained_member_is_named_and_is_no_problem():
     document = health_page("n1", [said("n1", drained=["n3"]), said("n2"), said("n3")], [])
     assert (document["healthy"], document["drained"]) == (True, ["n3"])

@@ -26,6 +26,8 @@ DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "sc
 """Operations that count as requests. Pages do not count, because this command asks for them itself."""
 QUANTILE = 0.99
 HOT_KEYS = 3
+DEATH_SHOWN_S = 600.0
+"""The summary names a dead member for this long. Its row goes as soon as it is out of the ring."""
 KEY_WAIT_S = 0.1
 ESCAPE, ENTER, BACKSPACE = "\x1b", ("\r", "\n"), ("\x7f", "\b")
 ID_WIDTH = 14
@@ -149,6 +151,10 @@ def hot_keys_of(now: Mapping[str, Any]) -> list[tuple[float, str, str]]:
     return sorted(found.values(), reverse=True)[:HOT_KEYS]
 
 
+def _has_died_lately(gossip: Mapping[str, Any]) -> bool:
+    return gossip["state"] == "dead" and (gossip["since_s"] or 0) < DEATH_SHOWN_S
+
+
 def _hot_key_text(text: str) -> str:
     key, space, database = text.partition(" ")
     return reprinted(key) + space + database
@@ -197,9 +203,11 @@ class Table:
         views = next((said["views"] for said in now["nodes"] if said["id"] == now["node"]), None)
         ring = f"{ring_summary(views['ring'])}; " if views else ""
         not_asked = f", {len(now['not_asked'])} not asked" if now["not_asked"] else ""
+        dead = [row["id"] for row in (views or {}).get("members", ()) if _has_died_lately(row["gossip"])]
+        died = f", {dead[0] if len(dead) == 1 else len(dead)} died" if dead else ""
         self.summary = (
-            f"{len(answered)} of {len(self.rows)} nodes answer{not_asked}; {ring}{_number(requests_s)} req/s, "
-            f"{_number(missing)} slots to copy"
+            f"{len(answered)} of {len(self.rows)} nodes answer{not_asked}{died}; {ring}"
+            f"{_number(requests_s)} req/s, {_number(missing)} slots to copy"
         )
 
     def shown(self) -> list[Row]:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
+from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 from zephyr.ring.record import NewerRecordError
 from zephyr.telemetry.metrics import VERDICT_AGREED
@@ -28,6 +29,9 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
     answered = [node for node in nodes if node["answered"]]
     copying = {node["id"]: pending for node in answered if (pending := _info(node).get("slots_pending"))}
     problems = [*_of_the_ring(own, answered), *_of_members(own, answered), *_of_nodes(own, nodes)]
+    if _is_starting(own):  # Its own witnesses say nothing yet.
+        others = [node for node in nodes if node is not own]
+        problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
     return {
         "node": node_id,
         "healthy": not problems,
@@ -47,12 +51,17 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
 
 def doubts(node: Said) -> dict[NodeId, str]:
     """Return the members about which a node's witnesses disagree, each with the reason."""
-    is_cut = node["views"]["etcd"]["state"] == "unreachable"
+    is_cut = node["views"]["etcd"]["state"] == "unreachable" or _is_starting(node)
     return {
         row["id"]: row["reason"] or "no reason is known"
         for row in node["views"]["members"]
         if row["verdict"] != VERDICT_AGREED and not (is_cut and row["verdict"] == NO_ETCD)
     }
+
+
+def _is_starting(node: Said) -> bool:
+    """Return whether a node has no ring, although nothing has gone wrong with etcd so far."""
+    return _ring(node)[0] == "0" and (node["views"]["etcd"]["reason"] or "") in ("", REASON_AT_START)
 
 
 def _restarting(node: Said) -> list[NodeId]:
