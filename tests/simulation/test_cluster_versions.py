@@ -234,7 +234,8 @@ def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etc
 
     watch(rng.choice([10, 20]))
     cluster.heal()
-    cluster.etcd_returns()
+    if not simulation.etcd_up:  # Otherwise, its watches would end without a word, and only gossip would tell.
+        cluster.etcd_returns()
     if fault in ("leave", "rollback"):
         simulation.crash(victim)
     if victim not in simulation.nodes:
