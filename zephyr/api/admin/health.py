@@ -29,7 +29,7 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
     answered = [node for node in nodes if node["answered"]]
     copying = {node["id"]: pending for node in answered if (pending := _info(node).get("slots_pending"))}
     problems = [*_of_the_ring(own, answered), *_of_members(own, answered), *_of_nodes(own, nodes)]
-    if _is_starting(own):  # Its own witnesses say nothing yet.
+    if _is_starting(own) and not _restarting(own):  # Its own witnesses say nothing yet.
         others = [node for node in nodes if node is not own]
         problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
     return {
