@@ -11,7 +11,7 @@ from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
-from zephyr.replication.history import GENERATION_VERSIONS_MAX, History, RecentVersions
+from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.replica import Replica
 from zephyr.replication.updates import lineage, rounds
@@ -126,6 +126,7 @@ def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     scene = SlowWrite()
     scene.send(b"slow")
     scene.deliver(scene.first)
+    scene.promise(scene.second, scene.third)  # Or the round's repair may get the write accepted there.
     assert scene.finish(scene.first, TAKE).replies == [b"slow"]
     scene.ask(scene.first, WriteRequest(KEY, b"later"), 0.01)
     if has_died:
@@ -276,6 +277,15 @@ def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix):
         assert scene.value() == (1000100 if prefix != KEY else sum(value < 1000000 for value in counted))
 
 
+@pytest.mark.parametrize("lookup_every", [1000, 3 * GENERATION_VERSIONS_MAX])
+def test_accepted_versions_are_bounded_however_often_they_are_looked_up(lookup_every):
+    versions, table = [number.to_bytes(16) for number in range(2 * GENERATION_VERSIONS_MAX + 9)], AcceptedVersions()
+    for number, version in enumerate(versions, 1):
+        table.add(version)
+        assert number % lookup_every or table.has(version)
+    assert [version for version in versions if table.has(version)] == versions[GENERATION_VERSIONS_MAX:]
+
+
 def test_recent_versions_are_bounded_and_say_what_they_have_forgotten():
     versions, table = [number.to_bytes(16) for number in range(3 * GENERATION_VERSIONS_MAX)], RecentVersions()
     for version in versions:
@@ -300,7 +310,7 @@ MUTANTS = {
         lambda: test_a_write_that_was_taken_and_overwritten_is_not_repeated(False),
     ),
     "owners forget what they accepted": (
-        RecentVersions, "has", lambda *_: False, test_a_write_that_was_read_and_overwritten_is_not_repeated,
+        AcceptedVersions, "has", lambda *_: False, test_a_write_that_was_read_and_overwritten_is_not_repeated,
     ),
     "a read overrides promises at once": (
         reads, "ATTEMPTS_MAX", 0, test_a_read_does_not_return_a_write_that_promises_keep_out,

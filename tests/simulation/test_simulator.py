@@ -8,6 +8,8 @@ import pytest
 
 from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.membership.proposals import STEP_ASK_S
+from zephyr.node.shutdown import LEAVE_LINGER_S
 from zephyr.protocol.events import LeaveRequested
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 
@@ -220,10 +222,11 @@ def test_without_etcd_at_the_start_a_node_says_so_and_is_not_ready():
 def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     simulation = cluster()
     simulation._handle(simulation.nodes["n3"], LeaveRequested(0))
-    simulation.run_until(simulation.now_s + 1)
-    assert simulation.nodes["n3"].stopped == "left the cluster"
+    simulation.run_until(simulation.now_s + 0.1)
     for node_id in ("n1", "n2", "n4", "n5"):
         assert owners(simulation, node_id) == ["n1", "n2", "n4", "n5"]
+    simulation.run_until(simulation.now_s + 2 * STEP_ASK_S + LEAVE_LINGER_S)  # Each step may need a second question.
+    assert simulation.nodes["n3"].stopped == "left the cluster"
 
 
 @pytest.mark.thorough
