@@ -98,7 +98,7 @@ def test_a_pattern_with_many_stars_does_not_backtrack():
     assert not glob(b"a*" * 500 + b"b")(b"a" * 1000)
 
 
-@pytest.mark.parametrize("value", [1.5, True, "two\r\nlines", {b"a": 1}, [[{"a": b""}]]])
+@pytest.mark.parametrize("value", [True, "two\r\nlines", {b"a": 1}, [[{"a": b""}]]])
 def test_a_peer_cannot_send_what_is_no_reply(value):
     with pytest.raises(ValueError, match="not a reply"):
         unpack_reply(msgpack.packb(value))

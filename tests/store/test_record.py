@@ -61,7 +61,7 @@ def test_a_record_with_unknown_flags_is_read_and_keeps_them_when_it_is_packed_ag
 
 
 def test_a_value_type_of_a_later_release_is_not_taken_for_a_known_one():
-    types = [record_type(pack_record(bytes(16), b"v", 5, extensions=type_extension(number))) for number in range(3)]
+    types = [record_type(pack_record(bytes(16), b"v", 5, extensions=type_extension(number))) for number in (0, 1, 99)]
     assert types == [ValueType.STRING, ValueType.HASH, ValueType.UNKNOWN]
 
 

@@ -1,6 +1,6 @@
 """DUMP and RESTORE, with which cluster clients such as Spring's rename a key to another slot.
 
-A payload is `Zs` for a string or `Zh` for a hash, the stored value, and the CRC-32 of both. Redis cannot read it.
+A payload is a tag of the type, the string or the packed form, and the CRC-32 of both. Redis cannot read it.
 """
 
 from __future__ import annotations
@@ -8,28 +8,39 @@ from __future__ import annotations
 from typing import Final
 from zlib import crc32
 
-from msgspec import DecodeError
-
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.draft import ITEM_WORK, Draft, decode_hash
-from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
+from zephyr.redis.collection import Collection, Kind
+from zephyr.redis.declaration import GROW, READ, Group
+from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.kinds import KINDS
+from zephyr.redis.replies import OK, CommandError, Reply
 from zephyr.store.record import ValueType
 
-_TAGS: Final = {ValueType.STRING: b"Zs", ValueType.HASH: b"Zh"}
+DUMPS: Final = Group("Keys")
+_STRING_TAG: Final = b"Zs"
+_KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
 
 
-def dump(key: Draft) -> Reply:
+@DUMPS.command("dump", 2, READ)
+def dump(key: Draft) -> bytes | None:
     """DUMP key."""
-    entry = key.entry()
-    if entry is None:
+    value_type = key.value_type
+    if value_type is None:
         return None
-    if entry.value_type not in _TAGS:
+    if value_type is ValueType.STRING:
+        body = _STRING_TAG + (key.string() or b"")
+    elif value_type in KINDS:
+        collection = key.open(KINDS[value_type])
+        key.spend(collection.count() * ITEM_WORK // 4)
+        body = collection.kind.tag + collection.encode()
+    else:
         raise CommandError("ERR the key holds a type of a later release")
-    key.spend(len(entry.value))
-    return _sealed(_TAGS[entry.value_type] + entry.value)
+    key.spend(len(body))
+    return _sealed(body)
 
 
+@DUMPS.command("restore", -4, GROW, is_brief=True)
 def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ count]. The last two have no effect."""
     options = _options(words)
@@ -39,12 +50,12 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     key.spend(len(payload))
     tag, value = payload[:2], payload[2:-4]
-    if tag not in _TAGS.values() or _sealed(tag + value) != payload:
+    if (tag != _STRING_TAG and tag not in _KINDS_BY_TAG) or _sealed(tag + value) != payload:
         raise CommandError(_DAMAGED)
-    if tag == _TAGS[ValueType.STRING]:
+    if tag == _STRING_TAG:
         key.replace(value)
     else:
-        _restore_hash(key, value)
+        key.replace_collection(_loaded(key, _KINDS_BY_TAG[tag], value))
     if ttl_ms:
         key.expire(ttl_ms if b"absttl" in options else key.now_unix_ms + ttl_ms)
     return OK
@@ -65,15 +76,14 @@ def _options(words: tuple[bytes, ...]) -> set[bytes]:
     return options
 
 
-def _restore_hash(key: Draft, value: bytes) -> None:
-    key.check_size(len(value))
+def _loaded(key: Draft, kind: Kind, packed: bytes) -> Collection:
+    key.require(kind.version, f"a {kind.name}")
+    key.check_size(len(packed))
     try:
-        fields = decode_hash(value)
-    except DecodeError:
-        fields = {}
-    if not fields:
+        collection = kind.load(packed)
+    except ValueError:
+        raise CommandError(_DAMAGED) from None
+    if not collection.count():
         raise CommandError(_DAMAGED)
-    key.spend(len(fields) * ITEM_WORK)
-    key.check_size(ITEM_BYTES + sum(map(packed_bytes, (*fields, *fields.values()))))  # Before the old value is gone.
-    key.delete()
-    key.set_fields(fields)
+    key.spend(collection.count() * ITEM_WORK)
+    return collection

@@ -5,9 +5,11 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer
+from zephyr.redis.declaration import FAST_READ, FAST_WRITE, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError, one_line
 
+EXPIRY: Final = Group("Expiry")
 QUOTED_BYTES_MAX: Final = 64
 """Limit of an argument that is repeated in an error."""
 
@@ -31,8 +33,7 @@ EXAT, PXAT = Scale(1000, is_relative=False), Scale(1, is_relative=False)
 SCALES: Final = {b"ex": EX, b"px": PX, b"exat": EXAT, b"pxat": PXAT}
 
 
-def expire(command: str, scale: Scale, key: Draft, time: bytes, *words: bytes) -> int:
-    """EXPIRE key time [NX | XX | GT | LT], and its relatives."""
+def _expire(command: str, scale: Scale, key: Draft, time: bytes, words: tuple[bytes, ...]) -> int:
     options = _options(words)
     new, old = scale.read(time, key.now_unix_ms, command, INTEGER_MIN), key.expires_unix_ms
     holds = {b"nx": not old, b"xx": old > 0, b"gt": 0 < old < new, b"lt": not old or new < old}
@@ -55,9 +56,63 @@ def _options(words: tuple[bytes, ...]) -> set[bytes]:
     return options
 
 
-def ttl(scale: Scale, key: Draft) -> int:
-    """TTL key, and its relatives. Seconds are rounded to the nearest."""
+def _ttl(scale: Scale, key: Draft) -> int:
+    """Return the expiry. Seconds are rounded to the nearest."""
     if not key.expires_unix_ms:
         return -1 if key.exists else -2
     ms = max(0, key.expires_unix_ms - key.now_unix_ms * scale.is_relative)
     return (ms + scale.unit_ms // 2) // scale.unit_ms
+
+
+@EXPIRY.command("expire", -3, FAST_WRITE, is_brief=True, counts_as="patch")
+def expire(key: Draft, time: bytes, *words: bytes) -> int:
+    """EXPIRE key seconds [NX | XX | GT | LT]."""
+    return _expire("expire", EX, key, time, words)
+
+
+@EXPIRY.command("pexpire", -3, FAST_WRITE, is_brief=True, counts_as="patch")
+def pexpire(key: Draft, time: bytes, *words: bytes) -> int:
+    """PEXPIRE key milliseconds [NX | XX | GT | LT]."""
+    return _expire("pexpire", PX, key, time, words)
+
+
+@EXPIRY.command("expireat", -3, FAST_WRITE, is_brief=True, counts_as="patch")
+def expireat(key: Draft, time: bytes, *words: bytes) -> int:
+    """EXPIREAT key unix-seconds [NX | XX | GT | LT]."""
+    return _expire("expireat", EXAT, key, time, words)
+
+
+@EXPIRY.command("pexpireat", -3, FAST_WRITE, is_brief=True, counts_as="patch")
+def pexpireat(key: Draft, time: bytes, *words: bytes) -> int:
+    """PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]."""
+    return _expire("pexpireat", PXAT, key, time, words)
+
+
+@EXPIRY.command("ttl", 2, FAST_READ, is_brief=True)
+def ttl(key: Draft) -> int:
+    """TTL key."""
+    return _ttl(EX, key)
+
+
+@EXPIRY.command("pttl", 2, FAST_READ, is_brief=True)
+def pttl(key: Draft) -> int:
+    """PTTL key."""
+    return _ttl(PX, key)
+
+
+@EXPIRY.command("expiretime", 2, FAST_READ, is_brief=True)
+def expiretime(key: Draft) -> int:
+    """EXPIRETIME key."""
+    return _ttl(EXAT, key)
+
+
+@EXPIRY.command("pexpiretime", 2, FAST_READ, is_brief=True)
+def pexpiretime(key: Draft) -> int:
+    """PEXPIRETIME key."""
+    return _ttl(PXAT, key)
+
+
+@EXPIRY.command("persist", 2, FAST_WRITE, is_brief=True, counts_as="patch")
+def persist(key: Draft) -> int:
+    """PERSIST key."""
+    return key.persist()

@@ -1,15 +1,41 @@
-"""Commands on hashes. Fields keep the order in which they were added."""
+"""Hashes. The packed form is a msgpack map of binary fields and values, in the order in which they were added."""
 
 from __future__ import annotations
 
-import re
+from collections.abc import Callable
 from typing import Final
 
-from zephyr.redis.arguments import SYNTAX_ERROR, add, glob, integer, wrong_arity
-from zephyr.redis.draft import ITEM_WORK, Draft
-from zephyr.redis.replies import OK, CommandError, Reply
+from msgspec.msgpack import Decoder, encode
 
-_CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
+from zephyr.redis.arguments import add, integer, wrong_arity
+from zephyr.redis.collection import Collection, Kind, Members
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
+from zephyr.redis.draft import Draft
+from zephyr.redis.members import all_items, open_members, put_all, remove_all, scan_page
+from zephyr.redis.packed import PackedMembers
+from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply
+from zephyr.store.record import ValueType
+
+_decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
+
+
+class _Hash(Kind):
+    def empty(self) -> Collection:
+        return PackedMembers(self, {})
+
+    def decode(self, packed: bytes) -> Collection:
+        return PackedMembers(self, _decode(packed), ITEM_BYTES + len(packed))
+
+    def encode(self, items: dict[bytes, bytes]) -> bytes:
+        return encode(items)
+
+
+HASH: Final[Kind] = _Hash(ValueType.HASH, b"Zh", version=2)
+HASHES: Final = Group("Hashes", HASH)
+
+
+def _fields(key: Draft) -> Members:
+    return open_members(key, HASH)
 
 
 def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
@@ -18,54 +44,95 @@ def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
+@HASHES.command("hset", -4, FAST_GROW, is_brief=True)
 def hset(key: Draft, *words: bytes) -> int:
     """HSET key field value [field value ...]."""
-    return key.set_fields(_pairs("hset", words))
+    changes = _pairs("hset", words)
+    return put_all(key, _fields(key), changes)
 
 
+@HASHES.command("hmset", -4, FAST_GROW, is_brief=True)
 def hmset(key: Draft, *words: bytes) -> Reply:
     """HMSET key field value [field value ...]."""
-    key.set_fields(_pairs("hmset", words))
+    changes = _pairs("hmset", words)
+    put_all(key, _fields(key), changes)
     return OK
 
 
+@HASHES.command("hsetnx", 4, FAST_GROW, is_brief=True)
 def hsetnx(key: Draft, field: bytes, value: bytes) -> int:
     """HSETNX key field value."""
-    return 0 if field in key.fields() else key.set_fields({field: value})
+    fields = _fields(key)
+    return put_all(key, fields, {field: value}) if fields.get(field) is None else 0
 
 
+@HASHES.command("hincrby", 4, FAST_GROW, is_brief=True, counts_as="incr")
 def hincrby(key: Draft, field: bytes, step: bytes) -> int:
     """HINCRBY key field step."""
-    number = add(integer(step), integer(key.fields().get(field, b"0"), "ERR hash value is not an integer"))
-    key.set_fields({field: b"%d" % number})
+    number, fields = integer(step), _fields(key)
+    if (old := fields.get(field)) is not None:
+        number = add(number, integer(old, "ERR hash value is not an integer"))
+    put_all(key, fields, {field: b"%d" % number})
     return number
 
 
-def hgetall(key: Draft) -> dict[bytes, bytes]:
+@HASHES.command("hdel", -3, FAST_WRITE, is_brief=True)
+def hdel(key: Draft, *names: bytes) -> int:
+    """HDEL key field [field ...]."""
+    return remove_all(key, _fields(key), names)
+
+
+@HASHES.command("hget", 3, FAST_READ)
+def hget(key: Draft, field: bytes) -> Reply:
+    """HGET key field."""
+    return _fields(key).get(field)
+
+
+@HASHES.command("hmget", -3, FAST_READ)
+def hmget(key: Draft, *names: bytes) -> Reply:
+    """HMGET key field [field ...]."""
+    fields = _fields(key)
+    return [fields.get(field) for field in names]
+
+
+@HASHES.command("hexists", 3, FAST_READ, is_brief=True)
+def hexists(key: Draft, field: bytes) -> int:
+    """HEXISTS key field."""
+    return int(_fields(key).get(field) is not None)
+
+
+@HASHES.command("hstrlen", 3, FAST_READ, is_brief=True)
+def hstrlen(key: Draft, field: bytes) -> int:
+    """HSTRLEN key field."""
+    return len(_fields(key).get(field) or b"")
+
+
+@HASHES.command("hlen", 2, FAST_READ, is_brief=True)
+def hlen(key: Draft) -> int:
+    """HLEN key."""
+    return _fields(key).count()
+
+
+@HASHES.command("hgetall", 2, READ)
+def hgetall(key: Draft) -> Reply:
     """HGETALL key."""
-    fields = key.fields()
-    key.spend(len(fields) * ITEM_WORK)
-    return dict(fields)
+    return all_items(key, _fields(key))
 
 
+@HASHES.command("hkeys", 2, READ)
+def hkeys(key: Draft) -> Reply:
+    """HKEYS key."""
+    return [*all_items(key, _fields(key))]
+
+
+@HASHES.command("hvals", 2, READ)
+def hvals(key: Draft) -> Reply:
+    """HVALS key."""
+    return [*all_items(key, _fields(key)).values()]
+
+
+@HASHES.command("hscan", -3, READ)
 def hscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
-    """HSCAN key cursor [MATCH pattern] [COUNT count]. The first page is complete, as for a small hash in Redis."""
-    if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:
-        raise CommandError("ERR invalid cursor")
-    fields = hgetall(key)
-    pattern = _pattern(words) if fields else b"*"
-    matches = glob(pattern)
-    key.spend(len(pattern) * (4 * ITEM_WORK + sum(map(len, fields))))
-    return [b"0", [item for pair in fields.items() if matches(pair[0]) for item in pair]]
-
-
-def _pattern(words: tuple[bytes, ...]) -> bytes:
-    pattern = b"*"
-    for option, argument in zip(words[::2], words[1::2], strict=False):
-        if option.lower() == b"match":
-            pattern = argument
-        elif option.lower() != b"count" or integer(argument) < 1:
-            raise CommandError(SYNTAX_ERROR)
-    if len(words) % 2:
-        raise CommandError(SYNTAX_ERROR)
-    return pattern
+    """HSCAN key cursor [MATCH pattern] [COUNT count]."""
+    following, page = scan_page(key, HASH, cursor, words)
+    return [following, [item for pair in page.items() for item in pair]]

@@ -13,9 +13,10 @@ from typing import Any, Final
 
 from zephyr.installation import HAS_LUA
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN, integer, wrong_arity
-from zephyr.redis.commands import COMMANDS, Words, run_command
+from zephyr.redis.commands import COMMANDS, run_command
+from zephyr.redis.declaration import Words
 from zephyr.redis.draft import ITEM_WORK, WORK_MAX, Draft
-from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, one_line, reply_bytes
+from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, as_resp2, one_line, reply_bytes
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates `Scripts`.
     from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime, lua_type
@@ -218,7 +219,7 @@ def _call(key: Draft, name: bytes | None, words: Words) -> Reply:
         return Error("ERR Wrong number of args calling Redis command from script")
     if words[1] != name or command.has_several_keys(words):
         return Error(_ONE_KEY)
-    return run_command(key, words)
+    return as_resp2(run_command(key, words))
 
 
 def _call_without_key(words: Words, now_unix_ms: int) -> Reply:

@@ -32,7 +32,7 @@ def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
         encode(request.commands) if request.kind == "commands" else request.value,
         request.content_type,
         request.ttl_ms,
-        request.step,
+        request.step or request.seed,
         request.quorum,
         max(1, int(left_s * 1000)),
         request.sent_version,
@@ -55,6 +55,7 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
     )
     if request.kind == "commands":
         request.commands, request.value = _decode_block(message.value), b""
+        request.seed, request.step = message.step, 0
     return request
 
 

@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, Final
 
 from zephyr.config import Settings
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest, Version
-from zephyr.redis.blocks import SCRIPTS_OFF, has_script, run_block
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
+from zephyr.redis.blocks import has_script, objection, run_block
 from zephyr.redis.draft import Draft
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.record import VERSION_BYTES
@@ -61,10 +61,16 @@ class Decision:
 class Updater:
     """Runs updates within the limits of one node."""
 
-    def __init__(self, settings: Settings, is_too_large: Callable[[Key, bytes], bool]) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        is_too_large: Callable[[Key, bytes], bool],
+        cluster_version: Callable[[], int] = lambda: CLUSTER_VERSION_MAX,
+    ) -> None:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
         self._is_too_large = is_too_large
+        self._cluster_version = cluster_version
         self._slow_scripts: set[int] = set()
         """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
@@ -75,7 +81,7 @@ class Updater:
 
     def objection(self, request: UpdateRequest) -> str:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
-        return SCRIPTS_OFF.removeprefix("ERR ") if self._scripts is None and has_script(request.commands) else ""
+        return objection(request.commands, self._cluster_version(), runs_scripts=self._scripts is not None)
 
     def is_slow(self, request: UpdateRequest) -> bool:
         """Return whether an update calls a script that has been slow."""
@@ -84,7 +90,7 @@ class Updater:
     def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
         """Run the updates of a round. The new record gets this version."""
         entry, etag, must_write = unpack_entry(base.record), base.record[:VERSION_BYTES], base.is_ghost
-        decision = Decision()
+        decision, cluster_version = Decision(), self._cluster_version()
         outcomes = decision.outcomes
         last_change: Outcome | None = None
         for request in requests:
@@ -98,7 +104,7 @@ class Updater:
                 found = "the key has no value" if entry is None else "the key has another value"
                 outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
                 continue
-            draft = Draft(entry, now_unix_ms, self._value_max)
+            draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
             try:
                 changed, outcome = self._run(draft, request)
                 is_change = changed is not entry or request.kind == "delete"

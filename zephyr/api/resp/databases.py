@@ -16,12 +16,13 @@ from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
 from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.kinds import KINDS
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 _CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
-_TYPES: Final = {b"string": ValueType.STRING, b"hash": ValueType.HASH}
+_TYPES: Final = {b"string": ValueType.STRING, **{kind.name.encode(): kind.value_type for kind in KINDS.values()}}
 
 
 def select(session: Session, index: bytes) -> object:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from zephyr.redis.replies import Error
+from zephyr.redis.replies import Array, Error, double_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ def verbatim(text: str) -> Encoded:
     return Encoded(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
 
 
-def encode(reply: object, protocol: int) -> bytes:  # one for each type
+def encode(reply: object, protocol: int) -> bytes:  # noqa: C901  # one for each type
     """Encode a reply. A tuple is a set in RESP3."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
@@ -51,6 +51,20 @@ def encode(reply: object, protocol: int) -> bytes:  # one for each type
     if type(reply) is dict:
         head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)
         return b"".join([head, *[encode(item, protocol) for pair in reply.items() for item in pair]])
+    if type(reply) is float:
+        return encode(double_text(reply), 2) if protocol == 2 else b",%b\r\n" % double_text(reply)
+    if type(reply) is Array:
+        return _encode_array(reply, protocol)
     assert isinstance(reply, list | tuple), type(reply)
     head = b"~%d\r\n" % len(reply) if type(reply) is tuple and protocol == 3 else b"*%d\r\n" % len(reply)
     return b"".join([head, *[encode(item, protocol) for item in reply]])
+
+
+def _encode_array(array: Array, protocol: int) -> bytes:
+    items = [encode(item, protocol) for item in array.items]
+    if protocol == 2:
+        return b"".join([b"*%d\r\n" % len(items), *items])
+    if not array.is_pairs:
+        return b"".join([b"~%d\r\n" % len(items), *items])
+    pairs = [b"*2\r\n" + items[at] + items[at + 1] for at in range(0, len(items), 2)]
+    return b"".join([b"*%d\r\n" % len(pairs), *pairs])

@@ -20,6 +20,7 @@ from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Requ
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.blocks import has_script
 from zephyr.redis.draft import Draft
+from zephyr.redis.dumps import dump
 from zephyr.redis.replies import OK, CommandError, Error, Reply, reply_bytes
 from zephyr.redis.requests import replies_for, request_for, watch_condition
 from zephyr.store.entry import unpack_entry
@@ -176,17 +177,18 @@ class Blocks:
         if self._room_bytes < 0:
             share.result = [self.too_large()] * len(share.block)
         else:
-            request = ReadRequest(share.key)
+            request = self._request(share)
             share.result = await self._result(
                 share, request, await self._session.commands.outcome(self._session.caller, request)
             )
 
     def _request(self, share: Share) -> Request:
         """Return the request of a share. One that only reads needs no owner to check its WATCH."""
-        request = request_for(share.key, share.block, self._value_max)
+        seed = self._session.api.next_seed()
+        request = request_for(share.key, share.block, self._value_max, None, seed)
         if share.watched is None or type(request) is ReadRequest:
             return request
-        return request_for(share.key, share.block, self._value_max, share.watched)
+        return request_for(share.key, share.block, self._value_max, share.watched, seed)
 
     async def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
         commands, caller, is_read = self._session.commands, self._session.caller, type(request) is ReadRequest
@@ -247,10 +249,10 @@ async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
 
 def _copying(old: Draft, name: bytes) -> list[list[bytes]]:
     """Return the commands that give a key the value and the expiry of another."""
-    if old.type_name == "hash":
-        block = [[b"del", name], [b"hset", name, *(word for pair in old.fields().items() for word in pair)]]
-    else:
+    if old.type_name == "string":
         block = [[b"set", name, old.string() or b""]]
+    else:
+        block = [[b"restore", name, b"0", dump(old) or b"", b"replace"]]
     return [*block, [b"pexpireat", name, b"%d" % old.expires_unix_ms]] if old.expires_unix_ms else block
 
 

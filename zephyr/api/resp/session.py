@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import secrets
 from collections import defaultdict
 from collections.abc import Callable
 
@@ -46,7 +47,13 @@ class Shared:
         self.calls: defaultdict[str, int] = defaultdict(int)
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
+        self._seed = secrets.randbits(60)
         self.commands.metrics.sources.append(self._metrics)
+
+    def next_seed(self) -> int:
+        """Return the seed for the random choices of one request."""
+        self._seed += 1
+        return self._seed
 
     def new_session(self, caller: Caller) -> Session:
         """Return the state of a new connection."""

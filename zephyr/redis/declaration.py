@@ -1,0 +1,105 @@
+"""How a command on one key is declared: by a decorator on the function that runs it.
+
+Routing, COMMAND, roles, metrics and the manual's list all derive from the declarations (`zephyr.redis.commands`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias, TypeVar
+
+from zephyr.redis.collection import Kind
+from zephyr.redis.replies import Reply
+
+Words: TypeAlias = Sequence[bytes]
+"""A command as the client sent it: the name, then the arguments."""
+_Run = TypeVar("_Run", bound=Callable[..., Reply])
+
+READ: Final[tuple[str, ...]] = ("readonly",)
+WRITE: Final[tuple[str, ...]] = ("write",)
+GROW: Final[tuple[str, ...]] = ("write", "denyoom")
+FAST_READ: Final[tuple[str, ...]] = (*READ, "fast")
+FAST_WRITE: Final[tuple[str, ...]] = (*WRITE, "fast")
+FAST_GROW: Final[tuple[str, ...]] = (*GROW, "fast")
+
+
+class Command:
+    """A command on one key. Its name, arity, flags and key positions are those that Redis 7 reports in COMMAND."""
+
+    def __init__(
+        self,
+        name: str,
+        arity: int,
+        flags: tuple[str, ...],
+        run: Callable[..., Reply],
+        *,
+        kind: Kind | None,
+        version: int,
+        is_brief: bool,
+        is_random: bool,
+        counts_as: str,
+        key_step: int,
+    ) -> None:
+        self.name = name
+        self.arity = arity
+        """The number of words, including the name. If negative, their minimum."""
+        self.flags = flags
+        self.is_read = "readonly" in flags
+        self.run = run
+        """Takes the `Draft`, and the arguments after the key's name."""
+        self.kind = kind
+        """The type of collection on which it works, if any."""
+        self.version = version
+        """The cluster version from which all members can run it."""
+        self.is_brief = is_brief
+        """Whether its reply is a number, a status or an error, whatever the key holds."""
+        self.is_random = is_random
+        """Whether it uses `Draft.random`."""
+        self.counts_as = counts_as or ("get" if self.is_read else "put")
+        """The nearest HTTP operation, for request metrics."""
+        self.first_key = 1
+        self.last_key = -1 if key_step else 1
+        """-1 if the command takes several keys. The caller splits it into one command for each."""
+        self.key_step = key_step or 1
+
+    def accepts(self, words: Words) -> bool:
+        """Return whether the number of words fits the arity."""
+        return len(words) == self.arity or len(words) >= -self.arity > 0
+
+    def has_several_keys(self, words: Words) -> bool:
+        """Return whether the command must be split."""
+        return self.last_key < 0 and len(words) > 1 + self.key_step
+
+
+class Group:
+    """The commands of one module, and of one row in the manual."""
+
+    def __init__(self, title: str, kind: Kind | None = None) -> None:
+        self.title = title
+        self.kind = kind
+        self.commands: list[Command] = []
+
+    def command(
+        self,
+        name: str,
+        arity: int,
+        flags: tuple[str, ...],
+        *,
+        version: int = 2,
+        is_brief: bool = False,
+        is_random: bool = False,
+        counts_as: str = "",
+        key_step: int = 0,
+    ) -> Callable[[_Run], _Run]:
+        """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`."""
+
+        def declare(run: _Run) -> _Run:
+            since = version if self.kind is None else max(version, self.kind.version)
+            command = Command(
+                name, arity, flags, run, kind=self.kind, version=since, is_brief=is_brief, is_random=is_random,
+                counts_as=counts_as, key_step=key_step,
+            )  # fmt: skip
+            self.commands.append(command)
+            return run
+
+        return declare

@@ -1,0 +1,32 @@
+"""Commands on a key of any type."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, Group
+from zephyr.redis.draft import Draft
+
+KEYS: Final = Group("Keys")
+
+
+@KEYS.command("unlink", -2, FAST_WRITE, is_brief=True, counts_as="delete", key_step=1)
+@KEYS.command("del", -2, WRITE, is_brief=True, counts_as="delete", key_step=1)
+def delete(key: Draft) -> int:
+    """DEL key."""
+    existed = key.exists
+    key.delete()
+    return int(existed)
+
+
+@KEYS.command("touch", -2, FAST_READ, is_brief=True, key_step=1)
+@KEYS.command("exists", -2, FAST_READ, is_brief=True, key_step=1)
+def exists(key: Draft) -> int:
+    """EXISTS key."""
+    return int(key.exists)
+
+
+@KEYS.command("type", 2, FAST_READ, is_brief=True)
+def type_(key: Draft) -> str:
+    """TYPE key."""
+    return key.type_name

@@ -1,0 +1,75 @@
+"""What the commands on hashes, sets and sorted sets have in common."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.collection import Kind, Members
+from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.replies import CommandError
+
+PAGE_COUNT: Final = 10
+PAGE_COUNT_MAX: Final = 1000
+"""A higher COUNT of a scan is lowered to this."""
+_CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
+
+
+def open_members(key: Draft, kind: Kind) -> Members:
+    """Return the value, which must be of this kind."""
+    members = key.open(kind)
+    assert isinstance(members, Members)
+    return members
+
+
+def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> int:
+    """Set all of these members, or none if the collection would be too large. Return how many are new."""
+    kind, more_bytes, added = members.kind, 0, 0
+    for member, value in changes.items():
+        old = members.get(member)
+        more_bytes += kind.item_bytes(member, value) - (0 if old is None else kind.item_bytes(member, old))
+        added += old is None
+    if changes:
+        key.grow(more_bytes)
+    for member, value in changes.items():
+        members.set(member, value)
+    return added
+
+
+def remove_all(key: Draft, members: Members, names: Sequence[bytes]) -> int:
+    """Remove members. Return how many existed."""
+    return key.shrank(sum([members.delete(member) for member in names]))
+
+
+def all_items(key: Draft, members: Members) -> dict[bytes, bytes]:
+    """Return a copy of all members and their values."""
+    key.spend(members.count() * ITEM_WORK)
+    return members.items()
+
+
+def scan_page(key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...]) -> tuple[bytes, dict[bytes, bytes]]:
+    """Return the next cursor and the matching members for `key cursor [MATCH pattern] [COUNT count]`."""
+    if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:
+        raise CommandError("ERR invalid cursor")
+    members = open_members(key, kind)
+    if not members.count():
+        return b"0", {}
+    pattern, count = _scan_options(words)
+    matches = glob(pattern)
+    following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
+    key.spend(len(page) * ITEM_WORK + len(pattern) * (4 * ITEM_WORK + sum(map(len, page))))
+    return b"%d" % following, {member: value for member, value in page.items() if matches(member)}
+
+
+def _scan_options(words: tuple[bytes, ...]) -> tuple[bytes, int]:
+    pattern, count = b"*", PAGE_COUNT
+    for option, argument in zip(words[::2], words[1::2], strict=False):
+        if option.lower() == b"match":
+            pattern = argument
+        elif option.lower() != b"count" or (count := integer(argument)) < 1:
+            raise CommandError(SYNTAX_ERROR)
+    if len(words) % 2:
+        raise CommandError(SYNTAX_ERROR)
+    return pattern, count
