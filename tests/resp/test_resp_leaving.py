@@ -10,6 +10,7 @@ from resp_wire import serving
 from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.api import listener
+from zephyr.api.client_socket import ClientLimits
 from zephyr.node import Node
 from zephyr.protocol.model import Failure
 
@@ -41,7 +42,7 @@ async def test_draining_finishes_the_pipelines_that_have_arrived(served, redis):
 
 
 async def test_a_draining_node_serves_a_client_until_it_is_quiet_or_time_runs_short():
-    async with serving(replace(PATIENT, quiet_s=NEVER_S)) as served:
+    async with serving(replace(PATIENT, quiet_s=NEVER_S, burst_s=NEVER_S)) as served:
         redis = await served.connect()
         await redis("WATCH a")
         served.http.stop_accepting()
@@ -52,11 +53,29 @@ async def test_a_draining_node_serves_a_client_until_it_is_quiet_or_time_runs_sh
 
 async def test_a_busy_client_is_not_closed_after_a_reply_while_there_is_time(monkeypatch):
     monkeypatch.setattr(listener, "QUIET_WAIT_S_MAX", NEVER_S)
-    async with serving(replace(PATIENT, quiet_s=NEVER_S)) as served:
+    async with serving(replace(PATIENT, quiet_s=NEVER_S, burst_s=NEVER_S)) as served:
         redis = await served.connect()
         await redis("PING")
         served.http.stop_accepting()
         assert [await redis("INCR a") for _ in range(5)] == [1, 2, 3, 4, 5]
+
+
+def quiet_moments_ms(replies_ms):
+    """Look at a client each millisecond of a second."""
+    rhythm = listener.Rhythm(0)
+    lasts = {now: max(at for at in replies_ms if at <= now) for now in range(1000)}
+    return [now for now, last in lasts.items() if rhythm.is_quiet(last / 1000, now / 1000, ClientLimits())]
+
+
+@pytest.mark.parametrize("pace_ms", [20, 50, 100, 250])
+def test_a_client_with_a_steady_pace_is_closed_far_from_its_next_command(pace_ms):
+    moments = quiet_moments_ms(range(0, 1000, pace_ms))
+    assert moments[0] < 2 * pace_ms
+    assert all(0 < now % pace_ms <= pace_ms / 2 for now in moments)
+
+
+def test_a_client_is_not_closed_within_a_burst_but_after_it():
+    assert 300 < quiet_moments_ms(range(0, 100, 3))[0] < 500
 
 
 async def test_a_client_that_never_pauses_gets_the_reply_of_each_command_that_ran(served, redis):

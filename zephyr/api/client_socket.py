@@ -64,8 +64,10 @@ class ClientLimits:
     half of the default deadline, so that they get it in time."""
     linger_s: float = 10.0
     """Time for which a lingering connection reads and drops data."""
-    quiet_s: float = 0.05
-    """Silence after which a draining node closes a connection whose protocol cannot announce that."""
+    quiet_s: float = 0.3
+    """Longest silence before a draining node closes a connection whose protocol cannot announce that."""
+    burst_s: float = 0.005
+    """The shortest such silence. The commands of one web request follow each other sooner."""
     last_read_s: float = 0.5
     """Time that a client gets to read its last response before the process ends, which resets the connection."""
     close_s: float = 2.0
