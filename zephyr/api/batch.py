@@ -16,7 +16,6 @@ from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
-from zephyr.redis.replies import reply_bytes
 from zephyr.store.record import record_value
 
 AT_ONCE_MAX: Final = 128
@@ -26,8 +25,6 @@ TOO_LARGE: Final = RefusedError(
     errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
 )
 """The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
-REPLY_DROPPED: Final = Outcome()
-"""The result of an update that has run, and whose replies are beyond the limit."""
 _TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
 
 Result: TypeAlias = Outcome | RefusedError
@@ -36,8 +33,7 @@ Result: TypeAlias = Outcome | RefusedError
 class Batch:
     """One client's batch."""
 
-    def __init__(self, client_timeout_s: float | None, default_timeout_s: float, replies_bytes_max: int = 0) -> None:
-        """The replies of Redis updates are dropped once they exceed `replies_bytes_max` in total."""
+    def __init__(self, client_timeout_s: float | None, default_timeout_s: float) -> None:
         self.timeout_s = client_timeout_s or default_timeout_s
         """The client's deadline for the whole batch, or else the cluster's for each operation."""
         self.requests: list[Request] = []
@@ -52,7 +48,6 @@ class Batch:
         self._value_sizes: dict[int, int] = {}
         """Place -> size, for the values that are kept."""
         self._values_bytes = 0
-        self._replies_room_bytes = replies_bytes_max
         self._too_large_from = sys.maxsize
         """The place of the first read whose value does not fit."""
 
@@ -109,6 +104,10 @@ class Batch:
         if not self.running:
             for ended in reversed(self._wave):
                 self._order.release(self.requests[ended].key)
+        self.keep(place, result)
+
+    def keep(self, place: int, result: Result) -> None:
+        """Put a result into `results`, within the limit of their values."""
         self.results[place] = result
         if type(result) is Outcome and result.record is not None and type(self.requests[place]) is ReadRequest:
             if place > self._too_large_from:
@@ -120,12 +119,8 @@ class Batch:
                 self._too_large_from = last = max(self._value_sizes)
                 self._values_bytes -= self._value_sizes.pop(last)
                 self.results[last] = TOO_LARGE
-        elif type(result) is Outcome and result.replies is not None:
-            self._replies_room_bytes -= reply_bytes(result.replies)
-            if self._replies_room_bytes < 0:
-                self.results[place] = REPLY_DROPPED
 
     def refuse_rest(self, refused: RefusedError) -> None:
         """End all operations that have not started."""
         for place in self._order.clear():
-            self.results[place] = refused
+            self.keep(place, refused)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NoReturn
 
 from zephyr.api import errors
 from zephyr.api.admission import TINY_BYTES
-from zephyr.api.batch import AT_ONCE_MAX, REPLY_DROPPED, TOO_LARGE, VALUES_BYTES_MAX, Batch
+from zephyr.api.batch import VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.queues import Stage
@@ -28,7 +29,7 @@ from zephyr.store.entry import unpack_entry
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
 KEYS_PER_TURN_MAX: Final = 1024
-"""Splitting a command lets the event loop turn after this many keys."""
+"""The event loop turns after this many keys of a command were split off, or got their requests."""
 ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
@@ -48,6 +49,8 @@ class Share:
     block: list[list[bytes]] = field(default_factory=list)
     watched: Condition | None = None
     result: list[Reply] | Exception | None = None
+    more_bytes: int = 0
+    """A read has room for its record. Replies that repeat the value take this much more, once they are encoded."""
 
 
 class Pending(NamedTuple):
@@ -85,6 +88,26 @@ def within_limit(reply: Reply, value_max: int) -> Reply:
 
 def _too_large(value_max: int) -> Error:
     return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + value_max} bytes")
+
+
+class _ShareBatch(Batch):
+    """Turns each outcome into its share's replies at once, which may be much smaller than the value."""
+
+    def __init__(self, timeout_s: float, convert: Callable[[Share, Request, Outcome], list[Reply] | Exception]) -> None:
+        super().__init__(None, timeout_s)
+        self._shares: list[Share] = []
+        self._convert = convert
+
+    def add_share(self, share: Share, request: Request) -> None:
+        self._shares.append(share)
+        self.add(request)
+
+    def keep(self, place: int, result: Result) -> None:
+        share, request = self._shares[place], self.requests[place]
+        try:
+            share.result = result if isinstance(result, RefusedError) else self._convert(share, request, result)
+        except Exception as error:  # noqa: BLE001  # it fails this command, and not the event loop
+            share.result = error
 
 
 class Blocks:
@@ -147,40 +170,26 @@ class Blocks:
         await self._run_all([share for share in shares if share.result is None])
 
     async def _run_all(self, shares: list[Share]) -> None:
+        session = self._session
+        batch = _ShareBatch(session.commands.settings.request_timeout, self._result)
         try:
-            for start in range(0, len(shares), AT_ONCE_MAX):
-                if len(shares) > LIGHT_KEYS_MAX:
-                    await self._session.pass_heavy_gate(Stage.RUNNING if start else self._stage)
-                wave = shares[start : start + AT_ONCE_MAX]
-                await self._run_wave(wave)
-                for share in wave:
-                    if share.result is TOO_LARGE:  # The reply may be much smaller than the value.
-                        await self._run_alone(share)
+            for count, share in enumerate(shares, 1):
+                try:
+                    batch.add_share(share, self._request(share))
+                except CommandError as error:
+                    share.result = error.with_traceback(None)
+                if not count % KEYS_PER_TURN_MAX:
+                    await asyncio.sleep(0)
+            if len(shares) > LIGHT_KEYS_MAX:
+                await session.pass_heavy_gate(self._stage)
+            await session.complete(batch)
+            more_bytes, admission = sum([share.more_bytes for share in shares]), session.commands.admission
+            if more_bytes and not admission.take_room(session.caller, more_bytes):
+                await admission.room(session.caller, more_bytes)
         except RefusedError as refused:
             for share in shares:
-                if share.result is None or share.result is TOO_LARGE:
+                if share.result is None or share.more_bytes:
                     share.result = refused.with_traceback(None)
-
-    async def _run_wave(self, shares: list[Share]) -> None:
-        batch = Batch(None, self._session.commands.settings.request_timeout, self._room_bytes)
-        for share in shares:
-            try:
-                batch.add(self._request(share))
-            except CommandError as error:
-                share.result = error.with_traceback(None)
-        await self._session.complete(batch)
-        started = [share for share in shares if share.result is None]
-        for share, request, result in zip(started, batch.requests, batch.results, strict=True):
-            share.result = result if isinstance(result, RefusedError) else await self._result(share, request, result)
-
-    async def _run_alone(self, share: Share) -> None:
-        if self._room_bytes < 0:
-            share.result = [self.too_large()] * len(share.block)
-        else:
-            request = self._request(share)
-            share.result = await self._result(
-                share, request, await self._session.commands.outcome(self._session.caller, request)
-            )
 
     def _request(self, share: Share) -> Request:
         """Return the request of a share. One that only reads needs no owner to check its WATCH."""
@@ -190,25 +199,18 @@ class Blocks:
             return request
         return request_for(share.key, share.block, self._value_max, share.watched, seed)
 
-    async def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
-        commands, caller, is_read = self._session.commands, self._session.caller, type(request) is ReadRequest
+    def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
+        commands, is_read = self._session.commands, type(request) is ReadRequest
         if outcome.failure is not None:
             return refusal_of(outcome)
-        if outcome is REPLY_DROPPED:
-            return [self.too_large()] * len(share.block)
         if is_read and share.watched is not None and watch_condition(outcome.record) != share.watched:
             return RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
         replies = replies_for(request, share.block, outcome, commands.now().unix_ms, self._value_max)
         size_bytes = reply_bytes(replies)
         if not self.keeps(size_bytes):
             return [self.too_large()] * len(replies)
-        # The read has room for its record. Replies that repeat the value take more, once they are encoded.
-        more_bytes = size_bytes - len(outcome.record or b"")
-        if is_read and more_bytes > TINY_BYTES and not commands.admission.take_room(caller, more_bytes):
-            try:
-                await commands.admission.room(caller, more_bytes)
-            except RefusedError as refused:
-                return refused.with_traceback(None)
+        if is_read and size_bytes - len(outcome.record or b"") > TINY_BYTES:
+            share.more_bytes = size_bytes - len(outcome.record or b"")
         return replies
 
 
