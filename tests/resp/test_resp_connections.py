@@ -14,17 +14,6 @@ from zephyr.protocol.model import Failure
 MIB = 1 << 20
 
 
-@pytest.fixture
-async def served():
-    async with serving() as served:
-        yield served
-
-
-@pytest.fixture
-async def redis(served):
-    return await served.connect()
-
-
 # --- failures -----------------------------------------------------------------------------------------
 
 

@@ -22,11 +22,6 @@ async def served(monkeypatch):
         yield served
 
 
-@pytest.fixture
-async def redis(served):
-    return await served.connect()
-
-
 # --- draining -----------------------------------------------------------------------------------------
 
 

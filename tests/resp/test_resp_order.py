@@ -4,7 +4,6 @@ import asyncio
 import random
 
 import pytest
-from resp_wire import serving
 from waiting import NEVER_S, until
 
 from zephyr.api.resp.window import CALLS_MAX
@@ -13,17 +12,6 @@ from zephyr.system.clock import monotonic_s
 
 UNLOCK = "return redis.call('del', KEYS[1])"
 COUNT = "return redis.call('incr', KEYS[1])"
-
-
-@pytest.fixture
-async def served():
-    async with serving() as served:
-        yield served
-
-
-@pytest.fixture
-async def redis(served):
-    return await served.connect()
 
 
 async def settled(served):

@@ -23,12 +23,6 @@ LARGE = {
 
 
 @pytest.fixture
-async def served():
-    async with serving() as served:
-        yield served
-
-
-@pytest.fixture
 async def redis(served):
     redis = await served.connect()
     await redis(["SET", "a", VALUE], ["SET", "small", bytes(1000)], ["HSET", "hash", "f", bytes(1000)])
