@@ -8,9 +8,10 @@ from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequ
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import COMMAND_WORK, SCRIPTS_OFF
 from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, WORK_MAX
+from zephyr.redis.interpreter import SCRIPT_BYTES_MAX
 from zephyr.redis.replies import CommandError, Error, unpack_reply
 from zephyr.redis.requests import request_for, run_without_key, watch_condition
-from zephyr.redis.scripts import SCRIPT_BYTES_MAX, Scripts
+from zephyr.redis.scripts import Scripts
 from zephyr.store.record import pack_record, record_value, type_extension
 
 
@@ -134,7 +135,7 @@ def test_scripts_see_only_the_listed_globals_and_leave_nothing_behind():
     hidden = "_G os io debug python package require load loadstring dofile pcall xpcall coroutine collectgarbage"
     for name in [*hidden.split(), "getfenv", "setfenv", "getmetatable", "setmetatable", "rawset", "newproxy", "print"]:
         assert f"nonexistent global variable '{name}'" in evaluate(key, f"return {name}").text
-    for name in ("find", "match", "gmatch", "gsub", "gfind", "dump"):
+    for name in ("match", "gmatch", "gsub", "gfind", "dump"):
         assert evaluate(key, f"return type(string.{name} or ('').{name})") == b"nil"
     for script in ("string.len = 1", "KEYS = 1", "table.insert(math, 1)"):
         assert "readonly table" in evaluate(key, script).text

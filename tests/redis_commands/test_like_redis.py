@@ -1,63 +1,15 @@
 """Commands and scripts give the same replies as a real redis-server."""
 
 import random
-import shutil
-import socket
-import subprocess
-import tempfile
 import time
 
 import pytest
 from one_key import KEY, OneKey
-from waiting import block_until
 
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, has_brief_replies
 from zephyr.redis.commands import COMMANDS
-from zephyr.redis.replies import Error, reply_bytes
-
-pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
-
-
-class Server:
-    """A RESP3 connection that keeps simple and bulk strings apart, which client libraries do not."""
-
-    def __init__(self, stream):
-        self._stream = stream
-
-    def __call__(self, *words):
-        self._stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
-        self._stream.flush()
-        return self._read()
-
-    def _read(self):
-        kind, line = self._stream.read(1), self._stream.readline()[:-2]
-        if kind in b"*~":
-            return [self._read() for _ in range(int(line))]
-        return {
-            b"_": lambda: None,
-            b":": lambda: int(line),
-            b"+": line.decode,
-            b"-": lambda: Error(line.decode()),
-            b"$": lambda: self._stream.read(int(line) + 2)[:-2],
-            b"%": lambda: {self._read(): self._read() for _ in range(int(line))},
-        }[kind]()
-
-
-@pytest.fixture(scope="module")
-def server():
-    with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as connection:
-        command = ["redis-server", "--port", "0", "--unixsocket", f"{folder}/socket", "--save", ""]
-        with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
-            try:
-                block_until(lambda: connection.connect_ex(f"{folder}/socket") == 0)
-                with connection.makefile("rwb") as stream:
-                    server = Server(stream)
-                    if not server(b"hello", b"3")[b"version"].startswith(b"7.0."):
-                        pytest.skip("other versions of Redis word some errors differently")
-                    yield server
-            finally:
-                process.kill()
+from zephyr.redis.replies import reply_bytes
 
 
 def test_the_table_has_the_arity_flags_and_key_positions_of_redis(server):
@@ -162,7 +114,7 @@ def test_random_patterns_match_the_same_names(server):
         "redis.call('set', KEYS[1], 0.1) redis.call('append', KEYS[1], 1e15) return redis.call('get', KEYS[1])",
         "return {redis.call('get', KEYS[1]) == false, redis.call('set', KEYS[1], 1).ok, redis.call('ping')}",
         "redis.call('set', KEYS[1], 'kept')\nlocal x = redis.call('incr', KEYS[1])",
-        "local a = 1\n\nreturn redis.call('nothing')",
+        "local a = 1\n\nreturn redis.call('get')",
         "redis.call()",
         "redis.call('get', {})",
         "redis.call('set', KEYS[1], nil)",

@@ -1,6 +1,51 @@
--- The Lua half of scripts.py: the globals that scripts see, and the coroutine in which one runs.
+-- The Lua half of interpreter.py: the globals that scripts see, and the coroutine in which one runs.
+--
+-- No hook interrupts a C function. So scripts get only those whose time the memory limit bounds. All others are written
+-- in Lua, in the libraries `script_*.lua`, where they count as the script's own instructions.
 
-local instructions_max, cpu_max_s, check_every = ...
+local instructions_max, cpu_max_s, check_every, libraries = ...
+
+-- Limits -----------------------------------------------------------------------------------------------
+
+local instructions, began_s, is_exhausted
+
+local function spend(count)
+  instructions = instructions + count
+  is_exhausted = instructions > instructions_max or os.clock() - began_s > cpu_max_s
+  if is_exhausted then error() end
+end
+
+local function check_limits() spend(check_every) end
+
+-- What the libraries share -----------------------------------------------------------------------------
+
+local BYTES_PER_INSTRUCTION = 8
+local support = {check_limits = check_limits}
+
+-- Counts the bytes that a C function has to look at one by one.
+function support.scan(size)
+  if size > check_every then spend(size / BYTES_PER_INSTRUCTION) end
+end
+
+function support.refuse(name, position, problem)
+  error("bad argument #" .. position .. " to '" .. name .. "' (" .. problem .. ")")
+end
+
+-- Returns the argument at a position of `...`, converted as Lua's C functions do it.
+function support.argument(kind, name, position, ...)
+  local value = select(position, ...)
+  if type(value) == kind then return value end
+  if kind == "string" and type(value) == "number" then return tostring(value) end
+  if kind == "number" and type(value) == "string" and tonumber(value) then return tonumber(value) end
+  support.refuse(name, position, kind .. " expected, got " .. (select("#", ...) < position and "no value" or type(value)))
+end
+
+-- Like `argument`, for a whole number. With a default, the argument is optional.
+function support.integer(default, name, position, ...)
+  if default and select(position, ...) == nil then return default end
+  local number = support.argument("number", name, position, ...)
+  return number == number and math.modf(number) or 0
+end
 
 -- Globals ----------------------------------------------------------------------------------------------
 
@@ -18,46 +63,13 @@ local function read_only(index)
 end
 
 local globals = pick(_G, "_VERSION assert error ipairs next pairs rawequal select tonumber tostring type")
-local strings = pick(string, "byte char format len lower reverse sub upper")
-local tables = pick(table, "concat getn maxn")
-local redis = {LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3}
+globals.string = pick(string, "byte char format len lower reverse sub upper")
+globals.table = pick(table, "concat getn maxn")
+globals.math = pick(math, "abs ceil exp floor fmod huge log log10 max min modf pi pow sqrt")
+globals.redis = {LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3}
+for _, text in ipairs(libraries) do assert(loadstring(text, "=library"))(globals, support) end
 
--- No hook interrupts a C function. These replace the ones whose time the memory limit does not bound.
-
-function strings.rep(text, count)
-  return text == "" and "" or string.rep(text, count)
-end
-
-function tables.insert(list, ...)
-  local position, value = ...
-  if select("#", ...) == 1 then position, value = #list + 1, position end
-  for index = #list, position, -1 do list[index + 1] = list[index] end
-  list[position] = value
-end
-
-function tables.remove(list, position)
-  local last = #list
-  position = position or last
-  if position < 1 or position > last then return end
-  local value = list[position]
-  for index = position, last do list[index] = list[index + 1] end
-  return value
-end
-
-function tables.sort(list, is_before)
-  table.sort(list, function(one, other)
-    if is_before then return is_before(one, other) end
-    return one < other
-  end)
-end
-
-function globals.unpack(list, first, last)
-  first, last = first or 1, last or #list
-  -- Lua computes the number of results in a C int, which must not overflow.
-  if not (math.abs(first) < 2 ^ 24 and math.abs(last) < 2 ^ 24) then error("too many results to unpack", 2) end
-  return unpack(list, first, last)
-end
-
+local redis, DIGEST = globals.redis, {}
 local is_protected -- Whether the script continues after an error reply to its current call.
 redis.call = coroutine.yield
 
@@ -66,43 +78,70 @@ function redis.pcall(...)
   return coroutine.yield(...)
 end
 
-function redis.error_reply(text)
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then error("wrong number of arguments", 0) end
+  local text = ...
+  return coroutine.yield(DIGEST, (type(text) == "string" or type(text) == "number") and tostring(text) or "")
+end
+
+local function is_one_string(...) return select("#", ...) == 1 and type((...)) == "string" end
+
+function redis.error_reply(...)
+  if not is_one_string(...) then return {err = "ERR wrong number or type of arguments"} end
+  local text = ...
   if string.sub(text, 1, 1) == "-" then text = string.sub(text, 2) end
   return {err = string.find(text, " ", 1, true) and text or "ERR " .. text}
 end
 
-function redis.status_reply(text) return {ok = text} end
-function redis.replicate_commands() return true end
-function redis.log() end
+function redis.status_reply(...)
+  return is_one_string(...) and {ok = ...} or {err = "ERR wrong number or type of arguments"}
+end
 
-globals.math = read_only(pick(math, "abs ceil exp floor fmod huge log log10 max min modf pi pow sqrt"))
-globals.string, globals.table, globals.redis = read_only(strings), read_only(tables), read_only(redis)
+function redis.log(...)
+  local level = tonumber((...) or nil)
+  if select("#", ...) < 2 then error({err = "ERR redis.log() requires two arguments or more."}) end
+  if not level then error({err = "ERR First argument must be a number (log level)."}) end
+  if not (level > -1 and level < 4) then error({err = "ERR Invalid debug level."}) end
+end
+
+function redis.replicate_commands() return true end
+
+local strings = globals.string
 getmetatable("").__index = strings
+for name, value in pairs(globals) do
+  if type(value) == "table" then globals[name] = read_only(value) end
+end
 local environment = read_only(setmetatable(globals, {
   __index = function(_, name) error("Script attempted to access nonexistent global variable '" .. name .. "'", 2) end,
 }))
 
 -- Running ----------------------------------------------------------------------------------------------
 
+local LEVELS_MAX = 4096 -- More than the frames that cjson puts on top of a script.
 local host = {}
-local thread, input, output, instructions, began_s, is_exhausted
-
-local function check_limits()
-  instructions = instructions + check_every
-  is_exhausted = instructions > instructions_max or os.clock() - began_s > cpu_max_s
-  if is_exhausted then error() end
-end
+local main, thread, input, output
 
 local function counted(...)
   return {count = select("#", ...), ...}
 end
 
+-- Returns the line of the script that has failed. `return f()` leaves no frame, and is usually the last line.
 local function failed_line()
-  for level = 0, 8 do
-    local frame = debug.getinfo(thread, level, "Sl")
-    if frame and frame.source == "@user_script" then return frame.currentline end
+  local level, frame = 0, debug.getinfo(thread, 0, "Sl")
+  while frame and level < LEVELS_MAX do
+    if frame.source == "@user_script" then return frame.currentline end
+    level = level + 1
+    frame = debug.getinfo(thread, level, "Sl")
   end
-  return 1
+  return table.maxn(debug.getinfo(main, "L").activelines)
+end
+
+-- Returns an error and its line. One that a library has raised names the script's line instead of its own.
+local function failure(problem)
+  local line = failed_line()
+  if type(problem) == "number" then problem = tostring(problem) end
+  local _, place_end = string.find(type(problem) == "string" and problem or "", "^library:%d+:")
+  return place_end and "user_script:" .. line .. ":" .. string.sub(problem, place_end + 1) or problem, line
 end
 
 -- Returns a function, or the text of an error. Lua 5.1's parser is not safe from its garbage collector.
@@ -113,9 +152,21 @@ function host.compile(text)
   return script and setfenv(script, environment) or problem
 end
 
+local since_version_3 = {globals.cjson, globals.bit, strings.find, redis.sha1hex}
+
+function host.offer_libraries(is_offered)
+  globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(is_offered and since_version_3 or {})
+end
+
+-- Lets the limits of time count from now.
+function host.renew()
+  instructions, began_s, is_exhausted = 0, os.clock(), false
+end
+
 function host.start(script, keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
-  thread, instructions, began_s, is_exhausted = coroutine.create(script), 0, os.clock(), false
+  main, thread = script, coroutine.create(script)
+  host.renew()
   debug.sethook(thread, check_limits, "", check_every)
 end
 
@@ -129,17 +180,21 @@ end
 
 function host.take()
   if is_exhausted or (not output[1] and output[2] == "not enough memory") then return "exhausted", is_exhausted end
-  if not output[1] then return "failed", output[2], failed_line() end
+  if not output[1] then return "failed", failure(output[2]) end
   if coroutine.status(thread) == "dead" then return "returned", output[2] end
+  if output[2] == DIGEST then return "digest", output[3] end
   return "called", output, output.count
 end
 
--- Returns the CPU seconds that the script took.
+-- Returns the CPU seconds since the script began, or since `renew`.
+function host.used_s() return os.clock() - began_s end
+
+-- Like `used_s`, and forgets the script.
 function host.finish(garbage_max_kib)
   debug.sethook(thread)
-  globals.KEYS, globals.ARGV, thread, input, output = nil
+  globals.KEYS, globals.ARGV, main, thread, input, output = nil
   if collectgarbage("count") > garbage_max_kib then collectgarbage() end
-  return os.clock() - began_s
+  return host.used_s()
 end
 
 return host

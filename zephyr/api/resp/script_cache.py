@@ -13,7 +13,8 @@ from typing import Final
 from zephyr.node import Node
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
-from zephyr.redis.scripts import Scripts, script_sha
+from zephyr.redis.interpreter import script_sha
+from zephyr.redis.scripts import Scripts
 
 CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256

@@ -1,0 +1,155 @@
+"""A Lua 5.1 interpreter that runs one script at a time, from one `redis.call` to the next.
+
+A script runs as a coroutine, and `redis.call` yields to Python. No Python object ever enters Lua, and the memory limit
+applies only while Lua code runs, so an allocation cannot fail in the middle of Python code. `scripts.lua` lists the
+globals. The limits protect a node from mistakes. They are no sandbox against an attacker (docs/security.md).
+"""
+
+from __future__ import annotations
+
+import re
+from hashlib import sha1
+from importlib.resources import files
+from typing import Any, Final
+
+from zephyr.installation import HAS_LUA
+from zephyr.protocol.versions import needs_version
+from zephyr.redis.declaration import Words
+from zephyr.redis.replies import CommandError, Error, LimitError, Reply, as_resp2, one_line, reply_bytes
+from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
+
+if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
+    from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
+
+SCRIPT_BYTES_MAX: Final = 64 << 10
+COMPILED_BYTES_MAX: Final = 256 << 10
+"""Limit of the text of the scripts that stay compiled."""
+COMPILED_OVERHEAD_BYTES: Final = 256
+MEMORY_BYTES_MAX: Final = 8 << 20
+VALUES_MAX: Final = 4
+GARBAGE_KIB_MAX: Final = 4 << 10
+"""If Lua holds more than this after a script, it collects its garbage."""
+INSTRUCTIONS_MAX: Final = 1_000_000
+CPU_MAX_S: Final = 0.1
+"""Stops scripts with few but slow instructions, such as concatenations of long strings."""
+CHECK_EVERY_INSTRUCTIONS: Final = 100
+_TOO_SLOW: Final = (
+    f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
+)
+_TOO_MANY: Final = "ERR the script passed too many values at once; nothing was changed"
+_LACKS_LIBRARY: Final = re.compile(r"(?:global variable|field|method) '(cjson|bit|find|sha1hex)'")
+_HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
+_LIBRARIES: Final = [
+    files(__package__).joinpath(f"script_{name}.lua").read_bytes() for name in ("standard", "bit", "cjson")
+]
+
+
+def script_sha(text: bytes) -> bytes:
+    """Return the name of a script in EVALSHA."""
+    return sha1(text, usedforsecurity=False).hexdigest().encode()
+
+
+def allowance_bytes(value_max: int) -> int:
+    """Return what a script may allocate."""
+    return MEMORY_BYTES_MAX + VALUES_MAX * value_max
+
+
+class Interpreter:
+    """Scripts can leave no state in it. After an exception that is not documented, it must not be used again."""
+
+    def __init__(self) -> None:
+        self._lua: Any = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=0)
+        libraries = self._lua.table_from(_LIBRARIES)
+        host = self._lua.execute(
+            _HOST, INSTRUCTIONS_MAX, CPU_MAX_S, CHECK_EVERY_INSTRUCTIONS, libraries, name="=library"
+        )
+        self._host: dict[str, Any] = {name.decode(): function for name, function in host.items()}
+        self._compiled: dict[bytes, object] = {}
+        self._compiled_bytes = 0
+        self._text = b""
+        self._memory_max = 0
+        self._has_libraries = True
+        self.reply: Reply = None
+        """That of the script, between its end and `finish`."""
+
+    def compile(self, text: bytes) -> object:
+        """Return a script as a Lua function. Raises `CommandError` if it is invalid."""
+        if text not in self._compiled:
+            if len(text) > SCRIPT_BYTES_MAX:
+                raise CommandError(f"ERR the script is longer than {SCRIPT_BYTES_MAX} bytes")
+            script = self._host["compile"](text)
+            if type(script) is bytes:
+                raise CommandError(f"ERR Error compiling script (new function): {one_line(script)}")
+            if self._compiled_bytes + len(text) > COMPILED_BYTES_MAX:
+                self._compiled, self._compiled_bytes = {}, 0
+            self._compiled[text] = script
+            self._compiled_bytes += len(text) + COMPILED_OVERHEAD_BYTES
+        return self._compiled[text]
+
+    def start(self, words: Words, memory_bytes: int, cluster_version: int) -> None:
+        """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` if it does not compile."""
+        if self._has_libraries != (cluster_version >= 3):  # A script gets the same result from owners of release 0.2.
+            self._has_libraries = cluster_version >= 3
+            self._host["offer_libraries"](self._has_libraries)
+        table, keys_end = self._lua.table_from, 3 + int(words[2])
+        self._host["start"](self.compile(words[1]), table(words[3:keys_end]), table(words[keys_end:]))
+        self._text, self._memory_max = words[1], self._lua.get_memory_used() + memory_bytes
+
+    def next_call(self, copier: Copier) -> list[bytes] | None:
+        """Run the script until it calls a command, and return that; or None at its end. Raises `LimitError`."""
+        while True:
+            state, value, *rest = self._resume()
+            if state == b"exhausted":
+                raise LimitError(_TOO_SLOW if value else OUT_OF_MEMORY)
+            if state == b"returned":
+                self.reply = copier.reply(value)
+                return None
+            if state == b"failed":
+                self.reply = self._failure(problem_text(value), rest[0])
+                return None
+            if state == b"digest":
+                self.give(script_sha(copier.word(value)), copier)
+            elif rest[0] == 1:
+                self.give(Error("ERR Please specify at least one argument for this redis lib call"), copier)
+            else:
+                try:
+                    return [copier.word(value[index]) for index in range(2, rest[0] + 1)]
+                except CommandError as error:
+                    self.give(Error(str(error)), copier)
+
+    def give(self, reply: Reply, copier: Copier) -> None:
+        """Pass the reply to the script's last call. Raises `LimitError`."""
+        copier.count(reply_bytes(reply))
+        self._host["give"](to_lua(self._lua.table_from, as_resp2(reply)))
+
+    def renew(self) -> None:
+        """Let the limits of instructions and CPU time count from now."""
+        self._host["renew"]()
+
+    def used_s(self) -> float:
+        """Return the CPU time of the process since `start` or `renew`."""
+        return float(self._host["used_s"]())
+
+    def finish(self) -> float:
+        """Forget the script, whether it has ended or not. Return `used_s`."""
+        self.reply = None
+        return float(self._host["finish"](GARBAGE_KIB_MAX))
+
+    def _failure(self, problem: str, line: int) -> Error:
+        if not self._has_libraries and (lacked := _LACKS_LIBRARY.search(problem)):
+            problem += f" ({needs_version(3, lacked[1])})"
+        return Error(f"{problem} script: {script_sha(self._text).decode()}, on @user_script:{line}.")
+
+    def _resume(self) -> Any:
+        if self._lua.get_memory_used() + SCRIPT_BYTES_MAX > self._memory_max:  # Entering Lua must not be what fails.
+            raise LimitError(OUT_OF_MEMORY)
+        self._lua.set_max_memory(self._memory_max)
+        try:
+            self._host["resume"]()
+        except LuaMemoryError:
+            raise LimitError(OUT_OF_MEMORY) from None
+        except LuaError:  # `coroutine.resume` raises in the host if the values that it passes do not fit the stack.
+            raise LimitError(_TOO_MANY) from None
+        finally:
+            self._lua.set_max_memory(0)
+        return self._host["take"]()
