@@ -148,17 +148,18 @@ def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
 
 def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
     scene = Scene()
-    for passes in (PASSES_MIN, 2 * PASSES_MIN):
+    for passes in (PASSES_MIN, 2 * PASSES_MIN, 4 * PASSES_MIN):
         scene.simulation.tcp_stalled[scene.first] = True
         assert scene.ask(scene.outsider, increment(), 2.1).failure is Failure.UNKNOWN
         assert scene.ask(scene.outsider, increment(), 2.1).failure is None
         scene.simulation.tcp_stalled.clear()
-        scene.wait((passes - 1) * PROBE_S)
+        scene.wait((PASSES_MIN - 1) * PROBE_S)
         assert scene.unfit() == [scene.first]
-        scene.wait(PROBE_S + 0.1)
+        scene.wait(2 * PROBE_S)
         assert scene.unfit() == []
-    assert scene.value() == 2
-    assert scene.updates(scene.second).rounds.update_count == 3  # Its first read was slow, which caused a probe.
+        assert scene.updates(scene.outsider).fitness._histories[scene.first].passes == passes
+    assert scene.value() == 3
+    assert scene.updates(scene.second).rounds.update_count == 4  # Its first read was slow, which caused a probe.
 
 
 def test_an_update_ends_when_its_owner_is_declared_dead():

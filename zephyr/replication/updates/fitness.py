@@ -8,6 +8,9 @@ update of a key of its own, in a frame that needs full-sized packets. It deletes
     doubted       the owner         unfit by one failed probe, or when late probes lead by `LATE_MAX`; otherwise fit
     unfit         the next owner    fit, after `PASSES_MIN` good probes in a row; twice as many after each relapse
 
+More probes are sent in the same time. While coordinators disagree, two nodes compete for the owner's keys, and that
+must end soon after the fault.
+
 An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
 distance and this node's own load explain. One stall is no reason to pass it over, because two nodes then compete for
 its keys.
@@ -125,11 +128,13 @@ class Fitness:
         if late > 1:
             self._late[node_id] = late - 1
         if node_id in self.unfit:
-            self._passed(node_id, now)
+            self._passed(node_id, probe, now)
 
-    def _passed(self, node_id: NodeId, now: Instant) -> None:
+    def _passed(self, node_id: NodeId, probe: _Probe, now: Instant) -> None:
         history = self._histories[node_id]
         history.passes += 1
+        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / history.passes_needed)
+        self._context.requests.wake_by(probe.ends_s)
         if history.passes >= history.passes_needed:
             history.recovered_s = now.monotonic_s
             self.unfit.remove(node_id)
