@@ -29,14 +29,18 @@ IDS = ("n1", "n2", "n3", "n4")
 class Side:
     """The proposals of one member, by default the first of four."""
 
-    def __init__(self, *ids: str, own: str = "n1", record: RingRecord | None = None) -> None:
+    def __init__(self, *ids: str, own: str = "n1", record: RingRecord | None = None, state_dir: str = "") -> None:
         self.record = record if record is not None or not ids else ring(*ids)
         self.gossip = Gossip(*(item for item in ids if item != own))
         self.etcd = Etcd(self.record, *ids)
         self.present = {item: member(item) for item in ids}
         self.connected = dict.fromkeys(self.present, True)
         self.proposer = Proposer(
-            replace(SETTINGS, id=own), self.etcd, self.gossip, self.gossip.progress, random.Random(1)
+            replace(SETTINGS, id=own, state_dir=state_dir),
+            self.etcd,
+            self.gossip,
+            self.gossip.progress,
+            random.Random(1),
         )
 
     def poll(self, second: float, *, is_asking: bool = False, **proposals: str) -> RingRecord | None:
@@ -417,6 +421,16 @@ def test_the_first_ring_is_made_of_the_nodes_that_are_there_after_a_moment():
     side.appears("n3")
     record = side.poll(FIRST_RING_WAIT_S)
     assert (record.ids, record.number) == (("n1", "n2", "n3"), 1)
+
+
+def test_a_node_that_has_lost_its_file_leaves_each_newcomer_the_time_to_propose_a_saved_ring():
+    side = Side(state_dir="state")
+    side.present["n1"] = member("n1")
+    side.poll(0)
+    side.appears("n2")
+    side.poll(1)
+    assert side.poll(FIRST_RING_WAIT_S + 0.9) is None
+    assert side.poll(FIRST_RING_WAIT_S + 1).ids == ("n1", "n2")
 
 
 def test_no_first_ring_is_made_while_a_peer_may_know_one():

@@ -122,6 +122,8 @@ class Proposer:
         """Time at which this node learned of the step."""
         self._without_ring_s = inf
         """Time since which this node knows no record with members."""
+        self._founders: set[NodeId] = set()
+        """The nodes that have been present since then."""
         self._deserted_s = inf
         """Time since which no member of the ring is registered or heard."""
         self._ordered: dict[NodeId, None] = {}
@@ -178,6 +180,7 @@ class Proposer:
             self._progress.unwatch("step")
             return self._begin(record, present, now, is_asking=is_asking), []
         self._without_ring_s = inf
+        self._founders.clear()
         self._progress.unwatch("founding")
         self._start_from(record, now)
         amended = upgraded or self.orders.next_record(record, now)
@@ -263,6 +266,9 @@ class Proposer:
         # A member may learn of a ring after this node has connected to it.
         self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
         saved = self._saved_record() if record is None else None
+        if self._settings.state_dir and record is None and saved is None and not self._founders.issuperset(present):
+            self._founders.update(present)
+            self._without_ring_s = now.monotonic_s  # A newcomer may have saved a ring, and needs its own wait.
         if self._before(self._without_ring_s + (FIRST_RING_WAIT_S if saved is None else SAVED_RING_WAIT_S), now):
             return None
         if is_asking:
