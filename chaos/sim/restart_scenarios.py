@@ -76,7 +76,7 @@ class RestartsRun(FaultyCluster):
         self._old_files: dict[NodeId, bytes] = {}
         self._lost: set[NodeId] = set()
         """The nodes whose data is lost in this episode."""
-        self._is_rough = self._has_crashed = False
+        self._is_rough = False
 
     def run(self) -> Report:
         """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
@@ -111,7 +111,7 @@ class RestartsRun(FaultyCluster):
     def _episode(self) -> None:
         simulation, rng = self.simulation, self._rng
         self._ledger.fill()
-        self._lost, self._is_rough, self._has_crashed = set(), rng.random() < 0.65, False
+        self._lost, self._is_rough = set(), rng.random() < 0.65
         simulation.copy_s = rng.choice(CHECK_DELAYS_S)
         if len(self.ids) == 1 or rng.random() < 0.5:
             self._restart_all()
@@ -177,15 +177,7 @@ class RestartsRun(FaultyCluster):
         return self._is_rough and self._rng.random() < share
 
     def _change_keys(self) -> None:
-        """Change keys, and let the nodes forget that.
-
-        A hint for a crashed node must arrive first. If it outlives a deletion, it brings the key back with or without
-        a state file: the guarantee against that lasts only while the deletion is remembered.
-        """
         self._ledger.change()
-        if self._has_crashed:
-            nodes = self.simulation.nodes.values()
-            self._wait_until(lambda: not any(item.node.hints.pending for item in nodes), "a hint was never delivered")
         self._ledger.delete_many()
 
     def _stop(self, node_ids: list[NodeId]) -> None:
@@ -207,7 +199,6 @@ class RestartsRun(FaultyCluster):
         node_id = self._rng.choice(node_ids)
         self.simulation.crash(node_id)
         self._lost.add(node_id)
-        self._has_crashed = True
         return [node_id]
 
     def _maybe_wipe_etcd(self) -> bool:

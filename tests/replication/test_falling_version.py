@@ -97,7 +97,7 @@ def test_an_updated_string_survives_and_loses_only_its_origin_at_version_1(versi
         if way == "hint":
             coordinator.hints.keep("n2", key, record, 0)
             [call] = coordinator.hints.poll(ring("n1", "n2"), {"n2"}, at(1))
-            [(_, (_, sent))] = call.arguments
+            [(_, (_, sent, *_))] = call.arguments
         else:
             coordinator.replica.repair(key, record, at(1))
             sent, *_ = coordinator.replica.serve_read(ReadRecord(key), RING_ONE, at(1)).encode()

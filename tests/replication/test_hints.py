@@ -14,7 +14,8 @@ from zephyr.protocol.model import Instant
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.repair.hints import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, Hints
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.store.forgotten import Forgotten
+from zephyr.store.record import HybridLogicalClock, pack_record, record_version
 
 IDS = ("n1", "n2", "n3", "n4")
 LEFT = ("n1", "n3", "n4")
@@ -25,7 +26,7 @@ def record(second: float, value: bytes = b"v", **more: object) -> bytes:
 
 
 def bounded(in_all: int, of_target: int, **settings: object) -> Hints:
-    hints = Hints(Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None)
+    hints = Hints(Settings(id="n1", **settings), Calls(), lambda *_: None, lambda _growth: None, Forgotten())
     hints._bytes_max, hints._bytes_of_target_max = in_all, of_target
     return hints
 
@@ -36,10 +37,16 @@ def taken():
 
 
 @pytest.fixture
-def hints(taken):
-    return Hints(
-        Settings(id="n1"), Calls(), lambda key, content, _now: taken.append((key, content)), lambda _growth: None
-    )
+def forgotten():
+    return Forgotten()
+
+
+@pytest.fixture
+def hints(taken, forgotten):
+    def take(key, content, _now):
+        taken.append((key, content))
+
+    return Hints(Settings(id="n1"), Calls(), take, lambda _growth: None, forgotten)
 
 
 def answer(call, statuses):
@@ -57,6 +64,19 @@ def test_the_newest_of_a_key_is_kept_and_sent_as_a_repair(hints):
     hints.on_answered(answer(call, [Status.OK]), ring(*IDS), at(5.2))
     assert (hints.counts["delivered"], hints.pending, hints.pending_bytes) == (1, 0, 0)
     hints.check_invariants()
+
+
+def test_a_value_that_is_older_than_a_forgotten_version_only_removes_older_ones(hints, forgotten):
+    kept = {b"old": record(1), b"deleted": record(1, b"", tombstone=True), b"new": record(3)}
+    for key, content in kept.items():
+        hints.keep("n2", key, content, 1.0)
+    forgotten.add(bytes(8) + record_version(record(2)))
+    [call] = hints.poll(ring(*IDS), {"n2": True}, at(5))
+    assert call.arguments == (
+        (Operation.DROP, (b"old", record_version(record(1)))),
+        (Operation.REPAIR, (b"deleted", kept[b"deleted"])),
+        (Operation.REPAIR, (b"new", kept[b"new"])),
+    )
 
 
 def test_a_peer_that_cannot_be_reached_is_sent_nothing(hints):

@@ -14,8 +14,9 @@ A hint ends in one of these ways:
 
 Invariant: queued = delivered + redirected + expired + dropped + pending.
 
-A member that keeps its place while it restarts gets no hints, because it catches up anyway. The other owners may forget
-a deletion during its absence, and a hint of the write before it would then bring the key back.
+A hint must not outlive the memory of its key's deletion. Once this node has forgotten any newer version, the hint of a
+value only removes older ones at its target. A target that has forgotten one takes no such hint for an absent key. A
+member that keeps its place while it restarts gets no hints, because it catches up anyway.
 
 The target sets the pace: it receives one call at a time, with a limited page of hints, and the next page follows its
 answer. Owners that lack a dropped hint find the difference when they compare their slots
@@ -40,10 +41,11 @@ from zephyr.protocol.keys import (
 )
 from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares, transfer_s
 from zephyr.protocol.model import Instant, NodeId
-from zephyr.protocol.operations import Batch, RepairRecord, call_of
+from zephyr.protocol.operations import Batch, Call, DropRecord, RepairRecord, call_of
 from zephyr.protocol.peer import Status
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
+from zephyr.store.forgotten import Forgotten
 from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, record_to_send, record_version
 
 HINT_OVERHEAD_BYTES: Final = 300
@@ -94,6 +96,7 @@ class Hints:
         calls: Calls,
         take: Callable[[Key, bytes, Instant], object],
         lend: Callable[[int], None],
+        forgotten: Forgotten,
     ) -> None:
         """Create an empty set of hints.
 
@@ -105,6 +108,7 @@ class Hints:
         self._id = settings.id
         self._take = take
         self._lend = lend
+        self._forgotten = forgotten
         shares = memory_shares(settings)
         self._bytes_max = shares.hints
         self._bytes_of_target_max = shares.hints_of_target
@@ -226,11 +230,19 @@ class Hints:
                 break
             page.append((key, hint))
         due_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(sum(len(hint.record) for _, hint in page))
-        version = self._calls.cluster_version()
-        batch = Batch(tuple(call_of(RepairRecord(key, record_to_send(hint.record, version))) for key, hint in page))
+        batch = Batch(tuple(self._call(key, hint.record) for key, hint in page))
         call = self._calls.open(node_id, batch, due_s, lambda event, later: self.on_answered(event, ring, later))
         target.call_id, target.sent, target.due_s = call.call_id, tuple(page), due_s
         return call
+
+    def _call(self, key: Key, record: bytes) -> Call:
+        if self._may_be_deleted(key, record):
+            return call_of(DropRecord(key, record_version(record)))
+        version = self._calls.cluster_version()
+        return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= 3))
+
+    def _may_be_deleted(self, key: Key, record: bytes) -> bool:
+        return self._forgotten.may_hide(key_slot(key), record)
 
     def on_answered(self, event: PeerAnswered, ring: Ring, now: Instant) -> None:
         """Handle the answer for each hint of a page. Without a valid answer, keep the hints and retry later."""
@@ -260,10 +272,10 @@ class Hints:
         record, from_s = self._remove(node_id, key)
         self.counts["redirected"] += 1
         for owner in ring.owners(key_slot(key)):
-            if owner == self._id:
-                self._take(key, record, now)
-            elif owner != node_id:
+            if owner not in (self._id, node_id):
                 self.keep(owner, key, record, from_s)
+            elif owner == self._id and not self._may_be_deleted(key, record):
+                self._take(key, record, now)
 
 
 def _size(key: Key, record: bytes) -> int:

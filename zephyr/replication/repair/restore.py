@@ -52,10 +52,12 @@ class _Part:
 class _Question:
     """A page that waits for answers. They count only if all arrive in time, because they age."""
 
-    def __init__(self, packed: bytes, parts: list[_Part], deadline_s: float) -> None:
+    def __init__(self, packed: bytes, parts: list[_Part], deadline_s: float, forgotten_count: int) -> None:
         self.packed = packed
         self.parts = parts
         self.deadline_s = deadline_s
+        self.forgotten_count = forgotten_count
+        """That of the store when the owners were asked (`zephyr.store.forgotten`)."""
         self.calls: dict[int, list[_Part]] = {}
         """The open calls, and the parts that each asks about."""
 
@@ -154,7 +156,7 @@ class Restore:
     def _ask(self, packed: bytes, living: Container[NodeId], now: Instant) -> list[Effect]:
         rebalancing = self._rebalancing
         parts = [_Part(part) for part in _unpack(packed) if rebalancing.owns(part.slot)]
-        question = _Question(packed, parts, now.monotonic_s + CALL_TIMEOUT_S)
+        question = _Question(packed, parts, now.monotonic_s + CALL_TIMEOUT_S, self._store.forgotten.count)
         self._questions.append(question)
         asked: dict[NodeId, list[_Part]] = {}
         for part in parts:
@@ -185,7 +187,9 @@ class Restore:
             return
         parts, reply = question.calls.pop(event.call_id), reply_of(event, Vouched)
         statements = reply.statements if isinstance(reply, Vouched) else b""
-        if len(statements) != sum([len(part.keys) for part in parts]) or now.monotonic_s >= question.deadline_s:
+        is_late = now.monotonic_s >= question.deadline_s
+        is_late = is_late or not self._store.forgotten.knows_since(question.forgotten_count)
+        if is_late or len(statements) != sum([len(part.keys) for part in parts]):
             self._put_back(question, now)
             return
         at = 0
@@ -198,8 +202,11 @@ class Restore:
     def _store_page(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         self._release(question.packed)
-        parts = [self._witnessed(part, now) for part in question.parts if self._rebalancing.owns(part.saved.slot)]
-        self._transfers.take_page(parts, now)
+        owned = [part for part in question.parts if self._rebalancing.owns(part.saved.slot)]
+        current = self._store.forgotten.without_outdated([part.saved for part in owned], question.forgotten_count)
+        for part, saved in zip(owned, current, strict=True):
+            part.saved = saved
+        self._transfers.take_page([self._witnessed(part, now) for part in owned], now)
         self._transfers.progress += 1
 
     def _witnessed(self, part: _Part, now: Instant) -> SlotPart:
@@ -209,7 +216,8 @@ class Restore:
         for number, key in enumerate(part.keys):
             verdict = weigh(part.answers, number, self._files_needed)
             version = part.versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
-            if verdict == NEWER or (versions is not None and versions.statement(key, version) == NEWER):
+            is_outdated = verdict == NEWER or key not in saved.entries
+            if is_outdated or (versions is not None and versions.statement(key, version) == NEWER):
                 self.outdated += 1
                 dropped.add(key)
             elif verdict == NOTHING:

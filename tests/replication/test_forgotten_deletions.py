@@ -1,0 +1,65 @@
+"""A copy that was on its way while its key was deleted stays out, even if the deletion is forgotten by then."""
+
+import pytest
+from sides import RING_ONE, Side, at, build, record_at
+
+from zephyr.protocol.events import PeerAnswered, SendPeer
+from zephyr.protocol.operations import RepairRecord, call_of
+from zephyr.replication.repair.transfer import Transfer
+from zephyr.ring.slots import key_slot
+from zephyr.store.forgotten import LISTED_MAX
+from zephyr.store.record import pack_record, record_version
+
+GHOSTS = 10
+DELETED, KEPT = b"{slot}deleted", b"{slot}kept"
+SLOT = key_slot(KEPT)
+
+
+def forget(store, version, count=GHOSTS):
+    """Let the tombstones of a store end, and push all its ghosts out."""
+    store.expire(at(4000).unix_ms, 100)
+    for number in range(count):
+        key = b"other-%d" % number
+        store.discard(key_slot(key), key, version)
+
+
+def answer(source, transfer):
+    operation, arguments = call_of(transfer.request())
+    return PeerAnswered(1, *source.serve(SendPeer(source.id, 1, operation, arguments, 0)))
+
+
+@pytest.mark.parametrize("cluster_version", [1, 3])
+@pytest.mark.parametrize("others", [GHOSTS, LISTED_MAX + 2 * GHOSTS], ids=["listed", "asked-again"])
+def test_a_slow_page_brings_all_but_the_deleted_key(cluster_version, others):
+    source = Side("n1", cluster_version=cluster_version)
+    receiver = Side("n2", ghosts=GHOSTS, cluster_version=cluster_version)
+    for key in DELETED, KEPT:
+        source.put(key, b"old")
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_refetch=True)
+    transfer.slots[SLOT] = None
+    slow = answer(source, transfer)
+    tombstone = source.put(DELETED, None, second=1)
+    receiver.take(DELETED, tombstone)
+    forget(receiver.store, record_version(tombstone), others)
+    assert receiver.store.mark(SLOT, DELETED) == bytes(16)
+    is_complete = transfer.take(slow, at(2))
+    assert is_complete == (others == GHOSTS)
+    assert is_complete or transfer.take(answer(source, transfer), at(2))
+    assert (receiver.value(DELETED), receiver.value(KEPT)) == (None, b"old")
+
+
+def test_a_hint_that_is_older_than_a_forgotten_version_creates_no_entry():
+    replica = build("n1", "n2", "n3", cluster_version=3).replica
+    store, old, hinted, new = replica.store, record_at(0), record_at(1), record_at(3)
+    replica.repair(KEPT, old, at(4))
+    replica.repair(DELETED, pack_record(record_version(record_at(2)), b"", tombstone=True), at(4))
+    forget(store, record_version(old), 1000)
+
+    def is_taken(key, record, *, is_hint):
+        return replica.serve_repair(RepairRecord(key, record, is_hint), RING_ONE, at(4)).has_changed
+
+    assert not is_taken(DELETED, hinted, is_hint=True)
+    assert store.stored(SLOT, DELETED) is None
+    assert is_taken(KEPT, hinted, is_hint=True)
+    assert is_taken(b"written since", new, is_hint=True)
+    assert is_taken(b"just read elsewhere", hinted, is_hint=False)

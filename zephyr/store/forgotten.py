@@ -1,0 +1,74 @@
+"""What a store has forgotten lately, for copies that were on their way meanwhile.
+
+A copy is only as current as the moment at which it was read. If its key is deleted afterwards, the tombstone and then
+the ghost keep the copy out. But a mass deletion can push out both before a slow copy arrives. So whoever asks for
+copies notes `count`, and passes the answer through `without_outdated`. Whoever holds a copy back asks `may_hide`.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.model import Version
+from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.store.ranges import key_hash_bytes
+from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_is_tombstone
+
+LISTED_MAX: Final = 16384
+"""Limit of forgotten ghosts that are still listed, in 430 KB. Copies that took longer must be asked for again."""
+_GHOST_BYTES: Final = GHOST.size
+_HASH_BYTES: Final = _GHOST_BYTES - VERSION_BYTES
+
+
+class Forgotten:
+    """The last ghosts that found no room."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        """Number of ghosts that were forgotten so far."""
+        self._listed = bytearray()
+        self._newest: Version = VERSION_ZERO
+        self._newest_of_full: dict[int, Version] = {}
+        """Slot -> the highest version that was forgotten because that slot was full. It says nothing of other slots."""
+
+    def add(self, ghost: bytes, full_slot: int = -1) -> None:
+        """Note a packed ghost. `full_slot` is its slot, if the limit of that has pushed it out."""
+        self.count += 1
+        self._listed += ghost
+        if self.count > LISTED_MAX:
+            del self._listed[:_GHOST_BYTES]
+        version = ghost[_HASH_BYTES:]
+        if full_slot >= 0:
+            self._newest_of_full[full_slot] = max(version, self._newest_of_full.get(full_slot, VERSION_ZERO))
+        elif version > self._newest:
+            self._newest = version
+
+    def may_hide(self, slot: int, record: bytes) -> bool:
+        """Return whether a record is a value whose deletion may be forgotten by now."""
+        newest = max(self._newest, self._newest_of_full.get(slot, VERSION_ZERO))
+        return record[:VERSION_BYTES] < newest and not record_is_tombstone(record)
+
+    def knows_since(self, count: int) -> bool:
+        """Return whether all ghosts that were forgotten after this `count` are still listed."""
+        return self.count - count <= LISTED_MAX
+
+    def without_outdated(self, parts: list[SlotPart], count: int) -> list[SlotPart]:
+        """Return the parts without the entries that are older than a ghost forgotten after this `count`."""
+        assert self.knows_since(count)
+        if count == self.count:
+            return parts
+        listed = bytes(self._listed[(count - self.count) * _GHOST_BYTES :])
+        versions: dict[bytes, Version] = {}
+        for at in range(0, len(listed), _GHOST_BYTES):
+            key_hash = listed[at : at + _HASH_BYTES]
+            versions[key_hash] = max(listed[at + _HASH_BYTES : at + _GHOST_BYTES], versions.get(key_hash, b""))
+        return [_without_older(part, versions) for part in parts]
+
+
+def _without_older(part: SlotPart, versions: dict[bytes, Version]) -> SlotPart:
+    older = {
+        key
+        for key, found in part.entries.items()
+        if found[:VERSION_BYTES] < versions.get(key_hash_bytes(key)[_HASH_BYTES - 1 :: -1], b"")
+    }
+    return part.only(part.entries.keys() - older) if older else part
