@@ -116,6 +116,9 @@ VERSION_3 = {
         op.ListKeys(SLOT, b"", SLOT + 2, b"", 10, is_counting=True, rank=1),
         op.KeyList((), SLOT + 2, b"", (), all_counts=(0, 300)),
     ),
+    "posts": (op.PassPosts("n1", "n1/17", 5, 250, ((0, b"news", b"text"), (3, b"", b""))), op.Receivers((2, 0), False)),
+    "streams": (op.AskStreams(), op.Streams((("n1/17", 6, 40),), ("n3",))),
+    "subscribers": (op.CountSubscribers(0, b"n*", ()), op.SubscriberCounts(msgpack.packb({b"news": 2}))),
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }

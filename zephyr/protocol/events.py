@@ -391,6 +391,26 @@ class CompleteSurvey(Struct):
     result: SurveyResult
 
 
+# --- effects: subscribers ---------------------------------------------------------------------------
+
+
+class PushMessage(Struct, gc=False):
+    """Send a message to these connections, which have subscribed to this kind and name (`zephyr.protocol.posts`)."""
+
+    subscribers: tuple[int, ...]
+    kind: int
+    name: bytes
+    channel: bytes
+    text: bytes
+
+
+class DropSubscribers(Struct, frozen=True):
+    """Close these connections, because they may have missed a message. Their subscriptions have ended."""
+
+    subscribers: tuple[int, ...]
+    reason: str
+
+
 # --- effects: gossip --------------------------------------------------------------------------------
 # Messages are already encoded (`zephyr.gossip.codec.encode_message`), and fit into one packet together.
 
@@ -462,6 +482,5 @@ class Stop(Struct, frozen=True):
 
 PeerEffect: TypeAlias = SetPeers | SendPeer | AnswerPeer
 GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
-Effect: TypeAlias = (
-    EtcdEffect | PeerEffect | GossipEffect | CompleteRequest | CompleteSurvey | PublishView | Note | SaveState | Stop
-)
+ClientEffect: TypeAlias = CompleteRequest | CompleteSurvey | PushMessage | DropSubscribers
+Effect: TypeAlias = EtcdEffect | PeerEffect | GossipEffect | ClientEffect | PublishView | Note | SaveState | Stop

@@ -1,0 +1,22 @@
+"""Published messages, and the kinds of subscriptions."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+VERSION: Final = 3
+"""The cluster version that has publish/subscribe."""
+NAME_BYTES_MAX: Final = 1024
+"""Limit of a channel or a pattern."""
+COUNTED_NAMES_MAX: Final = 500
+"""Limit of the names in one question about their subscribers. They fit into a frame."""
+
+CHANNEL: Final = 0
+SHARD_CHANNEL: Final = 1
+"""Redis Cluster's second name space. No pattern matches its channels."""
+PATTERN: Final = 2
+LOST: Final = 3
+"""In place of the messages of a write whose outcome is unknown. All subscribers are disconnected."""
+
+Post: TypeAlias = tuple[int, bytes, bytes]
+"""A message as (kind, channel, text)."""

@@ -1,0 +1,1 @@
+"""Publish and subscribe across the cluster. Start with `zephyr.pubsub.hub`."""

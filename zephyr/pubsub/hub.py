@@ -1,0 +1,130 @@
+"""Publish and subscribe at one node.
+
+Each process numbers the messages of its clients, and sends them to every peer (`outbox`). A peer takes them once and
+in order (`inbox`), and knows only its own subscriptions (`subscribers`). A node with subscribers also asks its peers
+what they have seen, and disconnects its subscribers if they may have missed something (`watch`).
+
+Without subscribers, no node asks. A publisher then hears from a majority that nobody has asked lately, and drops its
+messages for `QUIET_S`. A first subscription therefore waits until such a node has been asked, or that time is over.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+
+from zephyr.config import Settings
+from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.events import Effect
+from zephyr.protocol.limits import memory_shares
+from zephyr.protocol.model import (
+    CensusRequest,
+    ClusterView,
+    Failure,
+    Instant,
+    Member,
+    NodeId,
+    Outcome,
+    PublishRequest,
+    RingVersion,
+    SubscribeRequest,
+)
+from zephyr.protocol.operations import AskStreams, CountSubscribers, PassPosts, Streams
+from zephyr.protocol.posts import VERSION
+from zephyr.protocol.versions import needs_version
+from zephyr.pubsub.census import Census
+from zephyr.pubsub.inbox import Inbox
+from zephyr.pubsub.outbox import Outbox
+from zephyr.pubsub.peers import QUIET_S, Peers, age_ms
+from zephyr.pubsub.subscribers import Subscribers
+from zephyr.pubsub.watch import NO_MAJORITY, Watch
+
+
+class Hub:
+    """Connects the parts. Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`."""
+
+    def __init__(
+        self, settings: Settings, member: Member, calls: Calls, *, emit: Callable[[Effect], None],
+        wake_by: Callable[[float], None], now: Instant,
+    ) -> None:  # fmt: skip
+        bytes_max, stream = memory_shares(settings).bodies, f"{member.id}/{member.epoch}"
+        self._timeout_s = settings.request_timeout
+        self._peers = Peers(member.id, calls, emit, wake_by)
+        self.subscribers = Subscribers(bytes_max, emit)
+        self._inbox = Inbox(self._peers, self.subscribers, now.monotonic_s)
+        self._outbox = Outbox(self._peers, stream, bytes_max, settings.request_timeout, now.monotonic_s)
+        self._watch = Watch(self._peers, self.subscribers, self._inbox, stream)
+        self._census = Census(self._peers, self.subscribers)
+
+    def offer(self, services: Services) -> None:
+        """Serve the peers."""
+        services.add(PassPosts, lambda request, _version, now: self._inbox.receive(request, now.monotonic_s))
+        services.add(AskStreams, self._serve_streams)
+        services.add(CountSubscribers, lambda request, _version, _now: self._census.serve(request))
+
+    def _serve_streams(self, _request: AskStreams, _version: RingVersion, now: Instant) -> Streams:
+        inbox, outbox, now_s = self._inbox, self._outbox, now.monotonic_s
+        inbox.want(now_s)
+        own = outbox.stream, outbox.head, age_ms(outbox.head_s, now_s)
+        return Streams((own, *inbox.recent_heads(now_s)), tuple(inbox.promised(now_s)))
+
+    def follow(self, view: ClusterView, living: Iterable[NodeId], now: Instant) -> None:
+        """Use a new view."""
+        gone = self._peers.follow(view, living)
+        self._outbox.follow(gone)
+        self._watch.follow(gone, now.monotonic_s)
+        self._poll(now.monotonic_s)
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `poll` has work."""
+        return self._peers.due_s
+
+    def poll(self, now: Instant) -> None:
+        """Do the work that is due."""
+        if now.monotonic_s >= self._peers.due_s:
+            self._poll(now.monotonic_s)
+
+    def _poll(self, now_s: float) -> None:
+        self._peers.due_s = inf
+        self._outbox.poll(now_s)
+        self._watch.poll(now_s)
+        self._census.poll(now_s)
+
+    # --- clients --------------------------------------------------------------------------------------
+
+    @property
+    def version_objection(self) -> str:
+        """Why the cluster cannot pass messages on. Empty if it can."""
+        return "" if self._peers.calls.supports(PassPosts) else needs_version(VERSION, "publish/subscribe")
+
+    def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
+        """Return the outcome, whose `replies` count the receivers of each message, or the id of the request."""
+        peers, outbox, posts, now_s = self._peers, self._outbox, request.posts, now.monotonic_s
+        if objection := self.version_objection:
+            return Outcome(Failure.UNAVAILABLE, objection)
+        if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):
+            return Outcome(replies=[0] * len(posts))
+        if not request.is_owed and not peers.is_majority(peers.epochs):
+            return Outcome(Failure.UNAVAILABLE, NO_MAJORITY)
+        if not request.is_owed and not outbox.has_room(posts):
+            return Outcome(Failure.OVERLOADED, "too many messages wait for other nodes")
+        return outbox.add(posts, [self.subscribers.deliver(post, now_s) for post in posts], now_s)
+
+    def subscribe(self, request: SubscribeRequest, now: Instant) -> Outcome | int:
+        """Add subscriptions, and return the outcome. They get every message from now on, or `DropSubscribers`.
+
+        If an id is returned, nothing was added. When that request has succeeded, try again.
+        """
+        subscribers, now_s = self.subscribers, now.monotonic_s
+        if objection := subscribers.objection(request.subscriber, request.kind, request.names):
+            return Outcome(Failure.TOO_LARGE, objection)
+        self._watch.start(now_s)
+        if not self._watch.is_covered(now_s):
+            return self._watch.wait(now_s + QUIET_S + self._timeout_s, now_s)
+        for name in request.names:
+            subscribers.add(request.subscriber, request.kind, name, now_s)
+        return Outcome()
+
+    def count(self, request: CensusRequest, now: Instant) -> Outcome | int:
+        """See `Census.begin`."""
+        return self._census.begin(request, now.monotonic_s)

@@ -1,0 +1,208 @@
+"""The stream of messages that this node's clients publish, on its way to all peers.
+
+Messages are numbered from 1. Each peer has one call in flight, which carries all that have gathered, and is repeated
+until the peer answers. A request ends when a majority has its messages, and all peers that are not late.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
+from zephyr.protocol.operations import PassPosts, Receivers, reply_of
+from zephyr.protocol.posts import Post
+from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, Peers, age_ms
+
+POST_BYTES: Final = 256
+"""Memory of a kept message beyond its channel and text."""
+RETRY_S: Final = 0.1
+"""Pause after a call that has failed."""
+
+
+def post_bytes(post: Post) -> int:
+    """Return the memory of a kept message."""
+    return len(post[1]) + len(post[2]) + POST_BYTES
+
+
+class _Kept:
+    def __init__(self, post: Post, published_s: float, previous_s: float) -> None:
+        self.post = post
+        self.published_s = published_s
+        self.previous_s = previous_s
+        """When the message before it was published."""
+
+
+class _Reader:
+    """One peer's place in the stream."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self.node_id = node_id
+        self.acknowledged = 0
+        self.repeat_s = inf
+        """When its call is repeated. Infinite without one."""
+        self.is_late = False
+        self.quiet_until_s = -inf
+
+
+class _Request:
+    def __init__(self, request_id: int, last: int, counts: list[int], size_bytes: int, deadline_s: float) -> None:
+        self.request_id = request_id
+        self.first = last - len(counts) + 1
+        self.last = last
+        self.counts = counts
+        """The receivers of each message so far."""
+        self.size_bytes = size_bytes
+        self.deadline_s = deadline_s
+
+
+class Outbox:
+    """Keeps this node's messages until all peers have them, within limits of time and memory."""
+
+    def __init__(self, peers: Peers, stream: str, bytes_max: int, timeout_s: float, now_s: float) -> None:
+        self.stream = stream
+        self.head = 0
+        """The number of the last message."""
+        self.head_s = now_s
+        self.quiet_until_s = -inf
+        """Until then, a majority vouches that no other node confirms a subscription without asking this one."""
+        self._peers = peers
+        self._bytes_max = bytes_max
+        self._timeout_s = timeout_s
+        self._kept: dict[int, _Kept] = {}
+        """The last messages, by number."""
+        self._kept_bytes = 0
+        self._readers: dict[NodeId, _Reader] = {}
+        self._requests: deque[_Request] = deque()
+        self._requests_bytes = 0
+
+    def has_room(self, posts: Sequence[Post]) -> bool:
+        """Return whether these messages would displace none whose request is still open."""
+        return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max
+
+    def follow(self, gone: list[NodeId]) -> None:
+        """Serve the current peers. A `poll` must follow."""
+        known = {node_id: reader for node_id, reader in self._readers.items() if node_id not in gone}
+        self._readers = {node_id: known.get(node_id) or _Reader(node_id) for node_id in self._peers.epochs}
+        self._count_promises()
+
+    def add(self, posts: Sequence[Post], counts: list[int], now_s: float) -> int:
+        """Publish messages that had `counts` receivers here. Return the id of the request."""
+        size_bytes = sum(map(post_bytes, posts))
+        for post in posts:
+            self.head += 1
+            self._kept[self.head] = _Kept(post, now_s, self.head_s)
+            self.head_s = now_s
+        self._kept_bytes += size_bytes
+        deadline_s = now_s + self._timeout_s + transfer_s(size_bytes)
+        request = _Request(self._peers.calls.next_id(), self.head, counts, size_bytes, deadline_s)
+        self._requests.append(request)
+        self._requests_bytes += size_bytes
+        self._forget(now_s)
+        for reader in self._readers.values():
+            self._send(reader, now_s)
+        self._end_requests(now_s)
+        return request.request_id
+
+    def poll(self, now_s: float) -> None:
+        """Repeat calls, and end the requests that are due."""
+        self._forget(now_s)
+        for reader in self._readers.values():
+            if reader.repeat_s <= now_s:
+                reader.repeat_s, reader.is_late = inf, True
+            self._send(reader, now_s)
+            self._peers.wake_by(reader.repeat_s)
+        self._end_requests(now_s)
+
+    def _oldest(self) -> int:
+        return self.head - len(self._kept) + 1
+
+    def _forget(self, now_s: float) -> None:
+        """A peer that lacks a forgotten message sees the gap, and disconnects its subscribers."""
+        everywhere = min([reader.acknowledged for reader in self._readers.values()], default=self.head)
+        bytes_max = max(self._bytes_max, self._requests[-1].size_bytes if self._requests else 0)
+        awaited = self._requests[0].first if self._requests else self.head + 1
+        while self._kept:
+            number = self._oldest()
+            is_old = number < awaited and now_s > self._kept[number].published_s + KEPT_S
+            if number > everywhere and self._kept_bytes <= bytes_max and not is_old:
+                return
+            self._kept_bytes -= post_bytes(self._kept.pop(number).post)
+
+    def _send(self, reader: _Reader, now_s: float) -> None:
+        first = max(reader.acknowledged + 1, self._oldest())
+        if reader.repeat_s < inf or first > self.head:
+            return
+        posts: list[Post] = []
+        size_bytes = 0
+        for number in range(first, min(self.head + 1, first + BATCH_CALLS_MAX)):
+            post = self._kept[number].post
+            if posts and size_bytes + post_bytes(post) > BATCH_BYTES_MAX:
+                break
+            posts.append(post)
+            size_bytes += post_bytes(post)
+        peers, more_s = self._peers, transfer_s(size_bytes)
+        request = PassPosts(peers.own_id, self.stream, first, age_ms(self._kept[first].previous_s, now_s), tuple(posts))
+        on_answered = partial(self._on_answered, reader, first, first + len(posts) - 1, sent_s=now_s)
+        peers.call(reader.node_id, request, now_s + KEPT_S + more_s, on_answered)
+        reader.repeat_s = now_s + PATIENCE_S + more_s
+        peers.wake_by(reader.repeat_s)
+
+    def _on_answered(
+        self, reader: _Reader, first: int, last: int, event: PeerAnswered, now: Instant, *, sent_s: float
+    ) -> None:
+        reply, now_s = reply_of(event, Receivers), now.monotonic_s
+        if self._readers.get(reader.node_id) is not reader or last <= reader.acknowledged:
+            return
+        if isinstance(reply, Receivers) and len(reply.counts) == last - first + 1:
+            reader.acknowledged, reader.repeat_s = last, inf
+            reader.is_late = last < self.head and now_s > sent_s + PATIENCE_S
+            self._add_counts(first, reply.counts)
+            if reply.is_quiet:
+                reader.quiet_until_s = sent_s + QUIET_S
+                self._count_promises()
+            self._forget(now_s)
+            self._send(reader, now_s)
+        else:
+            reader.repeat_s, reader.is_late = now_s + RETRY_S, True
+            self._peers.wake_by(reader.repeat_s)
+        self._end_requests(now_s)
+
+    def _add_counts(self, first: int, counts: tuple[int, ...]) -> None:
+        end = first + len(counts)
+        for request in self._requests:
+            if request.first >= end:
+                return
+            for number in range(max(first, request.first), min(end, request.last + 1)):
+                request.counts[number - request.first] += counts[number - first]
+
+    def _count_promises(self) -> None:
+        self.quiet_until_s = -inf
+        promising: list[NodeId] = []
+        for reader in sorted(self._readers.values(), key=lambda item: -item.quiet_until_s):
+            promising.append(reader.node_id)
+            if self._peers.is_majority(promising):
+                self.quiet_until_s = reader.quiet_until_s
+                return
+
+    def _end_requests(self, now_s: float) -> None:
+        while self._requests:
+            request, readers = self._requests[0], self._readers.values()
+            is_awaited = any(item.acknowledged < request.last and not item.is_late for item in readers)
+            if is_awaited and now_s < request.deadline_s:
+                break
+            if self._peers.is_majority([item.node_id for item in readers if item.acknowledged >= request.last]):
+                outcome = Outcome(replies=request.counts)
+            elif now_s >= request.deadline_s:
+                outcome = Outcome(Failure.UNKNOWN, "too few nodes have acknowledged the message")
+            else:
+                break
+            self._requests_bytes -= self._requests.popleft().size_bytes
+            self._peers.complete(request.request_id, outcome)
+        if self._requests:
+            self._peers.wake_by(self._requests[0].deadline_s)

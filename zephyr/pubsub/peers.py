@@ -1,0 +1,77 @@
+"""The other nodes as publish/subscribe sees them, and the way to call them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from math import inf
+from typing import Final
+
+from zephyr.protocol.calls import Calls, OnAnswered
+from zephyr.protocol.events import CompleteRequest, Effect
+from zephyr.protocol.model import ClusterView, NodeId, Outcome
+from zephyr.protocol.operations import Message
+
+ASK_EVERY_S: Final = 0.5
+"""A node with subscribers asks each peer this often what has been published."""
+SILENCE_S: Final = 3.0
+"""An answer counts for this long, from the time of its question."""
+QUIET_S: Final = 1.0
+"""After a majority has said that nobody subscribes, a node drops its messages for this long without asking."""
+PATIENCE_S: Final = 0.5
+"""A call without an answer for this long is repeated, and nobody waits for that peer until it has answered."""
+GRACE_S: Final = 2.0
+"""A message that other nodes have counts as missed if it has not arrived after this time."""
+KEPT_S: Final = 5.0
+"""A node offers a message to the peers that lack it for this long."""
+REPORTED_S: Final = 10.0
+"""A node tells others for this long of a message that it has received."""
+
+assert QUIET_S < SILENCE_S, "a node that is asked stays awake for longer than any promise that crosses the question"
+assert ASK_EVERY_S + GRACE_S < KEPT_S
+assert 2 * SILENCE_S < REPORTED_S, "a node that keeps its subscribers hears each report"
+
+
+class Peers:
+    """All living members, also those that own nothing. Only the members of the ring count towards a majority."""
+
+    def __init__(
+        self, own_id: NodeId, calls: Calls, emit: Callable[[Effect], None], wake_by: Callable[[float], None]
+    ) -> None:
+        self.own_id = own_id
+        self.calls = calls
+        self.emit = emit
+        self.epochs: dict[NodeId, int] = {}
+        self.due_s = inf
+        """No part has work before this monotonic second."""
+        self._voters: frozenset[NodeId] = frozenset()
+        self._wake_by = wake_by
+
+    def follow(self, view: ClusterView, living: Iterable[NodeId]) -> list[NodeId]:
+        """Use a new view. Return the peers whose process is gone."""
+        before, others = self.epochs, {*living} - {self.own_id}
+        self.epochs = {row.member.id: row.member.epoch for row in view.members if row.member.id in others}
+        self._voters = frozenset(view.owners)
+        return [node_id for node_id, epoch in before.items() if self.epochs.get(node_id) != epoch]
+
+    def is_majority(self, others: Iterable[NodeId]) -> bool:
+        """Return whether these peers and this node are more than half of the ring."""
+        return 2 * len(self._voters.intersection([self.own_id, *others])) > len(self._voters)
+
+    def call(self, node_id: NodeId, request: Message, deadline_s: float, on_answered: OnAnswered) -> None:
+        """Send a request."""
+        self.emit(self.calls.open(node_id, request, deadline_s, on_answered, is_control=False))
+
+    def complete(self, request_id: int, outcome: Outcome) -> None:
+        """Answer a client's request."""
+        self.emit(CompleteRequest(request_id, outcome))
+
+    def wake_by(self, at_s: float) -> None:
+        """Have all parts polled by then."""
+        if at_s < self.due_s:
+            self.due_s = at_s
+            self._wake_by(at_s)
+
+
+def age_ms(then_s: float, now_s: float) -> int:
+    """Return a moment in a form that another node understands. On its way, it can only seem more recent."""
+    return max(0, int((now_s - then_s) * 1000))

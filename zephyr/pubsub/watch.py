@@ -1,0 +1,187 @@
+"""Finds out whether this node's subscribers may have missed a message. It runs only while there are any.
+
+The node asks all peers which messages they have seen lately. A majority has each message whose PUBLISH succeeded, and
+a majority must answer here, so one of them knows even if the publisher's node is unknown, out of reach or gone.
+
+The subscribers are disconnected if
+
+    a reported message has not arrived after `GRACE_S`
+    a majority has not answered for `SILENCE_S`
+    a peer falls silent, or its process ends      it may have written, and owe the message
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from math import inf
+from typing import Final
+
+from zephyr.protocol.events import PeerAnswered
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
+from zephyr.protocol.operations import AskStreams, Streams, reply_of
+from zephyr.pubsub.inbox import STREAMS_MAX, Inbox
+from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, Peers
+from zephyr.pubsub.subscribers import Subscribers
+
+NO_MAJORITY: Final = "this node reaches too few of the others"
+
+
+class _Witness:
+    """One peer."""
+
+    def __init__(self, node_id: NodeId) -> None:
+        self.node_id = node_id
+        self.ask_s = -inf
+        """When it is asked next."""
+        self.heard_until_s = -inf
+        self.silent_s = inf
+        """When it counts as silent. Infinite unless it has been asked, and is not silent yet."""
+        self.is_silent = False
+        """It stays so until it answers, so that it disconnects no later subscribers."""
+
+
+class _Awaited:
+    """A message that a peer has reported."""
+
+    def __init__(self, number: int, published_s: float, due_s: float) -> None:
+        self.number = number
+        self.published_s = published_s
+        self.due_s = due_s
+
+
+class Watch:
+    """Decides when subscriptions may begin, and when they must end."""
+
+    def __init__(self, peers: Peers, subscribers: Subscribers, inbox: Inbox, own_stream: str) -> None:
+        self._peers = peers
+        self._subscribers = subscribers
+        self._inbox = inbox
+        self._own_stream = own_stream
+        self._witnesses: dict[NodeId, _Witness] = {}
+        self._awaited: dict[str, _Awaited] = {}
+        self._sleepers: dict[NodeId, float] = {}
+        """Node that may be dropping its messages, because it believes that nobody subscribes -> until when."""
+        self._requests: dict[int, float] = {}
+        """Request that waits for `is_covered` -> its deadline. The oldest comes first."""
+        self._runs_until_s = -inf
+        """It runs for a moment without subscribers, so that they can begin. -inf while it rests."""
+
+    def follow(self, gone: list[NodeId], now_s: float) -> None:
+        """Watch the current peers. A `poll` must follow."""
+        known = {node_id: item for node_id, item in self._witnesses.items() if node_id not in gone}
+        self._witnesses = {node_id: known.get(node_id) or _Witness(node_id) for node_id in self._peers.epochs}
+        if gone and self._peers.calls.supports(AskStreams):
+            self._subscribers.missed(now_s, f"{gone[0]} has stopped, or is out of reach")
+
+    def start(self, now_s: float) -> None:
+        """Run, because a client wants to subscribe."""
+        is_resting, self._runs_until_s = self._runs_until_s == -inf, now_s + ASK_EVERY_S
+        if is_resting:
+            self.poll(now_s)
+
+    def is_covered(self, now_s: float) -> bool:
+        """Return whether each message from now on arrives here, or is known to be missed."""
+        if not self._peers.calls.supports(AskStreams):
+            return True  # Nobody can publish.
+        if not self._has_majority(now_s):
+            return False
+        return all(now_s >= until_s or self._is_heard(node_id, now_s) for node_id, until_s in self._sleepers.items())
+
+    def _is_heard(self, node_id: NodeId, now_s: float) -> bool:
+        witness = self._witnesses.get(node_id)
+        return node_id == self._peers.own_id or (witness is not None and now_s < witness.heard_until_s)
+
+    def _has_majority(self, now_s: float) -> bool:
+        return self._peers.is_majority(
+            [item.node_id for item in self._witnesses.values() if now_s < item.heard_until_s]
+        )
+
+    def wait(self, deadline_s: float, now_s: float) -> int:
+        """Return the id of a request that ends when this node is covered."""
+        request_id = self._peers.calls.next_id()
+        self._requests[request_id] = deadline_s
+        self._end_requests(now_s)
+        return request_id
+
+    def poll(self, now_s: float) -> None:
+        """Ask the peers, and act on their answers or their silence."""
+        if self._requests or self._subscribers.count:
+            self._runs_until_s = now_s + ASK_EVERY_S
+        if now_s >= self._runs_until_s or not self._peers.calls.supports(AskStreams):
+            self._rest()
+            return
+        self._inbox.want(now_s)
+        self._note_sleepers(self._inbox.promised(now_s), now_s)
+        self._peers.wake_by(self._runs_until_s)
+        self._check(now_s)
+        for witness in self._witnesses.values():
+            if now_s >= witness.ask_s:
+                self._ask(witness, now_s)
+            self._peers.wake_by(min(witness.ask_s, witness.silent_s))
+        self._end_requests(now_s)
+
+    def _rest(self) -> None:
+        if self._runs_until_s > -inf:
+            self._runs_until_s = -inf
+            self._awaited.clear()
+            self._sleepers.clear()
+            for node_id, witness in self._witnesses.items():
+                self._witnesses[node_id] = _Witness(node_id)  # Answers on their way no longer count.
+                self._witnesses[node_id].is_silent = witness.is_silent
+
+    def _check(self, now_s: float) -> None:
+        if not self._has_majority(now_s):
+            self._subscribers.missed(now_s, NO_MAJORITY)
+        for witness in self._witnesses.values():
+            if now_s >= witness.silent_s:
+                witness.silent_s, witness.is_silent = inf, True
+                self._subscribers.missed(now_s, f"{witness.node_id} does not answer")
+        for stream, awaited in [*self._awaited.items()]:
+            if self._inbox.head(stream) >= awaited.number:
+                del self._awaited[stream]
+            elif now_s >= awaited.due_s:
+                del self._awaited[stream]
+                self._subscribers.missed(awaited.published_s, f"a message of {stream} has not arrived")
+            else:
+                self._peers.wake_by(awaited.due_s)
+
+    def _ask(self, witness: _Witness, now_s: float) -> None:
+        witness.ask_s = now_s + ASK_EVERY_S
+        if not witness.is_silent:
+            witness.silent_s = min(witness.silent_s, now_s + SILENCE_S)
+        self._peers.call(witness.node_id, AskStreams(), now_s + SILENCE_S, partial(self._on_answered, witness, now_s))
+
+    def _on_answered(self, witness: _Witness, asked_s: float, event: PeerAnswered, now: Instant) -> None:
+        reply, now_s = reply_of(event, Streams), now.monotonic_s
+        if not isinstance(reply, Streams) or self._witnesses.get(witness.node_id) is not witness:
+            return
+        if now_s >= witness.heard_until_s:
+            self._check(now_s)  # The answer must not hide a lapse that the timer has yet to find.
+        if asked_s + SILENCE_S > max(now_s, witness.heard_until_s):
+            witness.heard_until_s = witness.silent_s = asked_s + SILENCE_S
+            witness.is_silent = False
+        for stream, number, age_ms in reply.heads:
+            self._expect(stream, number, now_s - age_ms / 1000, now_s)
+        self._note_sleepers(list(reply.promised), now_s)
+        self._end_requests(now_s)
+
+    def _expect(self, stream: str, number: int, published_s: float, now_s: float) -> None:
+        is_relevant = stream != self._own_stream and published_s >= self._subscribers.since_s
+        if is_relevant and number > self._inbox.head(stream) and len(self._awaited) < STREAMS_MAX:
+            self._awaited.setdefault(stream, _Awaited(number, published_s, now_s + GRACE_S))
+
+    def _note_sleepers(self, node_ids: list[NodeId], now_s: float) -> None:
+        if node_ids:
+            self._sleepers = {node_id: until_s for node_id, until_s in self._sleepers.items() if now_s < until_s}
+            self._sleepers |= dict.fromkeys(node_ids, now_s + QUIET_S)
+
+    def _end_requests(self, now_s: float) -> None:
+        if not self._requests:
+            return
+        is_covered = self.is_covered(now_s)
+        for request_id, deadline_s in [*self._requests.items()]:
+            if not is_covered and now_s < deadline_s:
+                self._peers.wake_by(min([deadline_s, *[at_s for at_s in self._sleepers.values() if at_s > now_s]]))
+                return
+            del self._requests[request_id]
+            self._peers.complete(request_id, Outcome() if is_covered else Outcome(Failure.UNAVAILABLE, NO_MAJORITY))
