@@ -18,9 +18,21 @@ class Server:
         self._stream = stream
 
     def __call__(self, *words):
+        self._send(*words)
+        return self._read()
+
+    def bytes_of(self, protocol, *words):
+        """Return a reply as it was sent."""
+        self(b"hello", b"%d" % protocol)
+        self._send(*words)
+        self._send(b"ping")
+        data = b"".join(iter(self._stream.readline, b"+PONG\r\n"))
+        self(b"hello", b"3")
+        return data
+
+    def _send(self, *words):
         self._stream.write(b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words))
         self._stream.flush()
-        return self._read()
 
     def _read(self):
         kind, line = self._stream.read(1), self._stream.readline()[:-2]

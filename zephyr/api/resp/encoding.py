@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from zephyr.redis.replies import Array, Error, double_text
+from zephyr.redis.replies import Array, Error, Typed, double_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +55,8 @@ def encode(reply: object, protocol: int) -> bytes:  # noqa: C901  # one for each
         return encode(double_text(reply), 2) if protocol == 2 else b",%b\r\n" % double_text(reply)
     if type(reply) is Array:
         return _encode_array(reply, protocol)
+    if type(reply) is Typed:
+        return encode(reply.plain(), 2) if protocol == 2 else _encode_typed(reply)
     assert isinstance(reply, list | tuple), type(reply)
     head = b"~%d\r\n" % len(reply) if type(reply) is tuple and protocol == 3 else b"*%d\r\n" % len(reply)
     return b"".join([head, *[encode(item, protocol) for item in reply]])
@@ -68,3 +70,11 @@ def _encode_array(array: Array, protocol: int) -> bytes:
         return b"".join([b"~%d\r\n" % len(items), *items])
     pairs = [b"*2\r\n" + items[at] + items[at + 1] for at in range(0, len(items), 2)]
     return b"".join([b"*%d\r\n" % len(pairs), *pairs])
+
+
+def _encode_typed(reply: Typed) -> bytes:
+    marker, value = reply.marker, reply.value
+    if type(value) is bytes:
+        return b"(%b\r\n" % value if marker == b"(" else b"=%d\r\n%b\r\n" % (len(value), value)
+    head = b"%b%d\r\n" % (marker, len(value) // 2 if marker == b"%" else len(value))
+    return b"".join([head, *[encode(item, 3) for item in value]])
