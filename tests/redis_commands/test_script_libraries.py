@@ -6,6 +6,7 @@ import random
 import pytest
 from one_key import KEY, OneKey
 
+from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.scripts import Scripts
 
@@ -209,3 +210,20 @@ def test_an_error_names_the_command_that_was_refused(ours):
         (b"get other", "only one key, which must be passed in KEYS; 'GET' uses another"),
     ]:
         assert error in ours(b"eval", b"return redis.call(unpack(ARGV))", b"1", KEY, *words.split()).text
+
+
+@pytest.mark.parametrize("call", [b"call", b"pcall"])
+@pytest.mark.parametrize("words", [b"get key", b"del key", b"getex key", b"set key", b"echo a"])
+def test_a_read_only_script_reads_but_does_not_write(server, ours, call, words):
+    for command in (
+        [b"set", KEY, b"v"],
+        [b"eval_ro", b"return redis.%b(unpack(ARGV))" % call, b"1", KEY, *words.split()],
+        [b"get", KEY],
+    ):
+        assert ours(*command) == server(*command)
+
+
+def test_a_read_only_script_waits_for_cluster_version_3():
+    block = [[b"eval_ro", b"return 1", b"1", KEY]]
+    assert "EVAL_RO needs cluster version 3" in objection(block, 2, runs_scripts=True)
+    assert "turned off" in objection(block, 3, runs_scripts=False)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.redis.arguments import integer, wrong_arity
+from zephyr.redis.blocks import EVAL_RO
 from zephyr.redis.commands import COMMANDS, run_command
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import WORK_MAX, Draft
@@ -14,6 +15,7 @@ from zephyr.redis.script_values import Copier
 
 NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""
+READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 _ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
 
 
@@ -66,7 +68,7 @@ class Scripts:
         copier = Copier(key, allowance)
         try:
             while (call := interpreter.next_call(copier)) is not None:
-                interpreter.give(_call(key, name, call), copier)
+                interpreter.give(_call(key, name, call, may_write=words[0].lower() != EVAL_RO), copier)
             reply = interpreter.reply
         finally:
             key.work += int(interpreter.finish() / CPU_MAX_S * WORK_MAX / 2)
@@ -74,13 +76,15 @@ class Scripts:
         return reply
 
 
-def _call(key: Draft, name: bytes | None, words: Words) -> Reply:
+def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Reply:
     """Run the command of a `redis.call`."""
     command = COMMANDS.get(words[0].lower())
     if command is None:
         return _call_without_key([words[0].lower(), *words[1:]], key.now_unix_ms)
     if not command.accepts(words):
         return Error("ERR Wrong number of args calling Redis command from script")
+    if not (may_write or command.is_read):
+        return Error(READ_ONLY)
     if words[1] != name or command.has_several_keys(words):
         return Error(f"{_ONE_KEY}; {command_name(words)} uses another")
     return run_command(key, words)

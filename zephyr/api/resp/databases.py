@@ -49,7 +49,7 @@ async def _selection(
 
 async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
-    if not _CURSOR.fullmatch(cursor):
+    if not _CURSOR.fullmatch(cursor) or abs(int(cursor)) >> 64:
         raise CommandError("ERR invalid cursor")
     pattern, count, type_name = b"*", 1, None
     for at in range(0, len(options), 2):

@@ -74,11 +74,6 @@ class ScriptCache:
             self.texts.move_to_end(sha.lower())
         return text
 
-    def text_of(self, words: list[bytes]) -> bytes | None:
-        """Return the script that a command calls, if any."""
-        name = words[0].lower() if len(words) > 1 else b""
-        return words[1] if name == b"eval" else self.get(words[1]) if name == b"evalsha" else None
-
     def clear(self) -> None:
         """Forget all scripts."""
         self.texts.clear()

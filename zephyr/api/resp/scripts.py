@@ -24,20 +24,20 @@ def _cache(session: Session) -> ScriptCache:
     return session.api.scripts
 
 
-def eval_(session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
-    """EVAL script numkeys [key] [argument ...]."""
-    words = [b"eval", text, *arguments]
+def eval_(name: bytes, session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
+    """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
+    words = [name, text, *arguments]
     script_key(words)
     _cache(session).add(text)
     return words
 
 
-def evalsha(session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
-    """EVALSHA sha numkeys [key] [argument ...]."""
+def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
+    """EVALSHA sha numkeys [key] [argument ...], or EVALSHA_RO. `name` is that of the command with the text."""
     text = _cache(session).get(sha)
     if text is None:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
-    return [b"eval", text, *arguments]
+    return [name, text, *arguments]
 
 
 def run_here(session: Session, words: list[bytes]) -> object:
