@@ -78,8 +78,10 @@ class ControlPlane:
         self.swim = Swim(settings, with_shape(member, settings), rng)
         self.cluster = Cluster(settings, self.etcd, self.swim, rng)
         self.trust = Trust(settings, self.etcd, self.swim, now)
-        self.swim.set_identity(self.trust.identity(None, now), now)
-        self.calls = Calls(lambda: self.swim.identity.version)
+        self._cluster_version = 1
+        """That of the identity. Each update reads it several times, and gossip is not compiled."""
+        self._trust(None, now)
+        self.calls = Calls(lambda: self._cluster_version)
         self.exchange = Exchange(self.calls, self.on_answered)
         self.ownership = Ownership(settings, self.etcd, self.swim, self.cluster.progress, now)
         self.links = Links(settings.id)
@@ -227,7 +229,7 @@ class ControlPlane:
             return None, []
         if self._reason_to_exit() is not None:
             return None, []
-        effects = self.swim.set_identity(self.trust.identity(self.cluster.record, now), now)
+        effects = self._trust(self.cluster.record, now)
         if self.etcd is not None and etcd_changes != self._changes_seen[1]:
             effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
         self._changes_seen = changes
@@ -268,7 +270,7 @@ class ControlPlane:
         if record is None or self.cluster.record is previous:
             return effects
         self.trust.adopted(record, previous, now)
-        effects += self.swim.set_identity(self.trust.identity(record, now), now)
+        effects += self._trust(record, now)
         self.comeback.observe(record)
         self._on_record(record, now)
         if self.etcd is not None:
@@ -292,3 +294,8 @@ class ControlPlane:
         """Use a record that etcd has not accepted, and send it to the peers."""
         peers = [node_id for node_id, is_up in self.links.connected.items() if is_up]
         return [*self._learn(record, now), *self.exchange.tell(record, peers, now)]
+
+    def _trust(self, record: RingRecord | None, now: Instant) -> list[Effect]:
+        identity = self.trust.identity(record, now)
+        self._cluster_version = identity.version
+        return self.swim.set_identity(identity, now)

@@ -13,6 +13,7 @@ from typing import Final
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import Key
 
+_crc: Final = crc_hqx
 _BRACE: Final = ord("{")
 """A search for a byte is ten times as fast as one for `bytes`, which first raises an exception inside CPython."""
 
@@ -30,4 +31,4 @@ def key_slot(key: Key) -> int:
         end = key.find(b"}", start)
         if end > start:
             key = key[start:end]
-    return crc_hqx(key, 0) & (SLOTS - 1)
+    return _crc(key, 0) & (SLOTS - 1)

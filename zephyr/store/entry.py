@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import ClassVar
 
 from zephyr.protocol.model import Version
+from zephyr.protocol.plain import Plain
 from zephyr.store.record import (
     ValueType,
     pack_record,
@@ -15,17 +16,31 @@ from zephyr.store.record import (
 )
 
 
-class Entry(NamedTuple):
-    """A value and its attributes."""
+class Entry(Plain):
+    """A value and its attributes. It never changes."""
 
-    value: bytes
-    content_type: bytes = b""
-    """Empty for application/octet-stream."""
-    expires_unix_ms: int = 0
-    """0 for no expiry."""
-    value_type: ValueType = ValueType.STRING
-    extensions: bytes = b""
-    """As `record_extensions` returns them. They encode the type, and whatever a later release adds."""
+    FIELDS: ClassVar[tuple[str, ...]] = ("value", "content_type", "expires_unix_ms", "value_type", "extensions")
+
+    def __init__(
+        self,
+        value: bytes,
+        content_type: bytes = b"",
+        expires_unix_ms: int = 0,
+        value_type: ValueType = ValueType.STRING,
+        extensions: bytes = b"",
+    ) -> None:
+        self.value = value
+        self.content_type = content_type
+        """Empty for application/octet-stream."""
+        self.expires_unix_ms = expires_unix_ms
+        """0 for no expiry."""
+        self.value_type = value_type
+        self.extensions = extensions
+        """As `record_extensions` returns them. They encode the type, and whatever a later release adds."""
+
+    def with_expiry(self, expires_unix_ms: int) -> Entry:
+        """Return the entry with another expiry."""
+        return Entry(self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions)
 
     def with_value(self, value: bytes) -> Entry:
         """Return the entry with another value of the same type."""

@@ -31,7 +31,7 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
         key.expire(expires_unix_ms)
         return Outcome(Failure.ABSENT, "no value is stored under this key")
     else:
-        key.put(entry._replace(expires_unix_ms=expires_unix_ms))
+        key.put(entry.with_expiry(expires_unix_ms))
     return Outcome()
 
 

@@ -48,9 +48,11 @@ class Call:
         self.words = words
         self.request = request
         self.outcome = outcome
+        self.is_brief_update = type(request) is UpdateRequest and has_brief_replies(request.commands)
+        """Whether it is an update whose reply needs no room."""
         self.began: Instant
         self.ended: Instant | None = None
-        """None unless it had to wait."""
+        """None unless it is a read that had to wait."""
         self.input_at = window.input_at
         self.group: list[Call] | None = None
         """All calls of its command, if that has several keys."""
@@ -69,11 +71,7 @@ class Call:
     def is_open_ended(self) -> bool:
         """Return whether its reply can be as large as a value."""
         request = self.request
-        return type(request) is ReadRequest or (type(request) is UpdateRequest and not self.is_brief_update())
-
-    def is_brief_update(self) -> bool:
-        """Return whether it is an update whose reply needs no room."""
-        return type(self.request) is UpdateRequest and has_brief_replies([self.words])
+        return type(request) is ReadRequest or (type(request) is UpdateRequest and not self.is_brief_update)
 
 
 class SlidingWindow:
@@ -208,9 +206,9 @@ class SlidingWindow:
         request = call.request
         line, is_read = self._order.lines[request.key], type(request) is ReadRequest
         count = 0
-        if is_read or (line and call.is_brief_update()):
+        if is_read or (line and call.is_brief_update):
             while count < min(len(line), SHARING_MAX - 1) and (
-                type(line[count].request) is ReadRequest if is_read else line[count].is_brief_update()
+                type(line[count].request) is ReadRequest if is_read else line[count].is_brief_update
             ):
                 count += 1
         if count:
@@ -242,7 +240,9 @@ class SlidingWindow:
     def _end(self, call: Call, outcome: Outcome | Exception) -> None:
         if self._notify is None:
             return
-        call.outcome, call.ended = outcome, self._commands.now()
+        call.outcome = outcome
+        if type(call.request) is ReadRequest:
+            call.ended = self._commands.now()
         if call.sharing is not None:
             self._share(call, call.sharing, outcome)
         self._order.release(call.request.key)
