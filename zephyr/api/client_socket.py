@@ -138,7 +138,7 @@ class Connections:
         connection's class, because binding it would cost each part an object.
         """
         if not self._is_due:
-            self.schedule()
+            self.schedule(connection.loop)
         self._deferred.append((connection, action, argument))
 
     def stage_time(self) -> Instant:
@@ -147,11 +147,11 @@ class Connections:
             self._stage_began = self.commands.now()
         return self._stage_began
 
-    def schedule(self) -> None:
+    def schedule(self, loop: asyncio.AbstractEventLoop) -> None:
         """Make sure that this turn of the event loop ends with the deferred work, and then writes the responses."""
         if not self._is_due:
             self._is_due = True
-            asyncio.get_running_loop().call_soon(self._end_turn)
+            loop.call_soon(self._end_turn)
 
     def _end_turn(self) -> None:
         while self._deferred:
@@ -338,7 +338,7 @@ class ClientSocket:
         if not self._output:
             unflushed = self.all.unflushed
             if not unflushed:
-                self.all.schedule()
+                self.all.schedule(self.loop)
             unflushed.append(self)
         self._output.append(data)
         self._output_bytes += len(data)

@@ -46,24 +46,25 @@ class PeerHost(Struct, frozen=True):
 
 def _counts(*names: str) -> Any:
     # All names are present from the start, because Prometheus does not count the first value of a new series.
-    return field(default_factory=lambda: Counter(dict.fromkeys(names, 0)))
+    # Compiled code counts five times as fast in a dict as in a Counter, and each frame is counted several times.
+    return field(default_factory=lambda: dict.fromkeys(names, 0))
 
 
 class PeerCounters(Struct):
     """Totals since the start. Each field is a metric, by label value."""
 
-    requests: Counter[str] = _counts(
+    requests: dict[str, int] = _counts(
         "ok", "overloaded", "unreachable", "lost", "late", "too-large", "no-peer", "stopping"
     )
     """Requests of this node: answered, or the reason why they got no answer."""
-    served: Counter[str] = _counts("ok", "expired")
+    served: dict[str, int] = _counts("ok", "expired")
     """Requests of peers: answered, or dropped because they waited for longer than the caller does."""
-    connections: Counter[str] = _counts("up", "served", "refused", "foreign-id", "stalled")
+    connections: dict[str, int] = _counts("up", "served", "refused", "foreign-id", "stalled")
     """Links that came up, and connections that peers made. Refused: the other side has another cluster, another
     protocol or another id, or there are too many connections. Foreign-id: those of them with another cluster id.
     Stalled: the other side no longer read."""
-    bytes: Counter[str] = _counts("sent", "received")
-    wire_errors: Counter[str] = _counts()
+    bytes: dict[str, int] = _counts("sent", "received")
+    wire_errors: Counter[str] = field(default_factory=Counter)
     """Connections closed because of data that breaks the protocol, by `WireError.cause`."""
 
     def metrics(self) -> dict[str, dict[str, int]]:

@@ -16,10 +16,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable
-from functools import partial
 from typing import Any, Final, NoReturn
 
-import msgpack
+from msgpack import UnpackException, unpackb
 from msgspec import ValidationError, convert
 from msgspec.msgpack import Encoder
 from msgspec.structs import astuple
@@ -153,23 +152,19 @@ def _refuse_extension(code: int, _data: bytes) -> NoReturn:
     raise ValueError(f"extension type {code}")
 
 
-_unpack: Final[Callable[[bytes | memoryview], Any]] = partial(
-    msgpack.unpackb,
-    use_list=False,
-    max_array_len=ARRAY_ITEMS_MAX,
-    max_map_len=MAP_ITEMS_MAX,
-    max_str_len=STRING_BYTES_MAX,
+def _unpack(body: bytes | memoryview) -> Any:
     # Binary values need no limit of their own, because they are inside the frame, whose length was checked.
-    max_ext_len=0,
-    ext_hook=_refuse_extension,
-)
+    return unpackb(
+        body, use_list=False, max_array_len=ARRAY_ITEMS_MAX, max_map_len=MAP_ITEMS_MAX, max_str_len=STRING_BYTES_MAX,
+        max_ext_len=0, ext_hook=_refuse_extension,
+    )  # fmt: skip
 
 
 def decode_frame(body: bytes | memoryview) -> Frame:
     """Decode one frame, without its length. Raises WireError."""
     try:
         fields = _unpack(body)
-    except (ValueError, TypeError, msgpack.UnpackException) as error:
+    except (ValueError, TypeError, UnpackException) as error:
         raise WireError("msgpack", str(error) or type(error).__name__) from None
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         raise WireError("shape", "a frame is an array that begins with its kind")
