@@ -15,6 +15,9 @@ Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""
 _Run = TypeVar("_Run", bound=Callable[..., Reply])
 
+EVAL: Final = b"eval"
+EVAL_RO: Final = b"eval_ro"
+"""A script that may not write. It runs as an update too, within the budget of rounds."""
 READ: Final[tuple[str, ...]] = ("readonly",)
 WRITE: Final[tuple[str, ...]] = ("write",)
 GROW: Final[tuple[str, ...]] = ("write", "denyoom")

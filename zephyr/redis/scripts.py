@@ -5,9 +5,8 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.redis.arguments import integer, wrong_arity
-from zephyr.redis.blocks import EVAL_RO
 from zephyr.redis.commands import COMMANDS, run_command
-from zephyr.redis.declaration import Words
+from zephyr.redis.declaration import EVAL_RO, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.replies import CommandError, Error, LimitError, Reply, one_line
