@@ -14,6 +14,10 @@ from zephyr.redis.script_values import Copier
 
 NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""
+LISTINGS: Final = (b"scan", b"keys")
+LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step")
+"""Ends a script without a key at its first listing. It has changed nothing, and `zephyr.api.resp.clearing` runs it."""
+WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 _ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
 
@@ -79,22 +83,37 @@ def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> R
     """Run the command of a `redis.call`."""
     command = COMMANDS.get(words[0].lower())
     if command is None:
-        return _call_without_key([words[0].lower(), *words[1:]], key.now_unix_ms)
+        reply = call_without_key(words, key.now_unix_ms)
+        return _refuse(name, words) if reply is None else reply
     if not command.accepts(words):
-        return Error("ERR Wrong number of args calling Redis command from script")
+        return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
         return Error(READ_ONLY)
     if words[1] != name or command.has_several_keys(words):
-        return Error(f"{_ONE_KEY}; {command_name(words)} uses another")
+        return on_other_key(words)
     return run_command(key, words)
 
 
-def _call_without_key(words: Words, now_unix_ms: int) -> Reply:
-    match words:
+def on_other_key(words: Words) -> Error:
+    """Return the reply to a command on a key that the script has not declared."""
+    return Error(f"{_ONE_KEY}; {command_name(words)} uses another")
+
+
+def _refuse(name: bytes | None, words: Words) -> Error:
+    if words[0].lower() not in LISTINGS:
+        return Error(f"ERR Unknown Redis command called from script: {command_name(words)}")
+    if name is None:
+        raise LimitError(LISTS_KEYS.text)
+    return Error(f"ERR only a script that declares no key can call {command_name(words)}")
+
+
+def call_without_key(words: Words, now_unix_ms: int) -> Reply:
+    """Run a command that touches no data. Return None for any other."""
+    match [words[0].lower(), *words[1:]]:
         case [b"time"]:
             return [b"%d" % (now_unix_ms // 1000), b"%d" % (now_unix_ms % 1000 * 1000)]
         case [b"ping"]:
             return "PONG"
         case [b"ping" | b"echo", text]:
             return text
-    return Error(f"ERR Unknown Redis command called from script: {command_name(words)}")
+    return None

@@ -125,7 +125,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
         "zephyr_redis_split_commands": _counter(
             "Transactions and writes over several keys, which ran key by key and were not atomic.", "command",
-            series_max=5,
+            series_max=8,
         ),
     },
     "Data and memory": {

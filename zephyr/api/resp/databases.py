@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from zephyr.api import errors
@@ -34,14 +35,19 @@ def select(session: Session, index: bytes) -> object:
     return OK
 
 
-async def _selection(
-    session: Session, pattern: bytes = b"*", value_type: int | None = None, *, is_exact: bool = False
+async def select_keys(
+    session: Session,
+    pattern: bytes = b"*",
+    value_type: int | None = None,
+    *,
+    is_exact: bool = False,
+    is_script: bool = False,
 ) -> Selection:
-    """Describe the keys of a scan, and wait for its turn."""
+    """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port."""
     matches, prefix = glob(pattern), _WILDCARD.split(pattern, 1)[0]
-    await session.pass_heavy_gate(Stage.NEW)
+    await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
     is_prefix = pattern == prefix + b"*"
-    others = passed_over(session, is_exact=is_exact)
+    others = None if is_script else passed_over(session, is_exact=is_exact)
     return Selection(
         session.database, prefix, value_type, None if is_prefix else matches, others is not None, others or frozenset()
     )
@@ -49,6 +55,11 @@ async def _selection(
 
 async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
     """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
+    return await scan_page(session, cursor, options)
+
+
+async def scan_page(session: Session, cursor: bytes, options: Sequence[bytes], *, is_script: bool = False) -> object:
+    """Return the reply to a SCAN."""
     if not _CURSOR.fullmatch(cursor) or abs(int(cursor)) >> 64:
         raise CommandError("ERR invalid cursor")
     pattern, count, type_name = b"*", 1, None
@@ -64,7 +75,7 @@ async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
                 raise CommandError(SYNTAX_ERROR)
     if type_name is not None and type_name not in _TYPES:
         return [b"0", []]
-    selection = await _selection(session, pattern, _TYPES.get(type_name or b""))
+    selection = await select_keys(session, pattern, _TYPES.get(type_name or b""), is_script=is_script)
     following, names = await scan_slots(session.commands, session.caller, selection, int(cursor), count)
     return [b"%d" % following, names]
 
@@ -73,7 +84,7 @@ async def keys(session: Session, pattern: bytes) -> object:
     """KEYS pattern."""
     reply = _KeysReply(session)
     try:
-        await list_keys(session.commands, session.caller, await _selection(session, pattern), reply.add)
+        await list_keys(session.commands, session.caller, await select_keys(session, pattern), reply.add)
         return Pieces([b"*%d\r\n" % reply.count, *reply.pieces])
     finally:
         reply.pieces.clear()  # The traceback of a refusal would keep them until the next collection.
@@ -106,7 +117,7 @@ class _KeysReply:
 
 async def dbsize(session: Session) -> object:
     """DBSIZE."""
-    return await count_keys(session.commands, session.caller, await _selection(session, is_exact=True))
+    return await count_keys(session.commands, session.caller, await select_keys(session, is_exact=True))
 
 
 async def flushdb(session: Session, *options: bytes) -> object:

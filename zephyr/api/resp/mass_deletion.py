@@ -22,12 +22,12 @@ async def run(session: Session, keys: PackedKeys) -> int:
     for name in keys.extremes:
         checked_key(name)
     session.api.splits[keys.name.lower().decode()] += 1
-    progress, stage = _Progress(), Stage.NEW
+    progress, stage = Progress(), Stage.NEW
     for names in keys.parts():
         deleted = progress.deleted
         try:
             await session.pass_heavy_gate(stage)
-            progress.add(await _delete(session, names))
+            progress.add(await delete(session, names))
         except RefusedError as refused:
             progress.fail(refused.with_traceback(None))
         if progress.deleted == deleted:  # Each further part would wait for its deadlines too.
@@ -42,7 +42,8 @@ async def run(session: Session, keys: PackedKeys) -> int:
     raise RefusedError(errors.FAILURES[Failure.UNKNOWN], detail)
 
 
-async def _delete(session: Session, names: list[bytes]) -> Batch:
+async def delete(session: Session, names: list[bytes]) -> Batch:
+    """Delete a part of the keys. Raises `RefusedError` if none of it can begin."""
     batch = Batch(None, session.commands.settings.request_timeout)
     for name in names:
         batch.add(WriteRequest(session.key(name), None))
@@ -50,7 +51,9 @@ async def _delete(session: Session, names: list[bytes]) -> Batch:
     return batch
 
 
-class _Progress:
+class Progress:
+    """What the parts of a deletion have come to."""
+
     def __init__(self) -> None:
         self.deleted = 0
         self.existed = 0
@@ -58,6 +61,7 @@ class _Progress:
         """The first failure, unless a later one leaves its outcome unknown."""
 
     def add(self, batch: Batch) -> None:
+        """Count the results of a part."""
         for result in batch.results:
             if isinstance(result, RefusedError):
                 self.fail(result)
@@ -68,5 +72,6 @@ class _Progress:
                 self.existed += result.existed
 
     def fail(self, failure: RefusedError) -> None:
+        """Note a failure."""
         if self.failure is None or status_of(failure) == UNKNOWN_STATUS:
             self.failure = failure

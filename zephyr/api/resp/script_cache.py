@@ -6,6 +6,7 @@ passes SCRIPT LOAD on to its peers, without waiting for them.
 
 from __future__ import annotations
 
+import asyncio
 from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
@@ -18,6 +19,21 @@ from zephyr.redis.scripts import Scripts
 
 CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256
+CLEARING_MAX: Final = 4
+"""Limit of the scripts that clear at the same time, each with an interpreter."""
+
+
+class ClearingLimits:
+    """The limits of scripts that clear (`zephyr.api.resp.clearing`)."""
+
+    def __init__(self) -> None:
+        self.places = asyncio.Semaphore(CLEARING_MAX)
+        self.duration_max_s = 60.0
+        """Includes the wait for a place."""
+        self.cpu_max_s = 10.0
+        """For all of a script's own instructions."""
+        self.listing_bytes_max = 8 << 20
+        """For the reply to one KEYS. A script may allocate that much more than others."""
 
 
 class ScriptCache:

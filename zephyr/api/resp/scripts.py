@@ -41,7 +41,7 @@ def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> lis
 
 
 def run_here(session: Session, words: list[bytes]) -> object:
-    """Run an EVAL that has no key. Return its reply, or `NoRoom` if that has to wait for the budget."""
+    """Run an EVAL that has no key. Return its reply, `LISTS_KEYS`, or `NoRoom` if the reply has to wait."""
     reply = _run(session, words)
     size_bytes = reply_bytes(reply)
     is_kept = size_bytes <= TINY_BYTES or session.commands.admission.take_room(session.caller, size_bytes)

@@ -14,7 +14,7 @@ from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
 from zephyr.api.resp.masters import Masters
 from zephyr.api.resp.queued import Transaction, Watch
-from zephyr.api.resp.script_cache import ScriptCache
+from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.topology import Topology
 from zephyr.config import parse_address
@@ -39,13 +39,14 @@ class Shared:
         self.key_list_bytes_max = key_list_bytes_max(settings)
         self.started = self.commands.now()
         self.scripts = ScriptCache()
+        self.clearing = ClearingLimits()
         self.topology: Topology | None = None
         """None while the node starts, and if it takes no cluster clients."""
         self.masters: Masters | None = None
         self.sessions: dict[int, Session] = {}
         self.session_count = 0
         self.calls: defaultdict[str, int] = defaultdict(int)
-        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename"), 0)
+        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
         self.commands.metrics.sources.append(self._metrics)

@@ -17,7 +17,7 @@ from zephyr.api import errors
 from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
-from zephyr.api.resp import scripts
+from zephyr.api.resp import clearing, scripts
 from zephyr.api.resp.encoding import NULL_ARRAY, Encoded, encode
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.many_keys import ACROSS_KEYS, Blocks, Partial, Pending, Share, refuse
@@ -30,7 +30,7 @@ from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
 from zephyr.redis.replies import OK, CommandError, Error
 from zephyr.redis.requests import watch_condition
-from zephyr.redis.scripts import script_key
+from zephyr.redis.scripts import LISTS_KEYS, script_key
 from zephyr.system.clock import monotonic_s
 
 TRANSACTION_BYTES_MAX: Final = 32 << 20
@@ -160,6 +160,7 @@ class _Execution:
         self.steps = 0
         """The number of atomic steps so far."""
         self._has_scripts = False
+        self._is_watched = self._is_unwatchable = False
         self.status = 200
         self._turned_s = monotonic_s()
 
@@ -193,6 +194,8 @@ class _Execution:
                 if (name := script_key(words)) is not None:
                     return self._blocks.add_one(spec, name, words)
                 reply = scripts.run_here(session, words)
+                if reply == LISTS_KEYS:
+                    return await self._clear(words)
                 return await scripts.run_with_room(session, words, reply) if type(reply) is scripts.NoRoom else reply
             case Kind.LOCAL:
                 return spec.call(session, words)
@@ -200,6 +203,15 @@ class _Execution:
                 await self._run_blocks()
                 self.steps += 1
                 return await spec.call(session, words)
+
+    async def _clear(self, words: list[bytes]) -> object:
+        """Run a script that lists keys, as a step of its own."""
+        if self._is_watched:
+            self._is_unwatchable = True
+            return None
+        await self._run_blocks()
+        self.steps += 1
+        return await clearing.run(self._session, words)
 
     async def _run_blocks(self) -> None:
         self.steps += len(self._blocks.shares)
@@ -213,9 +225,10 @@ class _Execution:
             raise CommandError(_NOT_WATCHABLE)
         share = Share(watched.key, [[b"exists", key_name(watched.key)]], watched.condition)  # No block is empty.
         self._blocks.shares[share.key], database = share, self._session.database
+        self._is_watched = True
         await self._add_all(_shapes_blocks)
         selected, self._session.database = self._session.database, database  # A SELECT counts only if the block runs.
-        if len(self._blocks.shares) > 1:
+        if len(self._blocks.shares) > 1 or self._is_unwatchable:
             raise CommandError(_NOT_WATCHABLE)
         await self._run_blocks()
         if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
