@@ -49,11 +49,12 @@ FORMS = {
     "hsetnx hincrby": "fv",
     "hscan": "0 0mp 0mpmp 0m",
 }
+NAMES = [name for name, command in COMMANDS.items() if command.version == 2]  # tests/resp/recording.py has the others.
 FORMS_OF = {name.encode(): forms.split() for names, forms in FORMS.items() for name in names.split()}
 
 
 def random_command(rng):
-    name = rng.choice([*COMMANDS, b"set", b"set", b"hset", b"del"])
+    name = rng.choice([*NAMES, b"set", b"set", b"hset", b"del"])
     form = rng.choice(FORMS_OF.get(name, ["-"])).strip("-")
     if rng.random() < 0.03 and name != b"dump":
         form = form[:-1]

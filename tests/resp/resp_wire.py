@@ -40,7 +40,7 @@ class Wire:
 
     async def _read(self):
         line = (await self.reader.readuntil(b"\r\n"))[:-2].decode(errors="replace")
-        if line[0] in "+-_" or line in ("$-1", "*-1"):
+        if line[0] in "+-_," or line in ("$-1", "*-1"):
             return line
         kind, number = line[0], int(line[1:])
         if kind in "$=":

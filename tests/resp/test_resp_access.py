@@ -14,6 +14,9 @@ ALLOWED = {
     Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
     "multi exec discard unwatch sentinel subscribe psubscribe unsubscribe punsubscribe",
     Role.READ: "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
+    "hrandfield scard sismember smismember srandmember sscan smembers sunion sinter sdiff llen lindex lrange lpos "
+    "zcard zscore zmscore zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex "
+    "zrevrangebylex zcount zlexcount randomkey "
     "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump",
 }
 """Everything else needs `write`."""

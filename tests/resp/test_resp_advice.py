@@ -11,8 +11,10 @@ async def test_a_command_that_only_redis_has_differs_from_a_typing_mistake():
     async with serving() as served:
         redis = await served.connect()
         assert await redis("LPSH l") == "-ERR unknown command 'LPSH', with args beginning with: 'l' "
-        lacking = "-ERR unknown command 'LPUSH', with args beginning with: 'l' (ZephyrCache has no lists)"
-        assert await redis("LPUSH l") == lacking
+        lacking = "-ERR unknown command 'SETBIT', with args beginning with: 'l' (ZephyrCache has no bitmaps"
+        assert (await redis("SETBIT l")).startswith(lacking)
+        for command in ("LPOP l", "BRPOP l 0", "BZPOPMIN z 0", "XADD s * a b"):
+            assert "keeps job queues out, because a cache evicts" in await redis(command)
 
 
 def test_no_client_is_told_to_repeat_what_waits_for_an_upgrade():

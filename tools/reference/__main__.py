@@ -1,10 +1,11 @@
-"""Write docs/settings.md and docs/commands.md from the code: `make reference`."""
+"""Write docs/settings.md, docs/commands.md and the list of Redis commands from the code: `make reference`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from tools.reference.commands_page import commands_page
+from tools.reference.redis_rows import with_command_rows
 from tools.reference.settings_page import settings_page
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -12,7 +13,11 @@ ROOT = Path(__file__).resolve().parents[2]
 
 def generated() -> dict[str, str]:
     """Return the text of each page, by its path in the repository."""
-    return {"docs/settings.md": settings_page(), "docs/commands.md": commands_page()}
+    return {
+        "docs/settings.md": settings_page(),
+        "docs/commands.md": commands_page(),
+        "docs/redis.md": with_command_rows((ROOT / "docs/redis.md").read_text()),
+    }
 
 
 def main() -> None:

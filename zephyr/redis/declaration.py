@@ -6,13 +6,14 @@ Routing, COMMAND, roles, metrics and the manual's list all derive from the decla
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Final, TypeAlias, TypeVar
+from typing import Any, Final, TypeAlias, TypeVar
 
 from zephyr.redis.collection import Kind
 from zephyr.redis.replies import Reply
 
 Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""
+Combine: TypeAlias = Callable[[list[Any]], Reply]
 _Run = TypeVar("_Run", bound=Callable[..., Reply])
 
 EVAL: Final = b"eval"
@@ -42,6 +43,7 @@ class Command:
         is_random: bool,
         counts_as: str,
         key_step: int,
+        combine: Combine | None,
     ) -> None:
         self.name = name
         self.arity = arity
@@ -64,6 +66,8 @@ class Command:
         self.last_key = -1 if key_step else 1
         """-1 if the command takes several keys. The caller splits it into one command for each."""
         self.key_step = key_step or 1
+        self.combine = combine
+        """Makes one reply of those for each key. Without it, the command cannot be split and takes only one key."""
 
     def accepts(self, words: Words) -> bool:
         """Return whether the number of words fits the arity."""
@@ -93,6 +97,7 @@ class Group:
         is_random: bool = False,
         counts_as: str = "",
         key_step: int = 0,
+        combine: Combine | None = None,
     ) -> Callable[[_Run], _Run]:
         """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`."""
 
@@ -100,7 +105,7 @@ class Group:
             since = version if self.kind is None else max(version, self.kind.version)
             command = Command(
                 name, arity, flags, run, kind=self.kind, version=since, is_brief=is_brief, is_random=is_random,
-                counts_as=counts_as, key_step=key_step,
+                counts_as=counts_as, key_step=key_step, combine=combine,
             )  # fmt: skip
             self.commands.append(command)
             return run

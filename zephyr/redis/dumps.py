@@ -17,6 +17,7 @@ from zephyr.redis.replies import OK, CommandError, Reply
 from zephyr.store.record import ValueType
 
 DUMPS: Final = Group("Keys")
+BUSY: Final = "BUSYKEY Target key name already exists."
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
@@ -45,7 +46,7 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ count]. The last two have no effect."""
     options = _options(words)
     if key.exists and b"replace" not in options:
-        raise CommandError("BUSYKEY Target key name already exists.")
+        raise CommandError(BUSY)
     if (ttl_ms := integer(ttl)) < 0:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     key.spend(len(payload))

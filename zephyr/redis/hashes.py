@@ -11,9 +11,10 @@ from zephyr.redis.arguments import add, integer, wrong_arity
 from zephyr.redis.collection import Collection, Kind, Members
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
-from zephyr.redis.members import all_items, open_members, put_all, remove_all, scan_page
+from zephyr.redis.floats import long_double, long_sum
+from zephyr.redis.members import all_items, open_members, put_all, random_options, remove_all, sample, scan_page
 from zephyr.redis.packed import PackedMembers
-from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply
+from zephyr.redis.replies import ITEM_BYTES, OK, Array, CommandError, Reply
 from zephyr.store.record import ValueType
 
 _decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
@@ -76,6 +77,18 @@ def hincrby(key: Draft, field: bytes, step: bytes) -> int:
     return number
 
 
+@HASHES.command("hincrbyfloat", 4, FAST_GROW, version=3, counts_as="incr")
+def hincrbyfloat(key: Draft, field: bytes, step: bytes) -> Reply:
+    """HINCRBYFLOAT key field step."""
+    if (number := long_double(key, step)) is None:
+        raise CommandError("ERR value is NaN or Infinity")
+    fields = _fields(key)
+    old = fields.get(field)
+    value = long_sum(long_double(key, b"0" if old is None else old, "ERR hash value is not a float"), number)
+    put_all(key, fields, {field: value})
+    return value
+
+
 @HASHES.command("hdel", -3, FAST_WRITE, is_brief=True)
 def hdel(key: Draft, *names: bytes) -> int:
     """HDEL key field [field ...]."""
@@ -129,6 +142,17 @@ def hkeys(key: Draft) -> Reply:
 def hvals(key: Draft) -> Reply:
     """HVALS key."""
     return [*all_items(key, _fields(key)).values()]
+
+
+@HASHES.command("hrandfield", -2, READ, version=3, is_random=True)
+def hrandfield(key: Draft, *words: bytes) -> Reply:
+    """HRANDFIELD key [count [WITHVALUES]]."""
+    count, has_values = random_options(words, b"withvalues")
+    fields = _fields(key)
+    chosen = sample(key, fields, count)
+    if has_values:
+        return Array([item for field in chosen for item in (field, fields.get(field) or b"")], is_pairs=True)
+    return [*chosen] if words else next(iter(chosen), None)
 
 
 @HASHES.command("hscan", -3, READ)

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, glob, integer
 from zephyr.redis.collection import Kind, Members
 from zephyr.redis.draft import ITEM_WORK, Draft
 from zephyr.redis.replies import CommandError
@@ -14,6 +14,8 @@ from zephyr.redis.replies import CommandError
 PAGE_COUNT: Final = 10
 PAGE_COUNT_MAX: Final = 1000
 """A higher COUNT of a scan is lowered to this."""
+DRAW_WORK: Final = 8 * ITEM_WORK
+"""The work of choosing one member at random."""
 _CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
 
@@ -47,6 +49,28 @@ def all_items(key: Draft, members: Members) -> dict[bytes, bytes]:
     """Return a copy of all members and their values."""
     key.spend(members.count() * ITEM_WORK)
     return members.items()
+
+
+def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
+    """Read `[count [option]]`."""
+    count = integer(words[0]) if words else 1
+    if count < -INTEGER_MAX:
+        raise CommandError(f"ERR value is out of range, value must between {-INTEGER_MAX} and {INTEGER_MAX}")
+    if len(words) > 2 or (len(words) == 2 and words[1].lower() != option):
+        raise CommandError(SYNTAX_ERROR)
+    if len(words) == 2 and abs(count) > INTEGER_MAX // 2:
+        raise CommandError("ERR value is out of range")
+    return count, len(words) == 2
+
+
+def sample(key: Draft, members: Members, count: int) -> list[bytes]:
+    """Return up to `count` different members at random. For a negative count, return that many, with repetitions."""
+    total = members.count()
+    if count >= total or not total:
+        return list(all_items(key, members))
+    key.spend(abs(count) * DRAW_WORK)
+    indexes = key.random().sample(range(total), count) if count >= 0 else key.random().choices(range(total), k=-count)
+    return [members.member_at(index) for index in indexes]
 
 
 def scan_page(key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...]) -> tuple[bytes, dict[bytes, bytes]]:

@@ -4,9 +4,15 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
+from collections.abc import Callable
+from typing import Final
+
+from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis.collection import SCORE_BYTES, Kind, Members, Ranked
 from zephyr.redis.replies import ITEM_BYTES
+
+decode_array: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decode
 
 
 class PackedMembers(Members):
@@ -97,3 +103,6 @@ class PackedRanked(Ranked):
 
     def between(self, start: int, stop: int) -> list[bytes]:
         return self._sort_keys[start:stop]
+
+    def encode(self) -> bytes:
+        return encode(self._sort_keys)

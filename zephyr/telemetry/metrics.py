@@ -121,7 +121,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
         "zephyr_redis_commands": _counter(
             "Redis commands, by name; `unknown` also counts those with a wrong arity or size.", "command",
-            series_max=128,
+            series_max=256,
         ),
         "zephyr_redis_split_commands": _counter(
             "Transactions and writes over several keys, which ran key by key and were not atomic.", "command",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from random import Random
 from typing import Final
 
 from zephyr.api import errors
@@ -15,6 +16,7 @@ from zephyr.api.resp.cluster import passed_over
 from zephyr.api.resp.encoding import Pieces
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
+from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
 from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
 from zephyr.redis.kinds import KINDS
@@ -26,12 +28,19 @@ _CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
 _TYPES: Final = {b"string": ValueType.STRING, **{kind.name.encode(): kind.value_type for kind in KINDS.values()}}
 
 
-def select(session: Session, index: bytes) -> object:
-    """SELECT index."""
-    database = integer(index)
+def database_index(text: bytes) -> int:
+    """Read the number of a database."""
+    database = integer(text)
+    if not -(1 << 31) <= database < 1 << 31:
+        raise CommandError(f"ERR value is out of range, value must between {-(1 << 31)} and {(1 << 31) - 1}")
     if not 0 <= database < DATABASES:
         raise CommandError("ERR DB index is out of range")
-    session.database = database
+    return database
+
+
+def select(session: Session, index: bytes) -> object:
+    """SELECT index."""
+    session.database = database_index(index)
     return OK
 
 
@@ -113,6 +122,20 @@ class _KeysReply:
         self.count += len(names)
         self.pieces.append(piece)
         await session.pass_heavy_gate(Stage.RUNNING)
+
+
+async def randomkey(session: Session) -> object:
+    """RANDOMKEY: one of the first keys from a random slot on."""
+    selection, rng = await select_keys(session), Random(session.api.next_seed())  # noqa: S311
+    for cursor in (rng.randrange(SLOTS), 0):
+        following = cursor
+        while True:
+            following, names = await scan_slots(session.commands, session.caller, selection, following, 1)
+            if names:
+                return rng.choice(names)
+            if not following:
+                break
+    return None
 
 
 async def dbsize(session: Session) -> object:

@@ -13,18 +13,15 @@ from zephyr.api.batch import VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.queues import Stage
-from zephyr.api.resp.failures import UNKNOWN_STATUS, refusal_of, status_of, succeeded
+from zephyr.api.resp.failures import UNKNOWN_STATUS, refusal_of, status_of
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.blocks import has_script
-from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import dump
-from zephyr.redis.replies import OK, CommandError, Error, Reply, reply_bytes
+from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
 from zephyr.redis.requests import replies_for, request_for, watch_condition
-from zephyr.store.entry import unpack_entry
 
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
@@ -76,9 +73,7 @@ def combined(spec: Spec, replies: list[Any]) -> Reply:
     if failures:
         raise max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS).with_traceback(None)
     first: Reply = next((reply for reply in replies if type(reply) is Error), replies[0])
-    if len(replies) == 1 or isinstance(first, str | Error):
-        return first
-    return sum(replies) if type(first) is int else [reply[0] for reply in replies]
+    return first if spec.combine is None or len(replies) == 1 or type(first) is Error else spec.combine(replies)
 
 
 def within_limit(reply: Reply, value_max: int) -> Reply:
@@ -215,7 +210,7 @@ class Blocks:
 
 
 async def run(session: Session, spec: Spec, words: list[bytes]) -> Reply:
-    """MGET, MSET, DEL, UNLINK, EXISTS or TOUCH with several keys."""
+    """Run a command of `Kind.KEYS` with several keys."""
     blocks = Blocks(session)
     pending = await blocks.add(spec, words)
     if len(blocks.shares) > 1 and "write" in spec.flags:
@@ -224,40 +219,6 @@ async def run(session: Session, spec: Spec, words: list[bytes]) -> Reply:
     return pending.reply()
 
 
-async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
-    """RENAME key newkey: read, write, delete. A value that is written to the old key meanwhile stays there."""
-    commands, caller, value_max = session.commands, session.caller, session.commands.settings.value_max
-    record = succeeded(await commands.outcome(caller, ReadRequest(session.key(old_name)))).record
-    old = Draft(unpack_entry(record), commands.now().unix_ms, value_max)
-    if not old.exists:
-        raise CommandError("ERR no such key")
-    if old_name == new_name:
-        return OK
-    session.api.splits["rename"] += 1
-    block = _copying(old, new_name)
-    request = request_for(session.key(new_name), block, value_max)
-    for reply in replies_for(request, block, succeeded(await commands.outcome(caller, request)), 0, value_max):
-        if isinstance(reply, Error):
-            return reply
-    deletion = UpdateRequest(session.key(old_name), "delete", (watch_condition(record),))
-    try:
-        deleted = await commands.outcome(caller, deletion)
-    except RefusedError as refused:
-        deleted = Outcome(Failure.UNAVAILABLE, refused.detail)
-    if deleted.failure not in (None, Failure.PRECONDITION):
-        raise RefusedError(_UNKNOWN, f"the new key was written, but the old one may remain: {deleted.detail}")
-    return OK
-
-
-def _copying(old: Draft, name: bytes) -> list[list[bytes]]:
-    """Return the commands that give a key the value and the expiry of another."""
-    if old.type_name == "string":
-        block = [[b"set", name, old.string() or b""]]
-    else:
-        block = [[b"restore", name, b"0", dump(old) or b"", b"replace"]]
-    return [*block, [b"pexpireat", name, b"%d" % old.expires_unix_ms]] if old.expires_unix_ms else block
-
-
-def refuse(_session: Session, *_arguments: bytes) -> NoReturn:
-    """MSETNX and RENAMENX."""
+def refuse(_session: Session | None = None, *_arguments: bytes) -> NoReturn:
+    """RENAMENX, and MSETNX of several keys."""
     raise CommandError(f"ERR this command lets one key decide about another, and {ACROSS_KEYS}")

@@ -46,7 +46,7 @@ class Shared:
         self.sessions: dict[int, Session] = {}
         self.session_count = 0
         self.calls: defaultdict[str, int] = defaultdict(int)
-        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "eval"), 0)
+        self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
         self.commands.metrics.sources.append(self._metrics)

@@ -5,19 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 _BY_REASON: Final = {
-    "has no sets; the fields of a hash can serve as one": (
-        "sadd srem smembers sismember smismember scard spop srandmember smove sscan sunion sunionstore sinter "
-        "sinterstore sintercard sdiff sdiffstore"
+    "keeps job queues out, because a cache evicts: it has no blocking commands, list pops or streams": (
+        "lpop rpop lmpop lmove rpoplpush blpop brpop blmpop blmove brpoplpush bzpopmin bzpopmax bzmpop "
+        "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim xautoclaim xsetid"
     ),
-    "has no lists": (
-        "lpush rpush lpushx rpushx lpop rpop blpop brpop llen lrange lindex lset lrem ltrim linsert lpos lmove blmove "
-        "rpoplpush brpoplpush lmpop blmpop"
+    "has nothing that is atomic across keys; of the commands on several sets, it has SUNION, SINTER and SDIFF": (
+        "smove sunionstore sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore zdiffstore "
+        "zintercard zrangestore zmpop"
     ),
-    "has no sorted sets": (
-        "zadd zrem zcard zcount zscore zmscore zincrby zrank zrevrank zrange zrevrange zrangebyscore zrevrangebyscore "
-        "zrangebylex zremrangebyscore zremrangebyrank zpopmin zpopmax bzpopmin bzpopmax zscan zunionstore zinterstore"
-    ),
-    "has no streams": "xadd xread xreadgroup xrange xrevrange xlen xdel xtrim xack xgroup xinfo xpending xclaim",
     "has no publish/subscribe": ("publish spublish ssubscribe sunsubscribe pubsub"),
     "has no bitmaps, HyperLogLogs or geospatial indexes": (
         "setbit getbit bitcount bitpos bitop bitfield pfadd pfcount pfmerge geoadd geopos geodist geosearch georadius"

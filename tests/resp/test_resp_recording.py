@@ -1,0 +1,38 @@
+"""Commands of all types get the replies that redis-server 7.0 gave, alone, in transactions and in scripts."""
+
+import gzip
+import json
+import os
+import shutil
+import subprocess
+
+import pytest
+from recording import FORMS, RECORDING, RUNS, record, replay
+
+from zephyr.redis.commands import COMMANDS
+
+
+async def check(redis, run, theirs):
+    ours = [item async for item in replay(redis, *run)]
+    for (step, line), expected in zip(ours, theirs, strict=True):
+        assert line == expected, step
+
+
+@pytest.mark.parametrize("name", RUNS)
+async def test_random_commands_get_the_recorded_replies(redis, name):
+    await check(redis, RUNS[name], json.loads(gzip.decompress(RECORDING.read_bytes()))[name])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(10, 10 + int(os.environ.get("ZEPHYRCACHE_REDIS_SEEDS", "1"))))
+async def test_other_seeds_get_the_replies_of_a_running_server(redis, seed):
+    if not shutil.which("redis-server") or b" v=7.0." not in subprocess.check_output(["redis-server", "--version"]):  # noqa: ASYNC221
+        pytest.skip("needs redis-server 7.0")
+    runs = {"small": (2 + seed % 2, seed, 54, False), "large": (3 - seed % 2, seed, 5, True)}
+    for name, theirs in (await record(runs)).items():
+        await check(redis, runs[name], theirs)
+
+
+def test_the_forms_cover_the_commands_of_this_release():
+    names = {form.split()[0].lower().encode() for forms in FORMS.values() for form in forms.split(",")}
+    assert {name for name, command in COMMANDS.items() if command.version > 2} <= names

@@ -1,0 +1,130 @@
+"""Sets. The packed form is a msgpack array of binary members, in the order in which they were added."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Any, Final
+
+from msgspec.msgpack import encode
+
+from zephyr.redis.arguments import SYNTAX_ERROR, count_of
+from zephyr.redis.collection import Collection, Kind, Members
+from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
+from zephyr.redis.draft import Draft
+from zephyr.redis.members import all_items, open_members, put_all, random_options, remove_all, sample, scan_page
+from zephyr.redis.packed import PackedMembers, decode_array
+from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes
+from zephyr.store.record import ValueType
+
+
+class _Set(Kind):
+    def empty(self) -> Collection:
+        return PackedMembers(self, {})
+
+    def decode(self, packed: bytes) -> Collection:
+        return PackedMembers(self, dict.fromkeys(decode_array(packed), b""), ITEM_BYTES + len(packed))
+
+    def encode(self, items: dict[bytes, bytes]) -> bytes:
+        return encode(list(items))
+
+    def item_bytes(self, member: bytes, value: bytes) -> int:  # noqa: ARG002
+        return packed_bytes(member)
+
+
+SET: Final[Kind] = _Set(ValueType.SET, b"ZS", version=3)
+SETS: Final = Group("Sets", SET)
+
+
+def _members(key: Draft) -> Members:
+    return open_members(key, SET)
+
+
+def _as_set(members: Iterable[Any]) -> Array:
+    return Array(list(members), is_pairs=False)
+
+
+@SETS.command("sadd", -3, FAST_GROW, is_brief=True)
+def sadd(key: Draft, *names: bytes) -> int:
+    """SADD key member [member ...]."""
+    members = _members(key)
+    return put_all(key, members, {member: b"" for member in names if members.get(member) is None})
+
+
+@SETS.command("srem", -3, FAST_WRITE, is_brief=True)
+def srem(key: Draft, *names: bytes) -> int:
+    """SREM key member [member ...]."""
+    return remove_all(key, _members(key), names)
+
+
+@SETS.command("spop", -2, FAST_WRITE, is_random=True)
+def spop(key: Draft, *words: bytes) -> Reply:
+    """SPOP key [count]."""
+    if len(words) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    count = count_of(words[0]) if words else 1
+    members = _members(key)
+    chosen = sample(key, members, count)
+    if len(chosen) == members.count():
+        key.delete()
+    else:
+        remove_all(key, members, chosen)
+    return _as_set(chosen) if words else next(iter(chosen), None)
+
+
+@SETS.command("scard", 2, FAST_READ, is_brief=True)
+def scard(key: Draft) -> int:
+    """SCARD key."""
+    return _members(key).count()
+
+
+@SETS.command("sismember", 3, FAST_READ, is_brief=True)
+def sismember(key: Draft, member: bytes) -> int:
+    """SISMEMBER key member."""
+    return int(_members(key).get(member) is not None)
+
+
+@SETS.command("smismember", -3, FAST_READ)
+def smismember(key: Draft, *names: bytes) -> Reply:
+    """SMISMEMBER key member [member ...]."""
+    members = _members(key)
+    return [int(members.get(member) is not None) for member in names]
+
+
+@SETS.command("srandmember", -2, READ, is_random=True)
+def srandmember(key: Draft, *words: bytes) -> Reply:
+    """SRANDMEMBER key [count]."""
+    if len(words) > 1:
+        raise CommandError(SYNTAX_ERROR)
+    count, _ = random_options(words, b"")
+    chosen = sample(key, _members(key), count)
+    return [*chosen] if words else next(iter(chosen), None)
+
+
+@SETS.command("sscan", -3, READ)
+def sscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
+    """SSCAN key cursor [MATCH pattern] [COUNT count]."""
+    following, page = scan_page(key, SET, cursor, words)
+    return [following, [*page]]
+
+
+def _union(sets: list[Any]) -> Reply:
+    return _as_set(dict.fromkeys([member for one in sets for member in one.items]))
+
+
+def _intersection(sets: list[Any]) -> Reply:
+    common = set(sets[0].items).intersection(*[other.items for other in sets[1:]])
+    return _as_set([member for member in sets[0].items if member in common])
+
+
+def _difference(sets: list[Any]) -> Reply:
+    left = set(sets[0].items).difference(*[other.items for other in sets[1:]])
+    return _as_set([member for member in sets[0].items if member in left])
+
+
+@SETS.command("sdiff", -2, READ, key_step=1, combine=_difference)
+@SETS.command("sinter", -2, READ, key_step=1, combine=_intersection)
+@SETS.command("sunion", -2, READ, key_step=1, combine=_union)
+@SETS.command("smembers", 2, READ)
+def smembers(key: Draft) -> Reply:
+    """SMEMBERS key, and one key's share of SUNION, SINTER and SDIFF."""
+    return _as_set(all_items(key, _members(key)))
