@@ -137,7 +137,7 @@ $(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
 
 redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py tests/redis_clients/test_fastapi_cache.py
 
 redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
 	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_following.py
