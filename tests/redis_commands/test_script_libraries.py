@@ -206,7 +206,8 @@ def test_the_libraries_come_with_cluster_version_3(call):
 
 def test_an_error_names_the_command_that_was_refused(ours):
     for words, error in [
-        (b"xadd key * a b", "Unknown Redis command called from script: 'XADD'"),
+        (b"xadd key * a b", "Unknown Redis command called from script: 'XADD' (ZephyrCache keeps job"),
+        (b"nothing", "Unknown Redis command called from script: 'NOTHING' script: "),
         (b"get other", "only one key, which must be passed in KEYS; 'GET' uses another"),
     ]:
         assert error in ours(b"eval", b"return redis.call(unpack(ARGV))", b"1", KEY, *words.split()).text

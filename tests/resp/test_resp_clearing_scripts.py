@@ -66,6 +66,13 @@ async def test_it_deletes_the_matching_keys_of_the_selected_database(redis, scri
     ]
 
 
+async def test_it_deletes_the_keys_that_sets_name(redis):
+    await fill(redis)
+    await redis("SADD tag:a group:0 group:1", "SADD tag:b group:1 group:2")
+    script = "return redis.call('del', unpack(redis.call('sunion', unpack(redis.call('keys', 'tag:*')))))"
+    assert await redis(clearing(script), "EXISTS group:2 group:3") == [3, 1]
+
+
 async def test_it_reads_any_keys_and_a_read_only_one_does_nothing_else(redis):
     await fill(redis)
     await redis("HSET hash a b")

@@ -9,6 +9,7 @@ from zephyr.redis.commands import COMMANDS, run_command
 from zephyr.redis.declaration import EVAL_RO, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
+from zephyr.redis.missing import why_missing
 from zephyr.redis.replies import CommandError, Error, LimitError, Reply, one_line
 from zephyr.redis.script_values import Copier
 
@@ -101,7 +102,8 @@ def on_other_key(words: Words) -> Error:
 
 def _refuse(name: bytes | None, words: Words) -> Error:
     if words[0].lower() not in LISTINGS:
-        return Error(f"ERR Unknown Redis command called from script: {command_name(words)}")
+        reason = why_missing(words[0][:NAME_BYTES_MAX])
+        return Error(f"ERR Unknown Redis command called from script: {command_name(words)} {reason}".rstrip())
     if name is None:
         raise LimitError(LISTS_KEYS.text)
     return Error(f"ERR only a script that declares no key can call {command_name(words)}")

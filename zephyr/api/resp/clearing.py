@@ -188,4 +188,4 @@ def _check_keys(names: list[bytes]) -> None:
 
 def _spec_of(command: Command) -> Spec:
     keys = command.first_key, command.last_key, command.key_step
-    return Spec(command.name, command.arity, Kind.KEYS, None, Role.READ, command.flags, keys)
+    return Spec(command.name, command.arity, Kind.KEYS, None, Role.READ, command.flags, keys, combine=command.combine)
