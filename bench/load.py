@@ -214,7 +214,8 @@ class Resp:
 
     def prepare(self, servers: Sequence[Server]) -> None:
         """Write random keys until over 99 % of them exist."""
-        writes = replace(self, command="SET", depth=16, requests=5 * self.data.keys)
+        command = "INCR" if self.command == "INCR" else "SET"  # redis-benchmark's counters have keys of their own.
+        writes = replace(self, command=command, depth=16, requests=5 * self.data.keys)
         if writes not in servers[0].filled:
             writes.send(servers)
             servers[0].filled.add(writes)
