@@ -68,14 +68,12 @@ def test_a_token_that_came_by_https_never_reaches_a_member_in_plain_text(locked,
 
 def test_each_cluster_of_a_copy_gets_only_its_own_token(locked, node, capfdbinary):
     for flags in ((), ("--from-token", "old")):
-        node.will_answer(200, {})
         node.will_answer(200, {"cluster_version": 1})
         node.will_answer(200, {"keys": [], "cursor": None})
-        node.will_answer(200, {"cluster_version": 1})
         locked.will_answer(200)
         urls = ("--from", node.url, "--to", locked.url)
         assert run(capfdbinary, "copy", *urls, "--ca", locked.ca, "--token", "new", *flags)[0] == 0
-    assert (tokens(node), tokens(locked)) == ([None] * 4 + ["Bearer old"] * 4, ["Bearer new"] * 2)
+    assert (tokens(node), tokens(locked)) == ([None] * 2 + ["Bearer old"] * 2, ["Bearer new"] * 2)
 
 
 async def test_the_chaos_tools_send_the_token_and_stop_if_it_is_refused(locked):

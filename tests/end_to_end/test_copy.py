@@ -13,7 +13,6 @@ from waiting import NEVER_S, WAIT_MAX_S, until
 from tools import releases
 from zephyr.client import Client
 from zephyr.client.operations import key_path
-from zephyr.local.etcd import free_port
 from zephyr.local.process import launch
 
 
@@ -50,25 +49,50 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
         "kept": 0,
         "gone": 0,
         "failed": 1,
+        "skipped": 0,
         "bytes": 8,
+        "skipped_by_reason": {},
         "databases_left_out": [],
     }
     assert target.get("a:both") == b"old"
 
 
-async def test_a_copy_fails_if_it_leaves_out_hashes_or_databases(start_cluster, target, copy):
-    port = free_port()
-    [node] = (await start_cluster(1, "--redis", str(port), etcd=False)).nodes
-    for database, command in ((0, "SET r:+ 0"), (1, "SET r:+ 1"), (15, "HSET r:+h f 1"), (0, "HSET h:a f 1")):
+def fill(port):
+    for database, command in ((0, "SET r:+ 0"), (1, "SET r:+ 1 EX 1000"), (15, "HSET r:+h f 1"), (0, "HSET h:a f 1")):
         with redis.Redis("127.0.0.1", port, database) as source:
             source.execute_command(*command.split())
-    result = copy(node.http, "--prefix", "r:+", "-o", "json")
-    assert "left out: 1, 15" in refused(result, 1)
-    assert json.loads(result[1])["databases_left_out"] == [1, 15]
-    assert target.get("r:+") == b"0"
-    result = copy(node.http, "--prefix", "h:", "-o", "json")
-    assert "could not copy h:a: it is a Redis hash" in refused(result, 1)
-    assert json.loads(result[1])["databases_left_out"] == []
+
+
+def assert_filled(port):
+    with contextlib.ExitStack() as stack:
+        zero, one, last = (stack.enter_context(redis.Redis("127.0.0.1", port, number)) for number in (0, 1, 15))
+        assert (zero.get("r:+"), one.get("r:+"), zero.ttl("r:+")) == (b"0", b"1", -1)
+        assert zero.hgetall("h:a") == last.hgetall("r:+h") == {b"f": b"1"}
+        assert 500 < one.ttl("r:+") <= 1000
+
+
+async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(start_cluster, target, copy):
+    [old], [new] = [(await start_cluster(1, etcd=False, redis=True)).nodes for _ in range(2)]
+    fill(old.redis.partition(":")[2])
+    assert copy(old.http, "--to", new.http)[0] == 0
+    assert_filled(new.redis.partition(":")[2])
+    result = copy(old.http, "--prefix", "r:+", "-o", "json")
+    assert "skipped 1 key: hashes, sets and lists need a Redis port (the node has no --redis)" in refused(result, 1)
+    assert (target.get("r:+"), target.request("GET", key_path("r:+") + "?database=1").body) == (b"0", b"1")
+    assert "no port of the cluster in --from" in refused(copy(f"http://{old.http},redis://{new.redis}"), 1)
+    assert "the same cluster" in copy(f"redis://{old.redis}", "--to", old.http)[2]
+
+
+@pytest.mark.thorough
+async def test_the_previous_release_gives_everything_once_its_redis_port_is_named(start_cluster, copy):
+    [old] = (await start_cluster(1, etcd=False, redis=True, program=releases.program(releases.PREVIOUS))).nodes
+    [new] = (await start_cluster(1, etcd=False, redis=True)).nodes
+    fill(old.redis.partition(":")[2])
+    code, out, err = copy(old.http, "--to", new.http, "-o", "json")
+    assert (code, json.loads(out)["skipped"], json.loads(out)["databases_left_out"]) == (1, 3, [1, 15])
+    assert "add redis://HOST:PORT to --from" in err
+    assert copy(f"http://{old.http},redis://{old.redis}", "--to", new.http)[0] == 0
+    assert_filled(new.redis.partition(":")[2])
 
 
 def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):
@@ -77,14 +101,14 @@ def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy
 
 def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, target):
     with contextlib.closing(StandIn()) as source:
-        source.will_answer(200, {})
         source.will_answer(404)
         source.will_answer(503)
         source.will_answer(200, {"keys": ["deleted", "expiring"], "cursor": "AQ"})
         source.will_answer(404, {"type": "urn:zephyr:problem:not-found"})
         source.will_answer(200, b"v", X_Zephyr_Ttl="0")
+        source.will_answer(200, {})
         source.will_answer(401)
-        code, out, err = copy(source.url)
+        code, out, err = copy(source.url, "--concurrency", "1")
     assert (code, out, target.get_many(["deleted", "expiring"])) == (1, b"", {})
     assert "2 expired or deleted" in err
     assert "--from-token" in err

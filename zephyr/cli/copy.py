@@ -5,17 +5,35 @@ from __future__ import annotations
 import contextlib
 import os
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, NamedTuple
 
 import click
 
-from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes, parse_urls
+from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
 from zephyr.cli.keys import prefix_warnings, readable
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
-from zephyr.cli.output import EXIT_ERROR, output_option, print_json, print_message, print_warnings
-from zephyr.config import SLOTS
+from zephyr.cli.output import (
+    EXIT_ERROR,
+    EXIT_USAGE,
+    CommandError,
+    output_option,
+    print_json,
+    print_message,
+    print_warnings,
+)
+from zephyr.cli.urls import urls_of
 from zephyr.system.clock import monotonic_s
+from zephyr.text.readers import unquoted
+
+if TYPE_CHECKING:
+    from zephyr.client.copy.cluster import Cluster
+    from zephyr.client.copy.servers import Servers
+    from zephyr.client.copy.urls import RedisUrl
+    from zephyr.client.copy.values import Listed
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
@@ -25,14 +43,31 @@ PROGRESS_LINE_S = 10.0
 """Interval of progress lines when stderr is not a terminal."""
 
 
+class _Urls(NamedTuple):
+    option: str
+    http: list[str]
+    redis: list[RedisUrl]
+
+
+def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) -> _Urls:
+    from zephyr.client.copy.urls import split_sides  # noqa: PLC0415  # slow
+
+    option = parameter.opts[0]
+    try:
+        others, redis_urls = split_sides(text)
+    except ValueError as error:
+        raise CommandError(f"{option}: {error}", EXIT_USAGE) from None
+    return _Urls(option, urls_of(others, option) if others or not redis_urls else [], redis_urls)
+
+
 @click.command()
 @click.option(
-    "--from", "source_urls", required=True, callback=parse_urls, cls=ListOption, metavar="URL,...",
-    help="Nodes of the source cluster, of any release.",
+    "--from", "source_urls", required=True, callback=_parse_urls, cls=ListOption, metavar="URL,...",
+    help="Nodes of the source cluster, of any release, or a redis:// or rediss:// URL.",
 )  # fmt: skip
 @click.option(
-    "--to", "target_urls", required=True, callback=parse_urls, cls=ListOption, metavar="URL,...",
-    help="Nodes of the target cluster.",
+    "--to", "target_urls", required=True, callback=_parse_urls, cls=ListOption, metavar="URL,...",
+    help="Nodes of the target cluster, or a Redis URL.",
 )  # fmt: skip
 @click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
 @click.option("--overwrite", is_flag=True, help="Replace keys that the target already has, instead of keeping them.")
@@ -43,14 +78,14 @@ PROGRESS_LINE_S = 10.0
 )  # fmt: skip
 @click.option(
     "--from-token", envvar="ZEPHYR_FROM_TOKEN", metavar="SECRET",
-    help="Token for the source, which never gets --token. Default: ZEPHYR_FROM_TOKEN.",
+    help="Token or Redis password for the source, which never gets --token. Default: ZEPHYR_FROM_TOKEN.",
 )  # fmt: skip
 @credential_options
 @output_option
 def copy(
     *,
-    source_urls: list[str],
-    target_urls: list[str],
+    source_urls: _Urls,
+    target_urls: _Urls,
     prefix: str,
     overwrite: bool,
     concurrency: int,
@@ -58,71 +93,96 @@ def copy(
     from_token: str | None,
     output: str,
 ) -> int:
-    """Copy keys with their TTLs and content types from one cluster to another. It is safe to run again.
+    """Copy keys of all databases with their TTLs, between clusters or from and to Redis. It is safe to run again.
 
-    The exit code is 1 if keys are left out: Redis hashes, databases other than 0, or keys that the target refused.
+    The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused.
     """
-    from zephyr.client import Client  # noqa: PLC0415  # slow
-    from zephyr.client.copy import copy_keys, databases_left_out  # noqa: PLC0415
+    from zephyr.client.copy import copy_keys  # noqa: PLC0415  # slow
+    from zephyr.client.copy.redis_source import RedisSource  # noqa: PLC0415
+    from zephyr.client.copy.redis_target import RedisTarget  # noqa: PLC0415
+    from zephyr.client.copy.servers import Servers  # noqa: PLC0415
 
-    if set(source_urls) & set(target_urls):
+    if set(source_urls.http) & set(target_urls.http) and not target_urls.redis:
         raise click.UsageError("--from and --to name the same node.")
-    token, ca = credentials()
-    counts = dict.fromkeys(("copied", "kept", "gone", "failed", "bytes"), 0)
+    counts = dict.fromkeys(("copied", "kept", "gone", "failed", "skipped", "bytes"), 0)
+    skipped: Counter[str] = Counter()
+    left_out: set[int] = set()
     with exit_codes(), contextlib.ExitStack() as stack:
-        source, target = (
-            stack.enter_context(
-                Client(
-                    urls, token=secret, ca=ca, timeout=timeout_s, retries=RETRIES, max_wait=WAIT_MAX_S, shuffle=False
-                )
-            )
-            for urls, secret in ((source_urls, from_token or ""), (target_urls, token))
-        )
-        results = copy_keys(source, target, os.fsencode(prefix), overwrite=overwrite, concurrency=concurrency)
+        source = _open(stack, source_urls, from_token or "", timeout_s)
+        target = _open(stack, target_urls, credentials()[0], timeout_s)
+        results = copy_keys(
+            RedisSource(source) if isinstance(source, Servers) else source,
+            RedisTarget(target) if isinstance(target, Servers) else target,
+            os.fsencode(prefix), overwrite=overwrite, concurrency=concurrency,
+        )  # fmt: skip
         stack.callback(results.close)
         advance = stack.enter_context(_progress(counts))
         for result in results:
             counts[result.outcome] += 1
             counts["bytes"] += result.value_bytes
-            if result.reason and counts["failed"] <= FAILURES_SHOWN:
-                print_message(f"could not copy {readable(result.key)}: {result.reason}")
-            advance(result.key)
-        left_out = databases_left_out(source, os.fsencode(prefix))
-    if left_out:
-        print_message(f"only database 0 was copied; Redis databases left out: {', '.join(map(str, left_out))}")
-    elif not any(counts.values()):
+            database, key, _ = result.listed
+            if result.is_database_left_out:
+                left_out.add(database)
+            if result.outcome == "skipped":
+                skipped[str(result.reason)] += 1
+            elif result.reason and counts["failed"] <= FAILURES_SHOWN:
+                place = f" of database {database}" if database else ""
+                print_message(f"could not copy {readable(key)}{place}: {result.reason}")
+            advance(result.listed)
+    for reason, count in skipped.items():
+        print_message(f"skipped {count:,} {'key' if count == 1 else 'keys'}: {reason}")
+    if not any(counts.values()):
         print_warnings(prefix_warnings(prefix))
     if output == "json":
-        print_json({**counts, "databases_left_out": left_out})
+        print_json({**counts, "skipped_by_reason": skipped, "databases_left_out": sorted(left_out)})
     else:
         click.echo(_summary(counts))
-    return EXIT_ERROR if counts["failed"] or left_out else 0
+    return EXIT_ERROR if counts["failed"] or skipped else 0
+
+
+def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float) -> Cluster | Servers:
+    """Return one side of the copy. It connects when it is first used."""
+    from zephyr.client import Client  # noqa: PLC0415  # slow
+    from zephyr.client.copy.cluster import Cluster  # noqa: PLC0415
+    from zephyr.client.copy.servers import Servers  # noqa: PLC0415
+
+    _, ca = credentials()
+
+    def connect(redis_urls: list[RedisUrl]) -> Servers:
+        secret = unquoted(token).removeprefix("Bearer ") if urls.http else token
+        return stack.enter_context(contextlib.closing(Servers(redis_urls, secret, ca, timeout_s, WAIT_MAX_S)))
+
+    if not urls.http:
+        return connect(urls.redis)
+    new_client = partial(Client, token=token, ca=ca, timeout=timeout_s, max_wait=WAIT_MAX_S, shuffle=False)
+    client = stack.enter_context(new_client(urls.http, retries=RETRIES))
+    nodes = [stack.enter_context(new_client(url, retries=0)) for url in urls.http]
+    return Cluster(urls.option, client, nodes, urls.redis, connect)
 
 
 def _summary(counts: Mapping[str, int]) -> str:
     text = "{copied:,} copied ({bytes:,} bytes), {kept:,} already there, {gone:,} expired or deleted, {failed:,} failed"
-    return text.format_map(counts)
+    return (f"{text}, {{skipped:,}} skipped" if counts["skipped"] else text).format_map(counts)
 
 
 @contextlib.contextmanager
-def _progress(counts: Mapping[str, int]) -> Iterator[Callable[[bytes], None]]:
-    """Show progress on stderr. The number of keys is unknown, but a key's slot tells how far the scan has come."""
+def _progress(counts: Mapping[str, int]) -> Iterator[Callable[[Listed], None]]:
+    """Show progress on stderr, for each database in turn."""
     from rich.console import Console  # noqa: PLC0415  # slow
     from rich.progress import Progress  # noqa: PLC0415
 
-    from zephyr.ring.slots import key_slot  # noqa: PLC0415
-
     bar = Progress(console=Console(stderr=True), transient=True)
-    task = bar.add_task("0 copied", total=SLOTS)
+    task = bar.add_task("0 copied", total=1)
     is_terminal, line_at_s = sys.stderr.isatty(), monotonic_s() + PROGRESS_LINE_S
 
-    def advance(key: bytes) -> None:
+    def advance(listed: Listed) -> None:
         nonlocal line_at_s
+        place = f" of database {listed.database}" if listed.database else ""
         if is_terminal:
-            bar.update(task, completed=key_slot(key), description=f"{counts['copied']:,} copied")
+            bar.update(task, completed=listed.share, description=f"{counts['copied']:,} copied")
         elif monotonic_s() >= line_at_s:
             line_at_s = monotonic_s() + PROGRESS_LINE_S
-            click.echo(f"{key_slot(key) / SLOTS:.0%}: {_summary(counts)}", err=True)
+            click.echo(f"{listed.share:.0%}{place}: {_summary(counts)}", err=True)
 
     try:
         with bar if is_terminal else contextlib.nullcontext():

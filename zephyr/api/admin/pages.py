@@ -86,6 +86,7 @@ class Pages:
     node: Node | None = None
     """None while the node is starting."""
     is_draining: bool = False
+    redis_port: int | None = None
     security_status: Callable[[], dict[str, object]] = dict
     """Returns the fields `keyring` and `security` of `/info`."""
     streams: dict[Page, asyncio.Event] = field(default_factory=dict)
@@ -268,7 +269,7 @@ class Pages:
 
     def _own_info(self) -> dict[str, Any]:
         page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
-        return {**page, **self.security_status()}
+        return {**page, "redis_port": self.redis_port, **self.security_status()}
 
     def _own_views(self) -> dict[str, Any]:
         return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())

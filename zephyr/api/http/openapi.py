@@ -563,7 +563,10 @@ def _schemas() -> dict[str, Json]:
             ],
         ),
         "KeyOwners": _object(key_owners, explain=str),
-        "Info": _object(INFO, build=str, pid=int, cluster=str, tombstone_bytes=int, ghosts=int, hints=dict[str, int]),
+        "Info": _object(
+            INFO, build=str, pid=int, cluster=str, tombstone_bytes=int, ghosts=int, hints=dict[str, int],
+            redis_port=int | None,
+        ),
         "Views": _object(VIEWS, members=[member]),
         "Cluster": _object(node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said]),
         "Health": _object(

@@ -76,6 +76,7 @@ def _server(session: Session, _store: StoreStatus) -> Fields:
         "redis_version": REDIS_VERSION,
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
+        "zephyr_cluster_id": session.commands.served_node().cluster.upgrade_status(()).cluster_id or None,
         "redis_mode": "cluster" if session.is_cluster else "standalone",
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,

@@ -1,0 +1,340 @@
+"""`zephyr copy` from and to real Redis servers."""
+
+import contextlib
+import json
+import shutil
+import subprocess
+import sys
+
+import lone_process
+import pytest
+import redis
+from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
+from stand_in import refused, run
+from waiting import NEVER_S, WAIT_MAX_S, block_until
+
+from zephyr.chaos.drivers.processes import on_loopback
+from zephyr.client import Client
+from zephyr.client.copy import redis_source, redis_target
+from zephyr.local.etcd import free_port
+
+pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
+ADDERS = {"hash": "HSET", "set": "SADD", "zset": "ZADD", "list": "RPUSH"}
+TTL_S = 1000
+
+
+def client(port, database=0, **options):
+    return redis.Redis("127.0.0.1", port, database, socket_timeout=WAIT_MAX_S, **options)
+
+
+def answers(port):
+    with contextlib.suppress(redis.ConnectionError), client(port, retry=None) as connection:
+        return connection.ping()
+
+
+@contextlib.contextmanager
+def redis_server(folder, *arguments):
+    port = free_port()
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *map(str, arguments)]
+    with subprocess.Popen(command, cwd=folder, stdout=subprocess.DEVNULL) as process:
+        try:
+            block_until(lambda: answers(port))
+            yield port
+        finally:
+            process.kill()
+
+
+@pytest.fixture(scope="module")
+def ports(tmp_path_factory):
+    folder, port = tmp_path_factory.mktemp("copy"), free_port()
+    node = on_loopback(0, folder)
+    node.start("--etcd", "none", "--cluster", f"copy-{port}", "--redis", str(port))
+    with contextlib.ExitStack() as stack:
+        stack.callback(node.kill)
+        servers = [stack.enter_context(redis_server(folder, "--databases", 20)) for _ in range(2)]
+        block_until(lambda: "in-sync" in node.log.read_text())
+        yield *servers, port, node.http
+
+
+@pytest.fixture
+def old(ports):
+    """The port of a Redis server. All servers are empty."""
+    for port in ports[:3]:
+        with client(port) as connection:
+            connection.flushall()
+    return ports[0]
+
+
+@pytest.fixture
+def back(ports, old):
+    return ports[1]
+
+
+@pytest.fixture
+def ours(ports, old):
+    return ports[2]
+
+
+@pytest.fixture(params=["back", "ours"])
+def either(request):
+    return request.getfixturevalue(request.param)
+
+
+@pytest.fixture
+def copy(capfdbinary, monkeypatch):
+    """Copy between ports or URLs. No output has a password."""
+    monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "PROGRESS_LINE_S", NEVER_S)
+
+    def copy(source, target, *flags):
+        source, target = (f"redis://127.0.0.1:{side}" if type(side) is int else side for side in (source, target))
+        code, out, err = run(capfdbinary, "copy", "--from", source, "--to", target, *map(str, flags))
+        assert ANY_SECRET not in out.decode() + err
+        return code, out, err
+
+    return copy
+
+
+def add(connection, kind, key, numbers, size=0):
+    for start in range(0, len(numbers), 1000):
+        words = []
+        for number in numbers[start : start + 1000]:
+            member = b"\xff\r\n%d" % number + bytes(size)
+            words += {"hash": [member, number], "zset": [number / 3, member]}.get(kind, [member])
+        connection.execute_command(ADDERS[kind], key, *words)
+
+
+def fill(connection):
+    for name, ttl_s in (("lasting", 0), ("expiring", TTL_S)):
+        for kind in ("string", *ADDERS):
+            key = f"{name} {kind}"
+            connection.set(key, b"\0\r\n") if kind == "string" else add(connection, kind, key, range(5))
+            if ttl_s:
+                connection.expire(key, ttl_s)
+    connection.zadd("lasting zset", {"low": "-inf", "high": "inf", "tiny": 5e-324})
+    connection.set(b"\xff{}*[ %+", b"")
+
+
+def contents(connection):
+    """Return each key's value, and whether it expires."""
+    readers = {
+        b"string": connection.get,
+        b"hash": lambda key: dict(connection.hscan_iter(key, count=5000)),
+        b"set": lambda key: set(connection.sscan_iter(key, count=5000)),
+        b"zset": lambda key: dict(connection.zscan_iter(key, count=5000)),
+        b"list": lambda key: connection.lrange(key, 0, -1),
+    }
+    found = {}
+    for key in connection.scan_iter(count=1000):
+        ttl_s = connection.ttl(key)
+        assert ttl_s == -1 or TTL_S / 2 < ttl_s <= TTL_S
+        found[key] = readers[connection.type(key)](key), ttl_s > 0
+    return found
+
+
+def dump(port, database=0):
+    with client(port, database) as connection:
+        return contents(connection)
+
+
+@pytest.mark.parametrize("scheme", ["http", "redis"])
+def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
+    _, back, ours, http = ports
+    for database in (0, 15):
+        with client(old, database) as source:
+            fill(source)
+    url = http if scheme == "http" else ours
+    for source, target in ((old, url), (url, back)):
+        code, out, err = copy(source, target)
+        assert (code, out[:10], err) == (0, b"22 copied ", "")
+    for database in (0, 1, 15):
+        assert dump(old, database) == dump(ours, database) == dump(back, database)
+
+
+def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, monkeypatch):
+    monkeypatch.setattr(redis_target, "PAGE_BYTES", 1000)
+    with client(old) as source, client(either) as target:
+        fill(source)
+        add(source, "hash", "paged", range(50))
+        for key in source.scan_iter():
+            target.hset(key, "newer", 1)
+            target.expire(key, TTL_S)
+    before = dump(either)
+    assert b"0 copied (0 bytes), 12 already there" in copy(old, either)[1]
+    assert dump(either) == before
+    assert copy(old, either, "--overwrite")[0] == 0
+    assert dump(either) == dump(old)
+
+
+def test_what_stays_behind_is_counted(ports, old, ours, copy):
+    with client(old) as source, client(old, 17) as beyond:
+        source.mset({"": 1, "k" * 1025: 1, "huge": bytes(2 << 20)})
+        source.set("century", 1, ex=100 * 365 * 86400)
+        beyond.mset({"a": 1, "b": 2})
+        for key in ("events", "more events"):
+            source.xadd(key, {"a": 1})
+    for url in (ports[3], ours):
+        code, out, err = copy(old, url, "--overwrite", "-o", "json")
+        counts = json.loads(out)
+        assert (code, counts["copied"], counts["failed"], counts["skipped"]) == (1, 1, 3, 4)
+        assert counts["databases_left_out"] == [17]
+        assert "skipped 2 keys: the type stream is not supported" in err
+        assert "could not copy huge" in err
+
+
+def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
+    for database in (0, 3):
+        with client(old, database) as source:
+            source.mset({"a*[1": database, "ab[1": database})
+    assert copy(f"redis://127.0.0.1:{old}/3", f"redis://127.0.0.1:{ours}/5", "--prefix", "a*[")[0] == 0
+    assert [dump(ours, database) for database in (0, 3, 5)] == [{}, {}, {b"a*[1": (b"3", False)}]
+    assert "name one in both" in refused(copy(old, f"redis://127.0.0.1:{ours}/5"), 64)
+    assert "the same cluster" in refused(copy(old, f"redis://localhost:{old}"), 1)
+
+
+@pytest.fixture
+def between_pages(monkeypatch):
+    """Make pages tiny. The function that it returns sets what happens after each one is written."""
+    for name in ("PAGE_MEMBERS", "PAGE_LIST_ITEMS"):
+        monkeypatch.setattr(redis_source, name, 50)
+    monkeypatch.setattr(redis_target, "PAGE_BYTES", 5000)
+    add_page = redis_target._add_page
+
+    def set_action(action):
+        def interfere(scratch, *arguments):
+            add_page(scratch, *arguments)
+            action(scratch)
+
+        monkeypatch.setattr(redis_target, "_add_page", interfere)
+
+    return set_action
+
+
+@pytest.mark.parametrize("kind", ADDERS)
+def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, between_pages, kind):
+    with client(old) as source, client(either) as target:
+        add(source, kind, "a}b", range(600), size=70)
+        between_pages(target.delete)  # As an eviction does.
+        assert "did not keep all of it" in refused(copy(old, either), 1)
+        assert dump(either) == {}
+
+        seen = []
+        between_pages(lambda scratch: seen.append((target.exists("a}b"), target.ttl(scratch) > 0)))
+        assert copy(old, either)[0] == 0
+        assert (set(seen), dump(either)) == ({(0, True)}, dump(old))
+
+        target.delete("a}b")
+        between_pages(lambda _scratch: source.delete("a}b"))
+        assert b"1 expired or deleted" in copy(old, either)[1]
+        assert dump(either) == {}
+
+
+def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
+    with client(old) as source, client(either) as target:
+        add(source, "hash", "large", range(600), size=70)
+        between_pages(lambda _scratch: target.set("large", "newer"))
+        assert b"1 already there" in copy(old, either)[1]
+    assert dump(either) == {b"large": (b"newer", False)}
+
+
+def test_a_copy_outlasts_broken_connections(old, back, copy, between_pages):
+    with client(old) as source, client(back) as target:
+        add(source, "set", "large", range(300), size=70)
+        between_pages(lambda _scratch: [server.client_kill_filter(_type="normal") for server in (source, target)])
+        assert copy(old, back)[0] == 0
+    assert dump(back) == dump(old)
+
+
+def test_passwords_and_certificates(ports, ours, copy, tmp_path):
+    files, port, ca = ClientSecrets(tmp_path), free_port(), tmp_path / "ca.crt"
+    files.ca.cert_pem.write_to_path(ca)
+    tls = ("--tls-port", port, "--tls-cert-file", files.cert, "--tls-key-file", files.key, "--tls-ca-cert-file", ca)
+    with redis_server(tmp_path, *tls) as plain:
+        with client(plain) as source:
+            source.set("a", 1)
+            source.execute_command("ACL", "SETUSER", "reader", "on", f">{ANY_SECRET},@/", "~*", "+@read", "+info")
+            source.config_set("requirepass", SECRETS["admin"])
+        place = f"127.0.0.1:{port}?ssl_certfile={files.cert}&ssl_keyfile={files.key}"
+        reader = f"rediss://reader:{ANY_SECRET}%2C%40%2F@{place}"
+        for url, *flags in (
+            (f"{reader}&ssl_ca_certs={ca}",),
+            (f"rediss://{place}", "--ca", ca, "--from-token", SECRETS["admin"]),
+            (f"redis://:{SECRETS['admin']}@127.0.0.1:{plain}",),
+        ):
+            assert copy(url, ours, "--overwrite", *flags)[1].startswith(b"1 copied")
+        assert "see --ca" in refused(copy(reader, ours), 2)
+        assert "client certificate" in refused(copy(f"rediss://127.0.0.1:{port}", ours, "--ca", ca), 2)
+        assert "write rediss://" in refused(copy(port, ours), 2)
+        assert "needs a password" in refused(copy(plain, ours, "--token", SECRETS["admin"]), 1)
+        assert "refused the password" in refused(copy(f"redis://:{WRONG}@127.0.0.1:{plain}", ours), 1)
+        assert "NOPERM" in copy(ours, reader, "--ca", ca)[2]
+    with Client(ports[3]) as cluster:
+        assert cluster.get("a") == b"1"
+
+
+@pytest.mark.parametrize(
+    "url",
+    [f"redis://:{ANY_SECRET}{sign}{ANY_SECRET}@127.0.0.1:1" for sign in "/?#["]
+    + [f"redis://:{ANY_SECRET}", f"redis://127.0.0.1:1?{ANY_SECRET}=1", f"{ANY_SECRET},redis://127.0.0.1:1"],
+)
+def test_a_malformed_url_is_not_repeated(url, copy):
+    assert "--from: " in refused(copy(url, "http://127.0.0.1:1"), 64)
+
+
+def test_a_wrong_port_fails_at_once(ports, old, copy):
+    assert "refused" in refused(copy(free_port(), old), 2)
+    assert "the only URL" in refused(copy(f"redis://127.0.0.1:{old},redis://127.0.0.1:{ports[1]}", ports[3]), 1)
+    assert "no Redis port" in refused(copy(old, f"redis://{ports[3]}"), 1)
+
+
+@pytest.mark.thorough
+def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_pages):
+    with contextlib.ExitStack() as stack:
+        nodes, buses = [], [free_port() for _ in range(3)]
+        for bus in buses:
+            flags = ("--cluster-enabled", "yes", "--cluster-port", bus, "--cluster-config-file", f"{bus}.conf")
+            port = stack.enter_context(redis_server(tmp_path, *flags))
+            nodes.append((port, stack.enter_context(client(port))))
+        first, seed = nodes[0]
+        for number, (port, node) in enumerate(nodes):
+            node.execute_command("CLUSTER", "ADDSLOTSRANGE", number * 5462, min(16383, number * 5462 + 5461))
+            seed.execute_command("CLUSTER", "MEET", "127.0.0.1", port, buses[number])
+        block_until(lambda: all(node.cluster("info")["cluster_state"] == "ok" for _, node in nodes))
+        cluster = stack.enter_context(redis.RedisCluster("127.0.0.1", first))
+        fill(cluster)
+        add(cluster, "zset", "a}b", range(600), size=70)
+        expected = contents(cluster)
+        assert all(node.dbsize() for _, node in nodes)
+        assert copy(first, ours)[0] == 0
+        assert dump(ours) == expected
+        cluster.flushall()
+        with client(ours, 1) as other:
+            other.set("a", 1)
+        code, out, _ = copy(ours, first, "-o", "json")
+        assert (code, json.loads(out)["databases_left_out"], contents(cluster)) == (1, [1], expected)
+
+
+@pytest.mark.thorough
+async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(start_cluster, old, copy, between_pages, tmp_path):
+    files = ClientSecrets(tmp_path)
+    nodes = (await start_cluster(3, redis=True)).nodes
+    with client(old) as source:
+        fill(source)
+        add(source, "hash", "large", range(600), size=70)
+    between_pages(lambda _scratch: nodes[0].ended or nodes[0].kill())
+    assert copy(old, ",".join(node.http for node in nodes))[0] == 0
+    ca, port, http = tmp_path / "ca.crt", free_port(), f"127.0.0.1:{free_port()}"
+    files.ca.cert_pem.write_to_path(ca)
+    with lone_process.node("--http", http, "--redis", str(port), *files.token_flags, *files.tls_flags) as locked:
+        block_until(lambda: "in-sync" in locked.log.text())
+        assert copy(nodes[1].http, f"https://{http}", "--ca", ca, "--token", SECRETS["write"])[0] == 0
+        with client(port, password=SECRETS["read"], ssl=True, ssl_ca_certs=ca) as target:
+            assert contents(target) == dump(old)
+
+
+@pytest.mark.thorough
+def test_200_000_members_go_there_and_back(ports, old, back, copy):
+    with client(old) as source:
+        add(source, "hash", "large", range(200_000), size=80)
+        source.expire("large", TTL_S)
+    assert copy(old, ports[3])[0] == copy(ports[3], back)[0] == 0
+    assert dump(back) == dump(old)

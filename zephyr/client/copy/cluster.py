@@ -1,0 +1,185 @@
+"""One of our clusters, of any release, as a source or a target.
+
+Strings travel by HTTP, which keeps their content types. Collections need the Redis port, and before cluster version 3
+so do the other databases. From 0.3 on, a node says which port that is; for 0.2, the user does.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable, Iterator
+from functools import cached_property
+from typing import Any
+from urllib.parse import quote, unquote_to_bytes, urlencode
+
+from zephyr.client.blocking import Client
+from zephyr.client.copy.redis_source import RedisSource
+from zephyr.client.copy.redis_target import RedisTarget
+from zephyr.client.copy.servers import Servers
+from zephyr.client.copy.urls import RedisUrl
+from zephyr.client.copy.values import DatabaseSkippedError, Listed, RefusedKeyError, SkippedError, Value, Written
+from zephyr.client.errors import ClientError
+from zephyr.client.messages import Response
+from zephyr.client.operations import PAGE_KEYS_MAX, is_miss, key_path
+from zephyr.client.urls import parse_url
+from zephyr.compat.responses import current_value_headers, is_first_release
+from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.protocol.keys import DATABASES
+from zephyr.ring.slots import key_slot
+from zephyr.system.clock import monotonic_s
+
+STORED_HEADERS = ("content-type", "content-encoding", "cache-control")
+REFUSALS_OF_ONE_KEY = (400, 413, 507)
+"""Statuses that say nothing about the other keys, such as a value above the target's `--value-max`."""
+TTL_MS_MAX = 10 * 365 * 86_400_000
+"""HTTP takes no longer one."""
+
+
+class Cluster:
+    """A `Source` and a `Target`."""
+
+    def __init__(
+        self,
+        option: str,
+        client: Client,
+        nodes: list[Client],
+        urls: list[RedisUrl],
+        connect: Callable[[list[RedisUrl]], Servers],
+    ) -> None:
+        """`nodes` has a client for each HTTP URL of `option`, and `urls` are its Redis URLs, if any."""
+        self.database = urls[0].database if urls else None
+        self._option = option
+        self._client, self._nodes = client, nodes
+        self._urls, self._connect = urls, connect
+        self._port: Servers | str | None = None
+        """A text says why the Redis port cannot be used."""
+        self._port_lock = threading.Lock()
+
+    def identity(self) -> str:
+        """Return the cluster's id. Before cluster version 2 it has none, and only database 0."""
+        return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= 2 else ""
+
+    def check(self) -> None:
+        """Fail if the cluster cannot be reached."""
+        _checked(self._client.request("GET", "/scan?limit=1"))
+        if self._urls:
+            self._redis_port(0)
+
+    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
+        """Yield pages of keys, in the order of their slots."""
+        if self._urls:
+            self._redis_port(0)
+        for database in range(DATABASES if self.identity() else 1) if self.database is None else [self.database]:
+            cursor: str | None = ""
+            while cursor is not None:
+                query = {"database": database, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
+                given = urlencode({name: item for name, item in query.items() if item}, quote_via=quote)
+                page = _checked(self._client.request("GET", f"/scan?{given}")).json()
+                yield [Listed(database, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
+                cursor = page["cursor"]
+
+    def read(self, database: int, key: bytes) -> Value | None:
+        """Return a key's value."""
+        if not self._has_by_http(database):
+            return RedisSource(self._redis_port(database)).read(database, key)
+        asked_s = monotonic_s()
+        found = self._client.request("GET", _target(key, database))
+        if is_miss(found):
+            return None
+        if found.status == 409:
+            return RedisSource(self._redis_port(0)).read(database, key)
+        _checked(found)
+        described = current_value_headers(found.headers) if self._is_first_release else found.headers
+        ttl = described.get("x-zephyr-ttl")
+        headers = {name: described[name] for name in STORED_HEADERS if name in described}
+        return Value(found.body, headers, size_bytes=len(found.body), expires_s=asked_s + int(ttl) if ttl else None)
+
+    def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
+        """Store a value with its TTL."""
+        if database >= DATABASES:
+            raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
+        if not 0 < len(key) <= KEY_BYTES_MAX:
+            raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
+        if not self._has_by_http(database):
+            return RedisTarget(self._redis_port(database)).write(database, key, value, overwrite=overwrite)
+        if value.kind is not None:
+            return RedisTarget(self._redis_port(0)).write(database, key, value, overwrite=overwrite)
+        if (ttl_ms := value.ttl_ms()) == 0:
+            return "gone"
+        headers = {**value.headers} if overwrite else {**value.headers, "If-None-Match": "*"}
+        target = _target(key, database, ttl_ms and min(ttl_ms, TTL_MS_MAX) / 1000)
+        try:
+            stored = self._client.request("PUT", target, value.data, headers, idempotent=True)
+        except ClientError as error:
+            if error.status != 412:
+                raise
+            return "kept"  # The key is there, whether or not an earlier attempt wrote it.
+        if stored.status == 412:
+            return "kept"
+        if stored.status in REFUSALS_OF_ONE_KEY:
+            raise RefusedKeyError(f"the target refused it: {stored.error()}")
+        _checked(stored)
+        return "copied"
+
+    def _has_by_http(self, database: int) -> bool:
+        return not database or self._upgrade["cluster_version"] >= 3
+
+    @cached_property
+    def _is_first_release(self) -> bool:
+        info = self._client.request("GET", "/info")  # That release does not mark this response as a node's.
+        return is_first_release((info if info.status == 200 else _checked(info)).json())
+
+    @cached_property
+    def _upgrade(self) -> Any:
+        response = self._client.request("GET", "/cluster/upgrade")
+        return {"cluster_version": 0} if response.status == 404 else _checked(response).json()
+
+    def _redis_port(self, database: int) -> Servers:
+        """Return the Redis port, which a collection needs, or else any key of a database. Raises SkippedError."""
+        with self._port_lock:
+            if self._port is None:
+                self._port = self._verified(self._urls) if self._urls else self._find_port()
+        if not isinstance(self._port, str):
+            return self._port
+        advice = f"a Redis port ({self._port}); add redis://HOST:PORT to {self._option}"
+        if database:
+            raise DatabaseSkippedError(f"database {database} needs {advice}")
+        raise SkippedError(f"hashes, sets and lists need {advice}")
+
+    def _find_port(self) -> Servers | str:
+        """Try the port that each node names, at the host of its URL and with the same kind of transport."""
+        found, reason = [], ""
+        for node in self._nodes:
+            try:
+                response = node.request("GET", "/info")
+                info, url = _checked(response).json(), parse_url(response.url)
+                if port := info.get("redis_port"):
+                    guess = RedisUrl(url.host, port, url.scheme == "https")
+                    self._verified([guess], is_guess=True).close()
+                    found.append(guess)
+                else:
+                    reason = "the node has no --redis" if "redis_port" in info else "this release does not name it"
+            except ClientError as error:
+                reason = reason or str(error)
+        return self._verified(found) if found else reason
+
+    def _verified(self, urls: list[RedisUrl], *, is_guess: bool = False) -> Servers:
+        """Where ports are mapped, another server may listen at the number that a node names."""
+        servers = self._connect(urls)
+        cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self.identity())
+        if not servers.first.is_zephyr or cluster_id != self.identity():
+            raise ClientError(f"{servers.first.url} is no port of the cluster in {self._option}")
+        servers.primaries()
+        return servers
+
+
+def _target(key: bytes, database: int, ttl_s: float | None = None) -> str:
+    query = urlencode({name: item for name, item in (("database", database), ("ttl", ttl_s)) if item})
+    return f"{key_path(key)}?{query}" if query else key_path(key)
+
+
+def _checked(response: Response) -> Response:
+    """Return a successful response. The error for any other says which cluster sent it."""
+    if error := response.error():
+        raise type(error)(f"{response.url}: {error}", error.status) if error.status else error
+    return response

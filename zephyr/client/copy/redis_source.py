@@ -1,0 +1,191 @@
+"""Reading keys from a Redis port. It needs only commands that read, INFO and CLUSTER SLOTS."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from functools import partial
+from typing import Any
+
+from zephyr.client.copy.resp import Command
+from zephyr.client.copy.servers import Address, Link, Servers
+from zephyr.client.copy.values import (
+    KINDS,
+    LIST,
+    SORTED_SET,
+    ChangedError,
+    Item,
+    Kind,
+    Listed,
+    RefusedKeyError,
+    SkippedError,
+    Value,
+)
+from zephyr.client.errors import ClientError
+from zephyr.protocol.keys import DATABASES
+from zephyr.system.clock import monotonic_s
+
+PAGE_KEYS = 1000
+PAGE_MEMBERS = 1000
+"""A collection with no more members is read by one command, and so at one moment."""
+PAGE_LIST_ITEMS = 10_000
+"""More, because any change of a list spoils the pages that were read before it."""
+DRIFT_MAX = 0.1
+"""A scan misses or adds members that come and go meanwhile. Beyond this share, the collection counts as replaced."""
+NO_EXPIRY = -1
+_CHANGED = "it kept changing while it was read"
+
+
+class RedisSource:
+    """A `Source`."""
+
+    def __init__(self, servers: Servers) -> None:
+        self._servers = servers
+        self.database = servers.database
+        self.identity = servers.identity
+
+    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
+        """Yield pages of keys, from each primary."""
+        servers, pattern = self._servers, re.sub(rb"[*?[\]\\]", rb"\\\g<0>", prefix) + b"*"
+        primaries = servers.primaries()
+        held = {address: servers.run_at(address, 0, _key_counts) for address in primaries}
+        for database in sorted(set().union(*held.values())) if self.database is None else [self.database]:
+            seen, total = 0, sum(counts.get(database, 0) for counts in held.values())
+            for address in primaries:
+                for names in self._scan(address, database, pattern):
+                    seen += len(names)
+                    yield [Listed(database, name, seen / max(seen, total, 1)) for name in names]
+        if servers.primaries() != primaries:
+            raise ClientError("slots of the source moved during the copy, so keys may have been missed")
+
+    def _scan(self, address: Address | None, database: int, pattern: bytes) -> Iterator[list[bytes]]:
+        cursor, scope = b"0", ""
+
+        def page(link: Link) -> list[bytes]:
+            nonlocal cursor, scope
+            start = cursor if link.cursor_scope == scope else b"0"
+            [(cursor, names)] = link.ask([b"SCAN", start, b"MATCH", pattern, b"COUNT", b"%d" % PAGE_KEYS])
+            scope = link.cursor_scope
+            return list(names)
+
+        yield self._servers.run_at(address, database, page)
+        while cursor != b"0":
+            yield self._servers.run_at(address, database, page)
+
+    def read(self, database: int, key: bytes) -> Value | None:
+        """Return a key's value. The members of a collection are read as they are needed."""
+        reader = _Reader(self._servers, database, key)
+        [type_name] = reader.ask([b"TYPE", key])
+        if type_name == "none":
+            return None
+        if type_name != "string" and type_name not in KINDS:
+            raise SkippedError(f"the type {type_name} is not supported")
+        value = reader.value
+        if type_name == "string":
+            [data] = reader.ask([b"GET", key])
+            if data is None:
+                return None
+            value.data, value.size_bytes = data, len(data)
+        else:
+            value.kind = KINDS[type_name]
+            value.items = reader.items(value.kind)
+        return value
+
+
+def _key_counts(link: Link) -> dict[int, int]:
+    """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
+    link.read_info()
+    found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
+    counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
+    return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
+
+
+class _Reader:
+    """The commands on one key."""
+
+    def __init__(self, servers: Servers, database: int, key: bytes) -> None:
+        self.value = Value()
+        self._run = partial(servers.run, database, key)
+        self._key = key
+        self._link: Link | None = None
+
+    def ask(self, *commands: Command) -> list[Any]:
+        """Return replies, and note the TTL. The earliest expiry counts, because the key may be replaced at any time."""
+
+        def job(link: Link) -> list[Any]:
+            self._link, asked_s = link, monotonic_s()
+            *replies, ttl_ms = link.ask(*commands, [b"PTTL", self._key])
+            if ttl_ms != NO_EXPIRY:
+                expires_s = asked_s + max(0, ttl_ms) / 1000  # It is -2 for a key that has just gone.
+                self.value.expires_s = min(expires_s, self.value.expires_s or expires_s)
+            return replies
+
+        return self._run(job)
+
+    def items(self, kind: Kind) -> Iterator[Item]:
+        """Yield each member once."""
+        for words in self._pages(kind):
+            self.value.size_bytes += sum(map(len, words))
+            if kind.width == 1:
+                yield from zip(words)
+            elif kind is SORTED_SET:
+                yield from zip(words[1::2], words[::2], strict=True)
+            else:
+                self._check_field_expiry(words[::2])
+                yield from zip(words[::2], words[1::2], strict=True)
+
+    def _pages(self, kind: Kind) -> Iterator[list[bytes]]:
+        [length] = self.ask([kind.length, self._key])
+        if length <= (PAGE_LIST_ITEMS if kind is LIST else PAGE_MEMBERS):
+            try:
+                [words] = self.ask([kind.whole[0], self._key, *kind.whole[1:]])
+            except RefusedKeyError:  # A few large members can exceed the limit of a reply.
+                pass
+            else:
+                if not words:
+                    raise ChangedError(_CHANGED)
+                yield words
+                return
+        yield from self._list_pages(length) if kind is LIST else self._scanned_pages(kind)
+
+    def _scanned_pages(self, kind: Kind) -> Iterator[list[bytes]]:
+        seen: set[bytes] = set()
+        scopes: set[str] = set()
+        cursor = b"0"
+        while cursor != b"0" or not scopes:
+            [(cursor, words)] = self.ask([kind.scan, self._key, cursor, b"COUNT", b"%d" % PAGE_MEMBERS])
+            assert self._link is not None
+            scopes.add(self._link.cursor_scope)
+            fresh = []
+            for at in range(0, len(words), kind.width):
+                if words[at] not in seen:
+                    seen.add(words[at])
+                    fresh += words[at : at + kind.width]
+            yield fresh
+        [length] = self.ask([kind.length, self._key])
+        if len(scopes) > 1 or not length or abs(len(seen) - length) > DRIFT_MAX * length:
+            raise ChangedError(_CHANGED)
+
+    def _list_pages(self, length: int) -> Iterator[list[bytes]]:
+        """Pages are cut by position, so the list must keep its length and its head."""
+
+        def page(start: int) -> list[bytes]:
+            end = b"%d" % (start + PAGE_LIST_ITEMS - 1)
+            words, now = self.ask([b"LRANGE", self._key, b"%d" % start, end], [b"LLEN", self._key])
+            if now != length or not words:
+                raise ChangedError(_CHANGED)
+            return list(words)
+
+        yield (head := page(0))
+        yield from map(page, range(PAGE_LIST_ITEMS, length, PAGE_LIST_ITEMS))
+        if page(0) != head:
+            raise ChangedError(_CHANGED)
+
+    def _check_field_expiry(self, fields: list[bytes]) -> None:
+        """From Redis 7.4 and Valkey 9 on, a field can have its own TTL. A copy would keep it for ever."""
+        assert self._link is not None
+        name, least = ("valkey_version", [9, 0]) if "valkey_version" in self._link.info else ("redis_version", [7, 4])
+        if fields and [*map(int, re.findall(r"\d+", self._link.info.get(name, "")))] >= least:
+            [ttls] = self.ask([b"HPTTL", self._key, b"FIELDS", b"%d" % len(fields), *fields])
+            if any(ttl >= 0 for ttl in ttls):
+                raise SkippedError("hashes whose fields expire are not supported")

@@ -1,0 +1,128 @@
+"""Writing keys to a Redis port, each at once or not at all.
+
+A small collection is one transaction. A large one is built under a scratch key, which then takes the key's place. If
+the copy is killed, the scratch key expires.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import secrets
+from collections.abc import Iterator
+from functools import partial
+from itertools import chain, count
+
+from zephyr.client.copy.resp import Command
+from zephyr.client.copy.servers import Link, Servers
+from zephyr.client.copy.values import ChangedError, Item, Kind, Value, Written
+from zephyr.errors import ZephyrError
+from zephyr.ring.slots import key_slot
+
+PAGE_BYTES = 256 << 10
+WORD_BYTES = 48
+"""What a node counts for each argument. With it, a page fits in a transaction and has few members."""
+SCRATCH_PREFIX = b"zephyr-copy:"
+SCRATCH_TTL_MS = 300_000
+"""Renewed with each page."""
+
+
+class RedisTarget:
+    """A `Target`."""
+
+    def __init__(self, servers: Servers) -> None:
+        self._servers = servers
+        self.database = servers.database
+        self.identity = servers.identity
+
+    def check(self) -> None:
+        """Connect, and learn the slot map."""
+        self._servers.primaries()
+
+    def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
+        """Store a value with its TTL."""
+        run, kind = partial(self._servers.run, database, key), value.kind
+        if kind is None:
+            return run(partial(_write_string, key, value, overwrite=overwrite))
+        if run(lambda link: not overwrite and link.ask([b"EXISTS", key])[0]):
+            return "kept"
+        pages = _pages(value.items)
+        first, second = next(pages), next(pages, None)
+        if second is None:
+            return run(partial(_write_small, key, value, _adding(kind, key, first), overwrite=overwrite))
+        scratch, length = _scratch_key(key), 0
+        try:
+            for page in chain([first, second], pages):
+                run(partial(_add_page, scratch, _adding(kind, scratch, page)))
+                length += len(page)
+            return run(partial(_publish, scratch, key, value, length, overwrite=overwrite))
+        finally:
+            with contextlib.suppress(ZephyrError):
+                run(lambda link: link.ask([b"UNLINK", scratch]))
+
+
+def _pages(items: Iterator[Item]) -> Iterator[list[Item]]:
+    page: list[Item] = []
+    page_bytes = 0
+    for item in items:
+        item_bytes = sum(map(len, item)) + WORD_BYTES * len(item)
+        if page and page_bytes + item_bytes > PAGE_BYTES:
+            yield page
+            page, page_bytes = [], 0
+        page.append(item)
+        page_bytes += item_bytes
+    yield page
+
+
+def _adding(kind: Kind, key: bytes, page: list[Item]) -> Command:
+    return [kind.add, key, *chain.from_iterable(page)]
+
+
+def _scratch_key(key: bytes) -> bytes:
+    """Return a new name in the key's slot."""
+    slot = key_slot(key)
+    tag = next(tag for number in count() if key_slot(tag := b"%d" % number) == slot)
+    return b"%b{%b}:%b" % (SCRATCH_PREFIX, tag, secrets.token_hex(8).encode())
+
+
+def _write_string(key: bytes, value: Value, link: Link, *, overwrite: bool) -> Written:
+    if (ttl_ms := value.ttl_ms()) == 0:
+        return "gone"
+    options = [*([] if overwrite else [b"NX"]), *([b"PX", b"%d" % ttl_ms] if ttl_ms else [])]
+    return "copied" if link.ask([b"SET", key, value.data, *options])[0] else "kept"
+
+
+def _write_small(key: bytes, value: Value, adding: Command, link: Link, *, overwrite: bool) -> Written:
+    if (ttl_ms := value.ttl_ms()) == 0:
+        return "gone"
+    if not overwrite and link.ask([b"UNWATCH"], [b"WATCH", key], [b"EXISTS", key])[-1]:
+        return "kept"
+    expiry = [[b"PEXPIRE", key, b"%d" % ttl_ms]] if ttl_ms else []
+    if link.ask([b"MULTI"], [b"UNLINK", key], adding, *expiry, [b"EXEC"])[-1] is None:
+        raise ChangedError("clients of the target kept changing it")
+    return "copied"
+
+
+def _add_page(scratch: bytes, adding: Command, link: Link) -> None:
+    link.ask([b"UNWATCH"], [b"MULTI"], adding, _renewal(scratch), [b"EXEC"])
+
+
+def _renewal(scratch: bytes) -> Command:
+    return [b"PEXPIRE", scratch, b"%d" % SCRATCH_TTL_MS]
+
+
+def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: Link, *, overwrite: bool) -> Written:
+    """The length tells whether the scratch key was evicted between two pages, or got a page of a list twice."""
+    assert value.kind is not None
+    if (ttl_ms := value.ttl_ms()) == 0:
+        return "gone"
+    if link.ask([value.kind.length, scratch])[0] != length:
+        raise ChangedError("the target did not keep all of it; check its memory")
+    expiry = [b"PEXPIRE", scratch, b"%d" % ttl_ms] if ttl_ms else [b"PERSIST", scratch]
+    if link.is_zephyr:  # It has no RENAMENX.
+        move = [b"COPY", scratch, key, *([b"REPLACE"] if overwrite else [])]
+    else:
+        move = [b"RENAME" if overwrite else b"RENAMENX", scratch, key]
+    _, is_moved, _, exists = link.ask(expiry, move, _renewal(scratch), [b"EXISTS", key])
+    if not is_moved and (overwrite or not exists):
+        raise ChangedError("the target did not keep all of it; check its memory")
+    return "copied" if is_moved else "kept"

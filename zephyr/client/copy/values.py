@@ -1,0 +1,109 @@
+"""What travels from a source to a target, and why it may not."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple, Protocol, TypeAlias
+
+from zephyr.errors import ZephyrError
+from zephyr.system.clock import monotonic_s
+
+Written: TypeAlias = Literal["copied", "kept", "gone"]
+Item: TypeAlias = tuple[bytes, ...]
+"""One member of a collection, as the arguments of the command that adds it."""
+
+
+class RefusedKeyError(ZephyrError):
+    """One key cannot be copied. This says nothing about the others."""
+
+
+class ChangedError(RefusedKeyError):
+    """A collection was deleted, evicted or replaced on its way. Another attempt may succeed."""
+
+
+class SkippedError(ZephyrError):
+    """No key of this kind can be copied. Keys are counted by the text."""
+
+
+class DatabaseSkippedError(SkippedError):
+    """One side does not offer the key's database."""
+
+
+class Listed(NamedTuple):
+    """A key of the source."""
+
+    database: int
+    key: bytes
+    share: float
+    """About how much of its database has been listed."""
+
+
+class Kind(NamedTuple):
+    """A type of collection, and its commands."""
+
+    length: bytes
+    whole: tuple[bytes, ...]
+    """The command that reads all members, without its key."""
+    scan: bytes
+    add: bytes
+    width: int
+    """The words of one member."""
+
+
+HASH = Kind(b"HLEN", (b"HGETALL",), b"HSCAN", b"HSET", 2)
+SET = Kind(b"SCARD", (b"SMEMBERS",), b"SSCAN", b"SADD", 1)
+SORTED_SET = Kind(b"ZCARD", (b"ZRANGE", b"0", b"-1", b"WITHSCORES"), b"ZSCAN", b"ZADD", 2)
+LIST = Kind(b"LLEN", (b"LRANGE", b"0", b"-1"), b"", b"RPUSH", 1)
+KINDS = {"hash": HASH, "set": SET, "zset": SORTED_SET, "list": LIST}
+"""By the reply to TYPE."""
+
+
+@dataclass
+class Value:
+    """A string, or a collection if it has a `kind`."""
+
+    data: bytes = b""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """What a string that was written by HTTP has besides its data."""
+    kind: Kind | None = None
+    items: Iterator[Item] = field(default_factory=lambda: iter(()))
+    """Each member once. It reads the source, and raises ChangedError instead of ending early."""
+    size_bytes: int = 0
+    expires_s: float | None = None
+    """On the monotonic clock of this process, so that the two sides need not agree on the time."""
+
+    def ttl_ms(self) -> int | None:
+        """Return what is left of the TTL: 0 if it has passed, and None without one."""
+        return None if self.expires_s is None else max(0, int((self.expires_s - monotonic_s()) * 1000))
+
+
+class Side(Protocol):
+    """A source or a target. Threads share it. Its methods raise ClientError if it fails as a whole."""
+
+    @property
+    def database(self) -> int | None:
+        """The one database that its URL names."""
+
+    def identity(self) -> str:
+        """Return a text that is the same at all its addresses, or an empty one."""
+
+
+class Source(Side, Protocol):
+    """Where keys come from."""
+
+    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
+        """Yield pages of keys. A key may appear twice."""
+
+    def read(self, database: int, key: bytes) -> Value | None:
+        """Return a key's value, or None if it is gone."""
+
+
+class Target(Side, Protocol):
+    """Where keys go."""
+
+    def check(self) -> None:
+        """Fail if it cannot be reached."""
+
+    def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
+        """Store a value with its TTL, at once or not at all."""
