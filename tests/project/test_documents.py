@@ -10,7 +10,7 @@ import pytest
 
 from zephyr.cli import zephyr
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted(ROOT.glob("docs/*.md"))]
 CODE = re.compile(r"```.*?```|(?<=\n\n)(?:    [^\n]*\n+)+|`[^`]+`", re.DOTALL)
 """Fenced blocks, indented blocks and words in backquotes."""

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).parents[1] / ".ci" / "monitoring"
+SCRIPT = Path(__file__).parents[2] / ".ci" / "monitoring"
 FAILS = "exit 1"
 
 

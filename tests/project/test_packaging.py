@@ -7,7 +7,7 @@ import sys
 from importlib.metadata import distribution, packages_distributions
 from pathlib import Path
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 
 
 def test_one_top_level_package_is_installed():

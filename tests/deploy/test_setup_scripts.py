@@ -13,7 +13,7 @@ from waiting import WAIT_MAX_S
 
 from zephyr.local.etcd import free_port
 
-SCRIPTS = Path(__file__).parents[1] / "deploy"
+SCRIPTS = Path(__file__).parents[2] / "deploy"
 TOOLS = ("apt-get", "dpkg", "dpkg-deb", "env", "grep", "tail", "tar", "cat", "mkdir", "mktemp", "mv", "rm")
 needs_apt = pytest.mark.skipif(not shutil.which("apt-get"), reason="needs apt")
 

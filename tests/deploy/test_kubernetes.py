@@ -11,7 +11,7 @@ from zephyr import __version__
 from zephyr.config import DEFAULTS, SPECS, environment_variable, parse_duration_s, parse_setting
 
 KUBERNETES = "1.37"
-DOCUMENTS = list(yaml.safe_load_all((Path(__file__).parents[1] / "deploy/kubernetes.yml").read_text()))
+DOCUMENTS = list(yaml.safe_load_all((Path(__file__).parents[2] / "deploy/kubernetes.yml").read_text()))
 
 
 def the(kind, name="zephyr"):
@@ -38,7 +38,7 @@ def test_each_variable_is_a_setting_with_a_valid_value():
 
 
 def test_the_manifest_and_the_chart_name_the_image_of_this_release():
-    chart = yaml.safe_load((Path(__file__).parents[1] / "deploy/helm/Chart.yaml").read_text())
+    chart = yaml.safe_load((Path(__file__).parents[2] / "deploy/helm/Chart.yaml").read_text())
     assert NODE["image"].partition(":")[2] == chart["appVersion"] == __version__
 
 

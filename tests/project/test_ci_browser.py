@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).parents[1] / ".ci" / "browser"
+SCRIPT = Path(__file__).parents[2] / ".ci" / "browser"
 RUNS = "echo Chromium 1.2"
 FAILS = "exit 1"
 

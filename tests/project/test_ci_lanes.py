@@ -5,7 +5,7 @@ from pathlib import Path
 
 from waiting import WAIT_MAX_S, block_until
 
-LANES = Path(__file__).parents[1] / ".ci/lanes"
+LANES = Path(__file__).parents[2] / ".ci/lanes"
 
 
 def run(script, folder):

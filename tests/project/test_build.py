@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 NO_COMPILER = {"CC": "/nonexistent/cc"}
 CONSTANTS = """COMPILED_PACKAGES = ("zephyr/core",)
 COMPILED_MODULES = ()
