@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 SCRIPTS = Path(__file__).parents[2] / ".ci"
-TOOLS = "bash cat dirname grep mkdir mktemp rm sed setsid sleep tail tar touch tr".split()  # noqa: SIM905
+TOOLS = "bash cat dirname grep mkdir mktemp rm sed setsid sleep tail tar touch sort tr".split()  # noqa: SIM905
 """The only programs of this machine that the scripts can use."""
 ANSWERS = "exit 0"
 FAILS = "exit 1"
