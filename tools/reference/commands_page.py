@@ -17,8 +17,8 @@ _HEAD = """\
 
 This page is generated from `zephyr/cli/` by `make reference`.
 """
-_SETTINGS = "This command takes all [settings](settings.md) of a node as options."
-_COMMON = "This command takes the [common options](#common-options)."
+_SETTINGS = "All [settings](settings.md) are options."
+_COMMON = "Takes the [common options](#common-options)."
 
 
 def commands_page() -> str:
@@ -35,14 +35,17 @@ def _lines() -> Iterator[str]:
     yield from ("", "## Common options", "", *_table(common))
     for name, command in commands.items():
         arguments = [_shown_argument(item) for item in command.params if isinstance(item, click.Argument)]
-        usage = " ".join([name, "[OPTIONS]", *arguments])
-        yield from ("", f"## {name}", "", f"    {usage}", "", " ".join((command.help or "").split()))
+        yield from ("", f"## {name}")
+        if arguments:
+            yield from ("", f"    {' '.join([name, *arguments])}")
+        sentences = (command.help or "").split()
         if any(item.name == "config" for item in command.params):
-            yield from ("", _SETTINGS)
-        if set(common) <= set(rows[name]):
-            yield from ("", _COMMON)
-        own = [row for row in rows[name] if row not in common or not set(common) <= set(rows[name])]
-        if own:
+            sentences.append(_SETTINGS)
+        shared = [f"`{option.opts[-1]}`" for option in _own_options(command) if _row(option) in common]
+        if shared:
+            sentences.append(_COMMON if len(shared) == len(common) else f"Takes {', '.join(shared)}.")
+        yield from ("", " ".join(sentences))
+        if own := [row for row in rows[name] if row not in common]:
             yield from ("", *_table(own))
 
 
