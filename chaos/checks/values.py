@@ -8,6 +8,7 @@ This module says where docs/guarantees.md allows less than such an order:
 
     when                                         what may happen
     the cache is full                            a call finds nothing; after a read that did, the value may be back
+    an outcome is unknown                        the call takes effect once, at any later time, or never
     a flush runs                                 a plain read finds nothing, and a later one the value
     a plain write overlaps a fault               calls that change nothing see it, then another value, then it again
     the ring changes, or an outcome is unknown   the same, for any write or update
