@@ -17,7 +17,9 @@ CallOutcome: TypeAlias = Literal["ok", "unmet", "fail", "info"]
 
 CALL_OUTCOMES = ("ok", "unmet", "fail", "info")
 CONDITIONS = ("", "if-absent", "if-present", "if-same", "if-changed")
-READS = frozenset(["get", "exists", "ttl", "hget", "hgetall", "watch"])
+READS = frozenset(
+    ["get", "exists", "ttl", "hget", "hgetall", "smembers", "scard", "zrange", "zrank", "lrange", "watch"]
+)
 PLAIN_WRITES = frozenset(["set", "delete"])
 
 

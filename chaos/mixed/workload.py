@@ -10,7 +10,7 @@ Each value and each step of a counter is unique, so a reply shows which calls it
 from __future__ import annotations
 
 import random
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Generator, Sequence
 from typing import TypeAlias
 
@@ -21,9 +21,13 @@ from zephyr.protocol.model import NodeId
 Client: TypeAlias = Generator[Call | float, Call, None]
 
 PREFIX = "mixed/"
-KEYS = tuple(PREFIX + name for name in ("a/1", "a/2", "b/1", "b/hash"))
+KEYS = tuple(PREFIX + name for name in ("a/1", "a/2", "b/1", "b/hash", "a/set", "b/zset", "b/list"))
+KEY_WEIGHTS = (3, 3, 3, 3, 2, 2, 1)
+COLLECTIONS = ("hash", "set", "zset", "list")
 FLUSHED = (PREFIX + "a/", PREFIX + "b/", PREFIX, "", "")
 FIELDS = ("x", "y")
+RANKED = ("x", "y", "z")
+"""The members of a sorted set. Those of a set or a list are unique values."""
 CLIENTS = (1, 2, 2, 3, 3, 4, 5)
 """Sizes of a burst."""
 SPREAD_S = 0.006
@@ -58,17 +62,19 @@ class Workload:
         self._calls = self._values = 0
         self._open: dict[int, Call] = {}
         self._unknown: list[Call] = []
+        self._added: deque[str] = deque(["none"], maxlen=3)
+        """The latest members that were sent to a set."""
 
     def burst(self, now_s: float) -> list[Client]:
         """Return the clients of the next burst."""
         rng = self._rng
         self._unknown = [call for call in self._unknown if call.completed_s > now_s - UNKNOWN_OPEN_S]
-        key = rng.choice(KEYS)
+        [key] = rng.choices(KEYS, KEY_WEIGHTS)
         share = rng.random()
         if share < FLUSH_SHARE:
             prefix = rng.choice([prefix for prefix in self._flushed if key.startswith(prefix)])
             return [self._flush(prefix), *(self._keep_alive(key) for key in KEYS if key.startswith(prefix))]
-        if share < FLUSH_SHARE + RACE_SHARE and not _is_hash(key):
+        if share < FLUSH_SHARE + RACE_SHARE and not _collection_of(key):
             return [self._hand_out(key), self._later(self._take(key), SPREAD_S / 2)]
         kinds: dict[Callable[[str], Client], int] = {
             self._read: 4, self._write: 5, self._update: 6, self._remove: 3, self._compare_and_set: 2, self._watch: 2,
@@ -83,7 +89,7 @@ class Workload:
 
     def after_eviction(self, key: str) -> Client:
         """Return a client whose update may find nothing, and that then looks for the old value."""
-        removal = ("hdel", self._rng.choice(FIELDS)) if _is_hash(key) else ("getdel",)
+        removal = self._removal(_collection_of(key))
         steps: list[Step] = [removal, ("del",), ("del",), ("expire", str(TTLS_MS[0])), self._redis_step(key)]
         yield from self._ask(key, self._rng.choice(steps))
         for _ in range(3):
@@ -100,7 +106,7 @@ class Workload:
             yield from self._ask(key, self._read_step(key), node_id=node_id)
 
     def _write(self, key: str) -> Client:
-        is_deletion = self._rng.random() < (0.7 if _is_hash(key) else 0.15)
+        is_deletion = self._rng.random() < (0.7 if _collection_of(key) else 0.15)
         yield from self._ask(key, ("delete",) if is_deletion else ("set", self._value(), *self._maybe_ttl()))
 
     def _update(self, key: str) -> Client:
@@ -113,7 +119,7 @@ class Workload:
 
     def _remove(self, key: str) -> Client:
         """Invalidate a key, and look for it."""
-        step = ("hdel", self._rng.choice(FIELDS)) if _is_hash(key) else ("getdel",)
+        step = self._removal(_collection_of(key))
         yield from self._ask(key, self._rng.choice([step, ("del",)]))
         yield from self._read(key)
 
@@ -150,9 +156,10 @@ class Workload:
 
     def _keep_alive(self, key: str) -> Client:
         """Update a key again and again without replacing its value, as for a session."""
-        yield from self._ask(key, ("hset", "x", self._value()) if _is_hash(key) else ("set", self._value()))
+        collection = _collection_of(key)
+        yield from self._ask(key, self._addition(collection) if collection else ("set", self._value()))
         for _ in range(4):
-            step = ("hincr", "y", self._incr()[1]) if _is_hash(key) else self._incr()
+            step = self._addition(collection) if collection else self._incr()
             yield from self._ask(key, self._rng.choice([step, ("expire", str(TTLS_MS[-1]))]))
         yield from self._read(key)
 
@@ -181,16 +188,47 @@ class Workload:
     def _maybe_ttl(self) -> tuple[str, ...]:
         return (self._ttl(),) if self._rng.random() < 0.3 else ()
 
-    def _is_about_fields(self, key: str) -> bool:
-        return self._rng.random() < (0.9 if _is_hash(key) else 0.04)
+    def _collection(self, key: str) -> str:
+        """Return the type of collection that a step expects, or nothing for a string. Mostly it is that of the key."""
+        own = _collection_of(key)
+        return own if self._rng.random() < (0.9 if own else 0.95) else self._rng.choice(["", *COLLECTIONS])
+
+    def _addition(self, collection: str) -> Step:
+        rng, value, number = self._rng, self._value(), self._incr()[1]
+        field, member = rng.choice(FIELDS), rng.choice(RANKED)
+        if collection == "set":
+            self._added.append(value)
+        steps: dict[str, list[Step]] = {
+            "hash": [("hset", field, value), ("hincr", field, number)],
+            "set": [("sadd", value)],
+            "zset": [("zadd", member, value), ("zincr", member, number)],
+            "list": [("rpush", value)],
+        }
+        return rng.choice(steps[collection])
+
+    def _removal(self, collection: str) -> Step:
+        rng = self._rng
+        steps: dict[str, list[Step]] = {
+            "": [("getdel",)],
+            "hash": [("hdel", field) for field in FIELDS],
+            "set": [("srem", member) for member in self._added],
+            "zset": [("zrem", rng.choice(RANKED)), ("zpop",)],
+            "list": [("ltrim", "1"), ("ltrim", "3")],
+        }
+        return rng.choice(steps[collection])
 
     def _read_step(self, key: str) -> Step:
         rng = self._rng
         if rng.random() < 0.15:
             return rng.choice([("exists",), ("ttl",)])
-        if self._is_about_fields(key):
-            return ("hgetall",) if rng.random() < 0.8 else ("hget", rng.choice(FIELDS))
-        return ("get",)
+        whole_and_part: dict[str, tuple[Step, Step]] = {
+            "": (("get",), ("get",)),
+            "hash": (("hgetall",), ("hget", rng.choice(FIELDS))),
+            "set": (("smembers",), ("scard",)),
+            "zset": (("zrange",), ("zrank", rng.choice(RANKED))),
+            "list": (("lrange",), ("lrange",)),
+        }
+        return whole_and_part[self._collection(key)][rng.random() < 0.2]
 
     def _update_step(self, key: str) -> Step:
         return ("keep",) if self._rng.random() < 0.03 else self._redis_step(key)
@@ -199,9 +237,8 @@ class Workload:
         rng, value, incr = self._rng, self._value(), self._incr()
         if rng.random() < 0.2:
             return rng.choice([("expire", self._ttl()), ("expire", self._ttl()), ("persist",), ("del",)])
-        if self._is_about_fields(key):
-            field = rng.choice(FIELDS)
-            return rng.choice([("hset", field, value), ("hincr", field, incr[1]), ("hdel", field)])
+        if collection := self._collection(key):
+            return self._addition(collection) if rng.random() < 0.7 else self._removal(collection)
         steps: list[Step] = [
             incr, incr, incr, ("getdel",), ("getdel",), ("getset", value), ("setnx", value, *self._maybe_ttl()),
             ("setxx", value), ("getex", self._ttl()), ("append", f"+{incr[1]}"),
@@ -250,5 +287,6 @@ def filler_keys(rng: random.Random) -> list[str]:
     return [f"filler/{{{slot}}}/{number}" for number in (1, 1, 2, 2, 3, 3)]
 
 
-def _is_hash(key: str) -> bool:
-    return key.endswith("hash")
+def _collection_of(key: str) -> str:
+    name = key.rpartition("/")[2]
+    return name if name in COLLECTIONS else ""

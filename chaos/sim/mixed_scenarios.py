@@ -33,7 +33,7 @@ WARM_S = 5.0
 HEALTHY_S = 8.0
 FAULTY_S = 16.0
 """Time for which the clients run."""
-BURSTS = 200
+BURSTS = 280
 IN_SYNC_WITHIN_S = 60.0
 SYNC_POLL_S = 0.25
 SMALL_SKEWS_MS = (2, 20, 100)

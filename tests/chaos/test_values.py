@@ -55,6 +55,9 @@ GOOD = {
     "increments in either order": "0-10 incr 1 -> 3 | 0-10 incr 2 -> 2 | 20-30 get -> '3'",
     "one of two creates wins": "0-10 setnx a -> nil | 0-10 setnx b -> OK",
     "a hash ends with its last field": "0-1 hset x 1 -> 1 | 2-3 get -> WRONGTYPE | 4-5 hdel x -> 1 | 6-7 exists -> 0",
+    "a set has no order": "0-9 sadd b -> 1 | 0-9 sadd a -> 1 | 10-11 smembers -> a,b | 12-13 lrange -> WRONGTYPE",
+    "scores order a sorted set": "0-1 zadd x 10 -> 1 | 2-3 zincr y 9 -> 9 | 4-5 zrank x -> 1 | 6-7 zpop -> y=9",
+    "a list keeps its last items": "0-9 rpush a -> 2 | 0-9 rpush b -> 1 | 10-11 ltrim 1 -> OK | 12-13 lrange -> a",
     "a write during a flush stays": "0-30 flush -> OK | 10-20 set a -> OK | 40-50 get -> a",
     "a write during a flush goes": "0-30 flush -> OK | 10-20 set a -> OK | 40-50 get -> nil",
     "reads during a flush differ": SET_A + "20-50 flush k -> OK | 21-22 get -> nil | 23-24 get -> a",
@@ -72,6 +75,9 @@ GOOD = {
     "unknown updates add up": "0-10 incr 1 -> ? | 0-10 incr 2 -> ? | 0-10 incr 4 -> ? | 20-30 incr 8 -> 13",
 }
 BAD = {
+    "a change on an older set": "0-1 sadd a -> 1 | 2-3 sadd b -> 1 | 4-5 sadd c -> 1 | 6-7 smembers -> a,c",
+    "one member is popped twice": "0-1 zadd x 1 -> 1 | 2-9 zpop -> x=1 | 2-9 zpop -> x=1",
+    "an item is pushed twice": "0-1 rpush a -> ? | 2-3 lrange -> a,a",
     "a value that nobody wrote": "0-10 get -> a",
     "a stale read": SET_A + "20-30 set b -> OK | 40-50 get -> a",
     "a hit after a deletion": SET_A + "20-30 del -> 1 | 40-50 get -> a",
