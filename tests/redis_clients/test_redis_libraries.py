@@ -11,6 +11,7 @@ from pathlib import Path
 import django_redis.cache
 import flask
 import flask_caching
+import flask_limiter
 import flask_session
 import limits
 import lone_process
@@ -19,6 +20,8 @@ import redis
 import redis.asyncio
 from client_secrets import SECRETS, WRONG, ClientSecrets
 from django.core.cache.backends.redis import RedisCache
+from pytheus import backends, exposition, metrics, registry
+from pytheus.backends.redis import MultiProcessRedisBackend
 from waiting import WAIT_MAX_S, block_until
 
 from bench.failover import sessions, setups
@@ -209,6 +212,25 @@ def test_limits_admits_exactly_the_limit(urls):
     assert sum(race(limiters, lambda limiter: limiter.hit(limit, "user"))) == 25
     limiters[0].clear(limit, "user")
     assert limiters[1].get_window_stats(limit, "user").remaining == 25
+
+
+def test_the_moving_window_of_flask_limiter(urls):
+    def application(url):
+        app = flask.Flask(__name__)
+        limiter = flask_limiter.Limiter(lambda: "user", app=app, storage_uri=url, strategy="moving-window")
+        app.get("/")(limiter.limit("25/hour")(lambda: "page"))
+        return app.test_client()
+
+    assert race([*map(application, urls)], lambda client: client.get("/").status_code) == [200] * 25 + [429] * 35
+
+
+def test_pytheus_adds_up_the_floats_of_several_processes(urls):
+    for url in urls:
+        backends.load_backend(MultiProcessRedisBackend, {"host": "127.0.0.1", "port": int(url.rpartition(":")[2])})
+        own = registry.CollectorRegistry()
+        metrics.Counter("spent", "dollars", registry=own).inc(0.25)
+        metrics.Gauge("credit", "dollars", ["user"], registry=own).labels(user="ada").dec(0.5)
+    assert {"spent 0.75", 'credit{user="ada"} -1.5'} <= {*exposition.generate_metrics(own).splitlines()}
 
 
 @pytest.mark.parametrize("command", [("node", "clients.js"), GO_TEST], ids=["node", "go"])

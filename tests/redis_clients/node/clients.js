@@ -7,6 +7,7 @@ import express from "express";
 import session from "express-session";
 import Redis from "ioredis";
 import { createClient } from "redis";
+import { Semaphore } from "redis-semaphore";
 
 const { FIRST_URL, SECOND_URL, CLUSTER_URL } = process.env;
 assert(FIRST_URL && SECOND_URL && CLUSTER_URL, "run .ci/redis");
@@ -32,6 +33,18 @@ test("ioredis as a cluster client", async (t) => {
   const shares = await Promise.all(cluster.nodes("master").map((node) => node.keys("*")));
   assert.equal(shares.length, 3);
   assert.deepEqual(shares.flat().sort(), keys);
+});
+
+test("redis-semaphore", async (t) => {
+  const clients = [new Redis(FIRST_URL), new Redis(SECOND_URL)];
+  t.after(() => clients.forEach((client) => client.disconnect()));
+  const options = { lockTimeout: 600_000, acquireAttemptsLimit: 1, refreshInterval: 0 };
+  const semaphores = keys.slice(0, 8).map((_, at) => new Semaphore(clients[at % 2], "pool", 3, options));
+  const granted = await Promise.all(semaphores.map((semaphore) => semaphore.tryAcquire()));
+  assert.equal(granted.filter(Boolean).length, 3);
+  await semaphores[granted.indexOf(true)].release();
+  assert.equal(await semaphores[granted.indexOf(false)].tryAcquire(), true);
+  assert.equal(await semaphores[granted.lastIndexOf(false)].tryAcquire(), false);
 });
 
 test("connect-redis on node-redis", async (t) => {
