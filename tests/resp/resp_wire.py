@@ -47,7 +47,11 @@ class Wire:
             return (await self.reader.readexactly(number + 2))[:-2]
         if kind == "%":
             return {await self._read(): await self._read() for _ in range(number)}
-        return number if kind == ":" else {"*": list, "~": tuple}[kind]([await self._read() for _ in range(number)])
+        return (
+            number
+            if kind == ":"
+            else {"*": list, ">": list, "~": tuple}[kind]([await self._read() for _ in range(number)])
+        )
 
     async def __call__(self, *commands):
         """Return the reply to one command, or the replies to a pipeline."""
@@ -79,10 +83,10 @@ class Served:
         self.asked, self.holding, self.failing = [], set(), {}
         self.node, self._driver = a_lonely_node(redis=settings.redis), Driver()
         ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteSurvey}, id)
-        self._driver.attach(self.node, ignored, flush_peers=int, drain_gossip=int)
-        self._driver.dispatch(TimerFired())
         self.http = HttpApi(settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits)
         self.api = RedisApi(self.http.listener)
+        self._driver.attach(self.node, ignored | self.api.adapters(), flush_peers=int, drain_gossip=int)
+        self._driver.dispatch(TimerFired())
         self.admission = self.api.commands.admission
 
     def submit(self, request, moment, done):

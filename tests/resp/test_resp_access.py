@@ -12,8 +12,9 @@ LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in ROL
 ALLOWED = {
     Role.NONE: "auth hello quit reset",
     Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
-    "multi exec discard unwatch sentinel subscribe psubscribe unsubscribe punsubscribe",
-    Role.READ: "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
+    "multi exec discard unwatch sentinel unsubscribe punsubscribe sunsubscribe pubsub|help",
+    Role.READ: "subscribe psubscribe ssubscribe pubsub "
+    "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
     "hrandfield scard sismember smismember srandmember sscan smembers sunion sinter sdiff llen lindex lrange lpos "
     "zcard zscore zmscore zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex "
     "zrevrangebylex zcount zlexcount randomkey "

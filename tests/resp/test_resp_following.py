@@ -85,17 +85,19 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
         address, sentinels = await ask(port, "SENTINEL GET-MASTER-ADDR-BY-NAME any", "SENTINEL SENTINELS any")
         assert address == [b"127.0.0.1", b"%d" % port]
         assert {int(fields[5]) for fields in sentinels} == {*nodes} - {port}
-    async with connected(first) as events, connected(first) as patterns:
+    async with connected(first) as events, connected(first) as patterns, connected(first) as everything:
         await events("SUBSCRIBE +switch-master")
-        await patterns("PSUBSCRIBE *")
+        await patterns("PSUBSCRIBE [-+]sdown")
+        await everything("PSUBSCRIBE *")
         lists = await ask(first, "CLIENT LIST TYPE pubsub", "CLIENT LIST TYPE normal")
-        assert [text.count(b"sub=1") for text in lists] == [2, 0]
+        assert [text.count(b"sub=1") for text in lists] == [3, 0]
         nodes[second].kill()
         text = b"any 127.0.0.1 %d 127.0.0.1 %d" % (second, first)
         assert [b"message", b"+switch-master", text] in await events.read(3)
-        assert [b"pmessage", b"*", b"+switch-master", text] in await patterns.read(3)
+        assert [b"pmessage", b"*", b"+switch-master", text] in await everything.read(3)
+        assert await everything.ended() == b""
         nodes[third].kill()
-        assert [b"pmessage", b"*", b"+sdown", b"master any 127.0.0.1 %d" % first] in await patterns.read(3)
+        assert [b"pmessage", b"[-+]sdown", b"+sdown", b"master any 127.0.0.1 %d" % first] in await patterns.read(3)
     assert (await ask(first, "SENTINEL MASTER any")).startswith("-IDONTKNOW")
     assert await ask(first, "SENTINEL MASTERS") == []
     assert (await ask(first, "CLUSTER SLOTS")).startswith("-CLUSTERDOWN")
@@ -123,11 +125,10 @@ async def test_a_master_is_described_with_the_fields_that_clients_read():
         assert (master[b"flags"], master[b"num-other-sentinels"], replicas) == (b"master", b"0", [])
 
 
-async def test_a_connection_subscribes_only_to_sentinels_events_and_then_runs_no_other_commands():
+async def test_a_connection_subscribes_to_sentinels_events_and_then_runs_no_other_commands():
     async with serving() as served:
         redis = await served.connect()
-        assert "no publish/subscribe" in await redis("SUBSCRIBE +sdown news")
-        assert "at most 64" in await redis(["SUBSCRIBE", *(f"+{a}{b}" for a in "abcdefghi" for b in "abcdefghi")])
+        assert "at most 64" in await redis(["SUBSCRIBE", *(f"+sdown{a}{b}" for a in "abcdefghi" for b in "abcdefghi")])
         redis.send("SUBSCRIBE +sdown +odown", "PSUBSCRIBE [-+]sdown", "PING", "GET a", "UNSUBSCRIBE", "PUNSUBSCRIBE")
         *subscribed, pong, refused = await redis.read(5)
         assert subscribed == [

@@ -161,6 +161,8 @@ NODE = Board(
         Panel("Connections", "Open connections of clients.", "none", {"{{instance}}": "zephyr_connections"}),
         Panel("Connections that the nodes ended", "Ended connections by cause.", "cps",
               {"{{cause}}": f"sum by (cause) (rate(zephyr_connections_closed_total[{RATE}]))"}),
+        Panel("Messages", "Messages for Redis subscribers.", "ops",
+              {"{{instance}}": f"rate(zephyr_redis_delivered_messages_total[{RATE}])"}),
         Panel("File descriptors", "Used share of the limit.", "percentunit",
               {"{{instance}}": "process_open_fds / process_max_fds"}),
         Panel("Queued requests", "Requests that wait for admission, by queue.", "none",

@@ -20,3 +20,4 @@ LOST: Final = 3
 
 Post: TypeAlias = tuple[int, bytes, bytes]
 """A message as (kind, channel, text)."""
+UNKNOWN_POSTS: Final[Post] = (LOST, b"", b"")

@@ -113,7 +113,7 @@ class Hub:
     def subscribe(self, request: SubscribeRequest, now: Instant) -> Outcome | int:
         """Add subscriptions, and return the outcome. They get every message from now on, or `DropSubscribers`.
 
-        If an id is returned, nothing was added. When that request has succeeded, try again.
+        Its `existed` is then true. If an id is returned, nothing was added: try again when that request has succeeded.
         """
         subscribers, now_s = self.subscribers, now.monotonic_s
         if objection := subscribers.objection(request.subscriber, request.kind, request.names):
@@ -123,7 +123,7 @@ class Hub:
             return self._watch.wait(now_s + QUIET_S + self._timeout_s, now_s)
         for name in request.names:
             subscribers.add(request.subscriber, request.kind, name, now_s)
-        return Outcome()
+        return Outcome(existed=True)
 
     def count(self, request: CensusRequest, now: Instant) -> Outcome | int:
         """See `Census.begin`."""

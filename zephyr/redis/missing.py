@@ -13,7 +13,6 @@ _BY_REASON: Final = {
         "smove sunionstore sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore zdiffstore "
         "zintercard zrangestore zmpop"
     ),
-    "has no publish/subscribe": ("publish spublish ssubscribe sunsubscribe pubsub"),
     "has no bitmaps, HyperLogLogs or geospatial indexes": (
         "setbit getbit bitcount bitpos bitop bitfield pfadd pfcount pfmerge geoadd geopos geodist geosearch georadius"
     ),

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.protocol.posts import Post
+from zephyr.redis import publishing
 from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, run_command
 from zephyr.redis.declaration import EVAL_RO, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.missing import why_missing
-from zephyr.redis.replies import CommandError, Error, LimitError, Reply, one_line
+from zephyr.redis.replies import CommandError, Error, LimitError, Publishing, Reply, one_line
 from zephyr.redis.script_values import Copier
 
 NAME_BYTES_MAX: Final = 64
@@ -69,15 +71,20 @@ class Scripts:
             interpreter.start(words, allowance, key.cluster_version)
         except CommandError as error:
             return Error(str(error))
-        copier = Copier(key, allowance)
+        copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
+        posts: list[Post] = []
         try:
             while (call := interpreter.next_call(copier)) is not None:
-                interpreter.give(_call(key, name, call, may_write=words[0].lower() != EVAL_RO), copier)
+                if call[0].lower() in publishing.KINDS:
+                    result = publishing.collect(key, words, call, posts) if may_write else Error(READ_ONLY)
+                    interpreter.give(result, copier)
+                else:
+                    interpreter.give(_call(key, name, call, may_write=may_write), copier)
             reply = interpreter.reply
         finally:
             key.work += int(interpreter.finish() / CPU_MAX_S * WORK_MAX / 2)
         key.spend(0)
-        return reply
+        return Publishing(posts, reply) if posts else reply
 
 
 def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Reply:

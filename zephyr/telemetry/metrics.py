@@ -127,6 +127,9 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Transactions and writes over several keys, which ran key by key and were not atomic.", "command",
             series_max=8,
         ),
+        "zephyr_redis_subscriptions": _gauge("Subscriptions to channels and patterns."),
+        "zephyr_redis_delivered_messages": _counter("Messages for subscribers, once for each subscription."),
+        "zephyr_redis_waiting_message_bytes": _gauge("Messages that subscribers have yet to read."),
     },
     "Data and memory": {
         "zephyr_store_items": _gauge("Live entries."),

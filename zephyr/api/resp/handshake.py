@@ -9,6 +9,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.encoding import verbatim
 from zephyr.api.resp.info import REDIS_VERSION
 from zephyr.api.resp.session import Session
+from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
 from zephyr.redis.replies import OK, CommandError, one_line
 from zephyr.system.clock import monotonic_s
@@ -83,7 +84,7 @@ def ping(session: Session, *text: bytes) -> object:
     """PING [message]."""
     if len(text) > 1:
         raise CommandError(wrong_arity("ping"))
-    if session.subscription_count and session.protocol == 2:
+    if session.is_only_subscriber:
         return [b"pong", text[0] if text else b""]
     return text[0] if text else "PONG"
 
@@ -141,10 +142,11 @@ def _described(session: Session) -> str:
         "addr": session.caller.address,
         **session.labels,
         "age": int(monotonic_s() - session.opened_s),
-        "flags": "N" if transaction is None else "x",
+        "flags": ("P" if session.subscription_count else "") + ("" if transaction is None else "x") or "N",
         "db": session.database,
-        "sub": len(session.channels),
-        "psub": len(session.patterns),
+        "sub": len(session.subscriptions[CHANNEL]),
+        "psub": len(session.subscriptions[PATTERN]),
+        "ssub": len(session.subscriptions[SHARD_CHANNEL]),
         "multi": -1 if transaction is None else len(transaction.commands),
         "user": "default" if token is session.commands.access.anonymous else token.name,
         "resp": session.protocol,

@@ -14,6 +14,7 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.slot_map import hex_id
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.posts import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
 from zephyr.redis.replies import CommandError
 from zephyr.system.heap import resident_bytes
@@ -114,6 +115,7 @@ def _persistence(session: Session, _store: StoreStatus) -> Fields:
 
 
 def _stats(session: Session, store: StoreStatus) -> Fields:
+    names = session.commands.served_node().hub.subscribers.by_name
     return {
         "total_connections_received": session.api.session_count,
         "total_commands_processed": sum(session.api.calls.values()),
@@ -121,6 +123,8 @@ def _stats(session: Session, store: StoreStatus) -> Fields:
         "evicted_keys": store.evictions,
         "keyspace_hits": session.commands.counts.hits,
         "keyspace_misses": session.commands.counts.misses,
+        "pubsub_channels": len(names[CHANNEL]),
+        "pubsub_patterns": len(names[PATTERN]),
     }
 
 

@@ -48,6 +48,8 @@ class Share:
     result: list[Reply] | Exception | None = None
     more_bytes: int = 0
     """A read has room for its record. Replies that repeat the value take this much more, once they are encoded."""
+    is_discarded: bool = False
+    """Whether the block has exceeded a limit, and so has changed nothing."""
 
 
 class Pending(NamedTuple):
@@ -200,6 +202,7 @@ class Blocks:
             return refusal_of(outcome)
         if is_read and share.watched is not None and watch_condition(outcome.record) != share.watched:
             return RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
+        share.is_discarded = type(outcome.replies) is Error
         replies = replies_for(request, share.block, outcome, commands.now().unix_ms, self._value_max)
         size_bytes = reply_bytes(replies)
         if not self.keeps(size_bytes):

@@ -39,6 +39,7 @@ class Transaction:
     def __init__(self) -> None:
         self.commands: list[Queued] = []
         self.size_bytes = 0
+        self.may_write = self.may_publish = False
         self.error = ""
         """The reply to EXEC, once the transaction is doomed."""
 

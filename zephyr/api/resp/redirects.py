@@ -99,8 +99,8 @@ def _may_move(session: Session, spec: Spec, names: list[bytes], slot: int) -> bo
 
 
 def _names(spec: Spec, words: list[bytes]) -> list[bytes]:
-    """Return the keys of a command. A script has at most one."""
+    """Return the keys of a command. A script has at most one, and any node serves a shard channel."""
     if spec.kind is Kind.SCRIPT:
         return [] if words[2] == b"0" else words[3:4]
     first, last, step = spec.keys
-    return words[first : last + 1 or None : step] if first else []
+    return words[first : last + 1 or None : step] if first and "pubsub" not in spec.flags else []

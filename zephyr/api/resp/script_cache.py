@@ -15,6 +15,7 @@ from zephyr.node import Node
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis.interpreter import script_sha
+from zephyr.redis.publishing import may_publish
 from zephyr.redis.scripts import Scripts
 
 CACHE_BYTES_MAX: Final = 4 << 20
@@ -89,6 +90,11 @@ class ScriptCache:
         if text is not None:
             self.texts.move_to_end(sha.lower())
         return text
+
+    def may_publish(self, words: list[bytes]) -> bool:
+        """Return whether the script of an EVAL or EVALSHA may publish. One that is unknown may yet be loaded."""
+        text = self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
+        return text is None or may_publish(text, words)
 
     def clear(self) -> None:
         """Forget all scripts."""

@@ -7,6 +7,8 @@ import contextlib
 import socket
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
+from typing import Any
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp import subscriptions
@@ -17,6 +19,7 @@ from zephyr.api.resp.session import Shared
 from zephyr.api.resp.topology import REPEAT_S, Topology
 from zephyr.config import format_address
 from zephyr.node import Node
+from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Address, NodeId
 from zephyr.protocol.operations import Fields, ReportSlotMap
 from zephyr.system.addresses import open_listener
@@ -66,11 +69,9 @@ class RedisApi(Shared):
 
     async def follow(self) -> None:
         """Keep the slot map current, and tell Sentinel's subscribers of failures."""
-        assert self.masters is not None
         while True:
             self.view_changed.clear()
-            for channel, text in self.masters.events():
-                self._publish(channel, text)
+            self._push_events()
             wait_s: float | None = None
             if self.topology is not None:
                 self.topology.poll(monotonic_s())
@@ -79,7 +80,15 @@ class RedisApi(Shared):
                 async with asyncio.timeout(wait_s):
                     await self.view_changed.wait()
 
-    def _publish(self, channel: bytes, text: bytes) -> None:
-        for session in [*self.sessions.values()]:
-            if session.subscription_count and (data := subscriptions.message(session, channel, text)):
-                session.push(data)
+    def _push_events(self) -> None:
+        assert self.masters is not None
+        for channel, text in self.masters.events():
+            subscriptions.push_event(self, channel, text)
+
+    def adapters(self) -> dict[type, Callable[[Any], None]]:
+        """Return what executes the node's effects on subscribers."""
+        return {PushMessage: partial(subscriptions.push, self), DropSubscribers: self._drop}
+
+    def _drop(self, effect: DropSubscribers) -> None:
+        self._push_events()  # A client of Sentinel with the pattern `*` still learns of the failure.
+        subscriptions.drop(self, effect)

@@ -13,13 +13,14 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
 from zephyr.api.resp.masters import Masters
+from zephyr.api.resp.pushes import Backlogs
 from zephyr.api.resp.queued import Transaction, Watch
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.topology import Topology
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
-from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares
 from zephyr.protocol.model import Address
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
@@ -49,6 +50,8 @@ class Shared:
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
+        self.backlogs = Backlogs(memory_shares(settings).responses)
+        self.delivered_count = 0
         self.commands.metrics.sources.append(self._metrics)
 
     def next_seed(self) -> int:
@@ -62,15 +65,19 @@ class Shared:
         return Session(self, caller, self.session_count)
 
     def _metrics(self) -> dict[str, Value]:
+        node = self.commands.node
         return {
+            "zephyr_redis_subscriptions": 0 if node is None else node.hub.subscribers.count,
+            "zephyr_redis_delivered_messages": self.delivered_count,
+            "zephyr_redis_waiting_message_bytes": self.backlogs.size_bytes,
             "zephyr_redis_commands": dict(self.calls),
             "zephyr_redis_split_commands": dict(self.splits),
             "zephyr_redis_connections": len(self.sessions),
         }
 
 
-def no_push(_data: bytes) -> None:
-    """Drop a message for a connection that is not there."""
+def no_connection(_argument: object) -> None:
+    """Stand in for a method of a connection that is not there."""
 
 
 class Session:
@@ -90,8 +97,13 @@ class Session:
         """The client's slot map is at least this new, as far as this node can tell."""
         self.redirect: Callable[[Session, Spec, list[bytes]], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
-        self.push: Callable[[bytes], None] = no_push
+        self.push: Callable[[bytes], None] = no_connection
         """Sends an encoded message between two whole replies."""
+        self.leave: Callable[[str], None] = no_connection
+        """Ends the connection for this cause, after the messages and the commands in progress."""
+        self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
+        """By kind (`zephyr.protocol.posts`): name -> whether the core knows it. Others are for Sentinel's events."""
+        self.subscription_count = 0
         self.burst = 0
         """Grows each time the connection has answered all commands that it has received."""
         self.reset()
@@ -102,8 +114,7 @@ class Session:
         self.database = 0
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
-        self.channels: list[bytes] = []
-        self.patterns: list[bytes] = []
+        self.unsubscribe_all()
         self.labels["name"] = ""
         self.caller.token = self.commands.access.anonymous
 
@@ -118,14 +129,27 @@ class Session:
         return self.is_cluster_port or self.commands.settings.cluster_listener == "redis"
 
     @property
-    def subscription_count(self) -> int:
-        """The number of channels and patterns."""
-        return len(self.channels) + len(self.patterns)
+    def is_only_subscriber(self) -> bool:
+        """Whether the connection takes hardly any other commands."""
+        return self.subscription_count > 0 and self.protocol == 2
 
     @property
     def port(self) -> int:
         """The node's own port for this kind of client."""
         return parse_address(self.api.cluster_address if self.is_cluster_port else self.api.bound_address)[1]
+
+    def unsubscribe(self, kind: int, name: bytes) -> None:
+        """End a subscription, if it exists."""
+        if name in self.subscriptions[kind]:
+            self.subscription_count -= 1
+            if self.subscriptions[kind].pop(name):
+                self.commands.served_node().hub.subscribers.remove(self.id, kind, name)
+
+    def unsubscribe_all(self) -> None:
+        """End all subscriptions."""
+        for kind, held in enumerate(self.subscriptions):
+            for name in [*held]:
+                self.unsubscribe(kind, name)
 
     def key(self, name: bytes) -> Key:
         """Return the key with this name in the selected database."""

@@ -2,7 +2,8 @@
 
 EXEC gathers the commands of each key into one atomic block. A command of several steps, such as KEYS or RENAME, ends
 the blocks before it. WATCH is a condition on the version of one key, so it can guard only that key's block.
-A long transaction runs and replies in `zephyr.api.resp.parts`.
+A long transaction runs and replies in `zephyr.api.resp.parts`, unless it both writes and publishes
+(`zephyr.api.resp.announcement`).
 """
 
 from __future__ import annotations
@@ -14,12 +15,14 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from zephyr.api import errors
+from zephyr.api.access import Role
 from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.api.resp import clearing, scripts
+from zephyr.api.resp.announcement import RECEIVERS, Announcement, Fate
 from zephyr.api.resp.encoding import NULL_ARRAY, Encoded, encode
-from zephyr.api.resp.failures import error_reply, status_of, succeeded
+from zephyr.api.resp.failures import UNKNOWN_STATUS, error_reply, status_of, succeeded
 from zephyr.api.resp.many_keys import ACROSS_KEYS, Blocks, Partial, Pending, Share, refuse
 from zephyr.api.resp.parser import words_bytes
 from zephyr.api.resp.parts import part_bytes, split
@@ -28,7 +31,9 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
-from zephyr.redis.replies import OK, CommandError, Error
+from zephyr.redis.blocks import has_script
+from zephyr.redis.publishing import may_publish, post_of
+from zephyr.redis.replies import OK, CommandError, Error, Publishing, reply_bytes
 from zephyr.redis.requests import watch_condition
 from zephyr.redis.scripts import LISTS_KEYS, script_key
 from zephyr.system.clock import monotonic_s
@@ -51,11 +56,18 @@ def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[
     if spec.handler is refuse:
         refuse(session)
     transaction.add(Queued(spec, words, words_bytes(words)))
+    transaction.may_write |= _may_write(spec)
+    if spec.kind is Kind.PUBLISH or (spec.kind is Kind.SCRIPT and session.api.scripts.may_publish(words)):
+        transaction.may_publish = True
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
         transaction.abort(error)
         raise CommandError(error)
     return "QUEUED"
+
+
+def _may_write(spec: Spec) -> bool:
+    return spec.role is Role.WRITE and spec.kind not in (Kind.PUBLISH, Kind.LOCAL)
 
 
 def rejected(session: Session, name: bytes, error: Exception) -> Error | None:
@@ -114,19 +126,25 @@ async def exec_(session: Session) -> object:
     session.transaction = session.watch = None
     if transaction.error:
         raise CommandError(transaction.error)
-    parts = await split(transaction.commands) if watched is None else [transaction.commands]
+    announces = transaction.may_write and transaction.may_publish
+    parts = await split(transaction.commands) if watched is None and not announces else [transaction.commands]
     if max(map(part_bytes, parts)) > (bytes_max := session.api.command_bytes_max):
         raise CommandError(aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
     if len(parts) > 1:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
     execution = _Execution(session, transaction.commands)
-    if watched is None:
-        await execution.run()
-    elif not await execution.run_watched(watched):
-        return NULL_ARRAY
-    session.api.splits["exec"] += execution.steps > 1
-    return Partial(await execution.replies(), execution.status)
+    try:
+        if watched is None:
+            await execution.run()
+        elif not await execution.run_watched(watched):
+            return NULL_ARRAY
+        session.api.splits["exec"] += execution.steps > 1
+        return Partial(await execution.replies(), execution.status)
+    except asyncio.CancelledError:
+        if announces:
+            execution.announcement.abandon()
+        raise
 
 
 async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, status: int) -> Unfinished | Partial:
@@ -149,6 +167,11 @@ def _shapes_blocks(spec: Spec) -> bool:
     return spec.kind is not Kind.LOCAL or spec.name in ("select", "script|load")
 
 
+def _fate_after(error: Exception) -> Fate:
+    is_known = isinstance(error, CommandError | RefusedError) and status_of(error) != UNKNOWN_STATUS
+    return "failed" if is_known else "unknown"
+
+
 class _Execution:
     """One EXEC, or one part of it."""
 
@@ -161,6 +184,8 @@ class _Execution:
         """The number of atomic steps so far."""
         self._has_scripts = False
         self._is_watched = self._is_unwatchable = False
+        self._may_publish = False
+        self.announcement = Announcement(session.commands)
         self.status = 200
         self._turned_s = monotonic_s()
 
@@ -178,7 +203,16 @@ class _Execution:
                 reply = await self._add(spec, words)
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
-            if type(reply) is not Pending:
+                if _may_write(spec) and isinstance(error, RefusedError):
+                    self.announcement.fates.add(_fate_after(error))
+            else:
+                if _may_write(spec) and spec.kind is Kind.TASK:
+                    self.announcement.fates.add("ran")
+            if type(reply) is Publishing:
+                if reply.reply is not RECEIVERS and not self._blocks.keeps(reply_bytes(reply)):
+                    self.announcement.fates.add("unknown")
+                    reply = self._blocks.too_large()
+            elif type(reply) is not Pending:
                 data = encode(reply, self._session.protocol)
                 reply = Encoded(data, data) if self._blocks.keeps(len(data)) else self._blocks.too_large()
             self._replies[place] = reply
@@ -191,12 +225,17 @@ class _Execution:
                 return await self._blocks.add(spec, words)
             case Kind.SCRIPT:
                 words, self._has_scripts = spec.call(session, words), True
+                self._may_publish |= may_publish(words[1], words)
                 if (name := script_key(words)) is not None:
                     return self._blocks.add_one(spec, name, words)
                 reply = scripts.run_here(session, words)
                 if reply == LISTS_KEYS:
                     return await self._clear(words)
                 return await scripts.run_with_room(session, words, reply) if type(reply) is scripts.NoRoom else reply
+            case Kind.PUBLISH:
+                session.commands.access.require(session.caller, spec.role)
+                self._may_publish = True
+                return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
             case Kind.LOCAL:
                 return spec.call(session, words)
             case Kind.TASK:
@@ -242,12 +281,24 @@ class _Execution:
     async def replies(self) -> list[object]:
         for place, reply in enumerate(self._replies):
             if type(reply) is Pending:
+                if self._may_publish and _may_write(reply.spec):
+                    self.announcement.fates.update([self._fate_of(share) for share in reply.shares])
                 try:
                     self._replies[place] = reply.reply()
                 except (CommandError, RefusedError) as error:
                     self._replies[place] = self.failed(error)
                 await self._share_the_loop()
+        if self._may_publish:
+            await self.announcement.send(self._replies)
         return self._replies
+
+    def _fate_of(self, share: Share) -> Fate:
+        if isinstance(share.result, Exception):
+            return _fate_after(share.result)
+        if share.is_discarded:
+            return "failed"
+        is_dropped = share.result is not None and share.result[0] == self._blocks.too_large()
+        return "unknown" if is_dropped and has_script(share.block) else "ran"
 
     def failed(self, error: Exception) -> Error:
         self.status = max(self.status, status_of(error))

@@ -1,0 +1,213 @@
+"""Publish and subscribe at one node: the order of messages and writes, roles and bounds."""
+
+import asyncio
+
+import pytest
+from resp_wire import serving
+from waiting import until
+
+from zephyr.protocol.model import Failure
+from zephyr.protocol.tokens import Role, TokenLine
+
+ANNOUNCING = "local n = redis.call('incr', KEYS[1]); redis.call('publish', 'news', n); return n"
+
+
+@pytest.fixture
+async def listener(served):
+    listener = await served.connect()
+    assert await listener("SUBSCRIBE news") == [b"subscribe", b"news", 1]
+    return listener
+
+
+async def texts_so_far(listener):
+    """A PING comes back behind all messages that the node has queued."""
+    listener.send("PING")
+    texts = []
+    while (reply := await listener.read())[0] != b"pong":
+        texts.append(reply[-1])
+    return texts
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["SET a 1", "PUBLISH news 1"],
+        ["MULTI", "PUBLISH news 1", "SET a 1", "EXEC"],
+        ["MULTI", "PUBLISH news 1", *[f"SET b{number} 1" for number in range(600)], "SET a 1", "EXEC"],
+        [["EVAL", ANNOUNCING, 1, "a"]],
+        ["SET a 1", ["EVAL", ANNOUNCING, 1, "b"]],
+        ["SET a 1", ["EVAL", "return redis.call(ARGV[1], 'news', 1)", 0, "PUBLISH"]],
+        ["MULTI", ["EVAL", ANNOUNCING, 1, "b"], "SET a 1", "EXEC"],
+    ],
+    ids=["pipeline", "transaction", "long transaction", "script", "later script", "keyless script", "queued script"],
+)
+async def test_a_message_waits_for_its_write_and_goes_out_once(served, redis, listener, commands):
+    served.holding.add(b"a")
+    redis.send(*commands)
+    await until(served.held)
+    assert await texts_so_far(listener) == []
+    served.release()
+    await redis.read(len(commands))
+    assert await texts_so_far(listener) == [b"1"]
+
+
+async def test_the_messages_of_a_connection_keep_their_order_whatever_sends_them(served, redis, listener):
+    script = "redis.call('incr', KEYS[1]); redis.call('publish', 'news', ARGV[1])"
+    served.holding.add(b"a")
+    commands = [["EVAL", script, 1, "a", 0], ["EVAL", script, 1, "b", 1], "PUBLISH news 2", "MULTI"]
+    commands += [["EVAL", script, 1, "b", 3], "PUBLISH news 4", ["EVAL", script, 1, "c", 5], "EXEC"]
+    commands += [f"PUBLISH news {number}" for number in range(6, 700)]
+    redis.send(*commands)
+    await until(served.held)
+    served.release()
+    assert (await redis.read(len(commands)))[7:] == [["$-1", 1, "$-1"], *[1] * 694]
+    assert await texts_so_far(listener) == [b"%d" % number for number in range(700)]
+    assert served.api.calls["publish"] == 696
+
+
+async def test_a_script_that_runs_twice_for_lack_of_room_publishes_once(served, redis, listener):
+    served.admission.unreserved_room_bytes = lambda: 10
+    assert await redis(["EVAL", ANNOUNCING, 1, "a"]) == 1
+    assert served.asked.count(b"a") == 2
+    assert await texts_so_far(listener) == [b"1"]
+
+
+async def test_nothing_is_sent_for_a_write_that_has_changed_nothing(served, redis, listener):
+    served.failing[b"a"] = Failure.UNAVAILABLE
+    assert "unavailable" in await redis(["EVAL", ANNOUNCING, 1, "a"])
+    assert "was not sent" in (await redis("MULTI", "SET a 1", "PUBLISH news 1", "EXEC"))[-1][1]
+    endless = "redis.call('publish', 'news', 1); while true do end"
+    assert "nothing was changed" in await redis(["EVAL", endless, 1, "b"])
+    assert "was not sent" in (await redis("MULTI", ["EVAL", endless, 1, "b"], "PUBLISH news 1", "EXEC"))[-1][1]
+    assert (await redis("WATCH b", "SET b 1", "MULTI", "PUBLISH news 1", "SET b 2", "EXEC"))[-1] == "*-1"
+    assert "only scripts" in await redis(["EVAL_RO", "return redis.call('publish', 'news', 1)", 0])
+    assert "that word" in await redis(["EVAL", "return redis.call('pub' .. 'lish', 'news', 1)", 0])
+    assert await texts_so_far(listener) == []
+
+
+@pytest.mark.parametrize(
+    ("failure", "commands"),
+    [
+        (Failure.UNKNOWN, [["EVAL", ANNOUNCING, 1, "a"]]),
+        (Failure.UNKNOWN, ["MULTI", ["EVAL", ANNOUNCING, 1, "a"], "EXEC"]),
+        (Failure.UNKNOWN, ["MULTI", "SET a 1", "PUBLISH news 1", "EXEC"]),
+        (Failure.UNKNOWN, ["MULTI", "RENAME b a", "PUBLISH news 1", "EXEC"]),
+        (Failure.UNAVAILABLE, ["MULTI", "SET a 1", "SET b 1", "PUBLISH news 1", "EXEC"]),
+    ],
+)
+async def test_a_write_that_may_have_happened_disconnects_the_subscribers(served, redis, listener, failure, commands):
+    served.failing[b"a"] = failure
+    await redis("SET b 0", *commands)
+    assert await listener.ended() == b""
+    assert 'zephyr_connections_closed_total{cause="missed-message"} 1' in served.metrics()
+
+
+async def test_an_unknown_outcome_without_a_message_disconnects_nobody(served, redis, listener):
+    served.failing[b"a"] = Failure.UNKNOWN
+    await redis(["EVAL", "return redis.call('incr', KEYS[1])", 1, "a"], "MULTI", "SET a 1", "EXEC")
+    assert await texts_so_far(listener) == []
+
+
+async def test_the_message_of_a_script_outlives_its_client(served, redis, listener):
+    served.holding.add(b"a")
+    redis.send(["EVAL", ANNOUNCING, 1, "a"])
+    await until(served.held)
+    next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
+    await until(lambda: len(served.api.sessions) == 1)
+    served.release()
+    assert await listener.read() == [b"message", b"news", b"1"]
+
+
+async def test_a_transaction_that_loses_its_client_counts_as_a_missed_message():
+    async with serving(request_timeout=0.3) as served:
+        redis, listener = await served.connect(), await served.connect()
+        await listener("SUBSCRIBE news")
+        served.holding.add(b"a")
+        redis.send("MULTI", "SET a 1", "PUBLISH news 1", "EXEC")
+        await until(served.held)
+        next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
+        assert await listener.ended() == b""
+
+
+async def test_no_message_comes_before_its_subscription_is_confirmed_or_after_it_has_ended(served, redis):
+    async def flood():
+        while True:
+            await redis(*["PUBLISH news text"] * 3)
+
+    flooding, listener = asyncio.create_task(flood()), await served.connect()
+    for _ in range(30):
+        assert await listener("SUBSCRIBE news") == [b"subscribe", b"news", 1]
+        assert (await listener.read())[0] == b"message"
+        listener.send("UNSUBSCRIBE", "ECHO end")
+        replies = [await listener.read()]
+        while replies[-1] != b"end":
+            replies.append(await listener.read())
+        assert replies[-2] == [b"unsubscribe", b"news", 0]
+    flooding.cancel()
+
+
+async def test_a_subscriber_that_does_not_read_is_disconnected_and_delays_no_other(served, redis, listener):
+    stalled, text = await served.connect(4096), bytes(256 << 10)
+    await stalled("SUBSCRIBE news")
+    stalled.writer.transport.pause_reading()
+    while await redis(["PUBLISH", "news", text]) == 2:
+        assert (await listener.read())[2] == text
+        assert served.api.backlogs.size_bytes <= served.api.backlogs.bytes_max
+    assert await texts_so_far(listener) == [text]
+    assert served.api.backlogs.size_bytes == 0
+    assert 'zephyr_connections_closed_total{cause="slow-subscriber"} 1' in served.metrics()
+
+
+async def test_the_subscribers_that_are_furthest_behind_make_room_for_the_others(served, redis, monkeypatch):
+    monkeypatch.setattr("zephyr.api.resp.pushes.BEHIND_S", 0.05)
+    served.api.backlogs.bytes_max, text, stalled = 8 << 20, bytes(256 << 10), {}
+    for channel in ("far", "near"):
+        stalled[channel] = await served.connect(4096)
+        await stalled[channel](["SUBSCRIBE", channel])
+        stalled[channel].writer.transport.pause_reading()
+    while served.api.backlogs.size_bytes < 6 << 20:
+        await redis(["PUBLISH", "far", text])
+    count = 0
+    while "slow-subscriber" not in served.metrics() and served.api.backlogs.size_bytes <= 8 << 20:
+        count += await redis(["PUBLISH", "near", text])
+    await until(lambda: len(served.api.sessions) == 2)
+    stalled["near"].writer.transport.resume_reading()
+    assert await texts_so_far(stalled["near"]) == [text] * count
+
+
+async def test_names_messages_and_subscriptions_have_bounds():
+    async with serving(value_max=1024) as served:
+        redis, other = await served.connect(), await served.connect()
+        for command in (["SUBSCRIBE", "a", "b" * 1025], ["PSUBSCRIBE", "b" * 1025], ["PUBLISH", "b" * 1025, ""]):
+            assert "at most 1024 bytes" in await redis(command)
+        first, refused, last = await redis("PUBLISH a 1", ["PUBLISH", "a", bytes(1025)], "PUBLISH a 2")
+        assert (first, "--value-max" in refused, last) == (0, True, 0)
+        assert "patterns at this node" in await redis(["PSUBSCRIBE", *(f"{n:1000}" for n in range(70))])
+        assert "at most 20000" in await redis(["SUBSCRIBE", *range(20_001)])
+        names = [f"{n:1000}" for n in range(7000)]
+        redis.send(["SUBSCRIBE", *names[:4000]])
+        await redis.read(4000)
+        assert "see --memory" in await other(["SUBSCRIBE", *names[4000:]])
+        assert "narrower pattern" in await other("PUBSUB CHANNELS")
+        assert await other(["PUBSUB", "NUMSUB", *names[3400:4001]]) == [
+            item for name in names[3400:4001] for item in (name.encode(), int(name != names[4000]))
+        ]
+        redis.writer.close()
+        await until(lambda: "zephyr_redis_subscriptions 0" in served.metrics())
+        assert (await other(["SUBSCRIBE", *names[4000:]]))[2] == 1
+
+
+async def test_a_monitor_hears_no_message_and_a_revoked_token_hears_no_more():
+    lines = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in (Role.MONITOR, Role.READ, Role.WRITE)]
+    async with serving(tokens="file") as served:
+        served.api.commands.access.load(lines)
+        monitor, reader, writer = clients = [await served.connect() for _ in lines]
+        for client, line in zip(clients, lines, strict=True):
+            await client(["AUTH", line.secret])
+        for client in (monitor, reader):
+            assert await client("PSUBSCRIBE *") == [b"psubscribe", b"*", 1]
+        assert await writer("PUBLISH news 1") == 1
+        assert [await texts_so_far(client) for client in (monitor, reader)] == [[], [b"1"]]
+        served.api.commands.access.load(lines[::2])
+        await writer("PUBLISH news 2")
+        assert await reader.ended() == b""

@@ -1,0 +1,52 @@
+"""PUBLISH in a script. The key's owner only collects the messages: a script may run again, or fail to be written.
+
+They travel in the script's reply, and the node of the connection sends them (`zephyr.api.resp.publishing`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, VERSION, Post
+from zephyr.redis.declaration import Words
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import CommandError, Error, Reply
+
+KINDS: Final = {b"publish": CHANNEL, b"spublish": SHARD_CHANNEL}
+"""By the name of the command."""
+
+
+def checked_name(name: bytes) -> bytes:
+    """Return a channel or a pattern. Raises `CommandError`."""
+    if len(name) > NAME_BYTES_MAX:
+        raise CommandError(f"ERR a channel or a pattern has at most {NAME_BYTES_MAX} bytes")
+    return name
+
+
+def post_of(words: Words, value_max: int) -> Post:
+    """Return the message of `PUBLISH channel message`, or of SPUBLISH. Raises `CommandError`."""
+    if len(words[2]) > value_max:
+        raise CommandError(f"ERR a message has at most {value_max} bytes (see --value-max)")
+    return KINDS[words[0].lower()], checked_name(words[1]), words[2]
+
+
+def may_publish(text: bytes, words: Words) -> bool:
+    """Return whether a script names PUBLISH, in its text or as an argument. No other may call it.
+
+    After an unknown outcome, this tells whether subscribers may have missed a message.
+    """
+    return b"publish" in text.lower() or any(len(word) < 9 and word.lower() in KINDS for word in words[3:])
+
+
+def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:
+    """Keep the message of a `redis.call`, and return its reply. The message has no receivers yet."""
+    if len(call) != 3:
+        return Error("ERR Wrong number of args calling Redis command from script")
+    if not posts and not may_publish(script[1], script):
+        return Error("ERR a script that calls PUBLISH must have that word in its text, or as an argument")
+    try:
+        key.require(VERSION, "PUBLISH")
+        posts.append(post_of(call, key.value_max))
+    except CommandError as error:
+        return Error(str(error))
+    return 0
