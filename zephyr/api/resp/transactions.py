@@ -250,7 +250,9 @@ class _Execution:
             return None
         await self._run_blocks()
         self.steps += 1
-        return await clearing.run(self._session, words)
+        reply = await clearing.run(self._session, words)
+        self.announcement.fates.add("ran")
+        return reply
 
     async def _run_blocks(self) -> None:
         self.steps += len(self._blocks.shares)
