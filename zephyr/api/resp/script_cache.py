@@ -91,10 +91,10 @@ class ScriptCache:
             self.texts.move_to_end(sha.lower())
         return text
 
-    def may_publish(self, words: list[bytes]) -> bool:
-        """Return whether the script of an EVAL or EVALSHA may publish. One that is unknown may yet be loaded."""
+    def may_publish(self, words: list[bytes], *, if_unknown: bool) -> bool:
+        """Return whether the script of an EVAL or EVALSHA may publish."""
         text = self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
-        return text is None or may_publish(text, words)
+        return if_unknown if text is None else may_publish(text, words)
 
     def clear(self) -> None:
         """Forget all scripts."""

@@ -57,8 +57,9 @@ def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[
         refuse(session)
     transaction.add(Queued(spec, words, words_bytes(words)))
     transaction.may_write |= _may_write(spec)
-    if spec.kind is Kind.PUBLISH or (spec.kind is Kind.SCRIPT and session.api.scripts.may_publish(words)):
-        transaction.may_publish = True
+    transaction.may_publish |= spec.kind is Kind.PUBLISH
+    if spec.kind is Kind.SCRIPT:  # One that is unknown may be loaded before it runs.
+        transaction.may_publish |= session.api.scripts.may_publish(words, if_unknown=True)
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
         transaction.abort(error)
