@@ -228,3 +228,12 @@ def test_a_read_only_script_waits_for_cluster_version_3():
     block = [[b"eval_ro", b"return 1", b"1", KEY]]
     assert "EVAL_RO needs cluster version 3" in objection(block, 2, runs_scripts=True)
     assert "turned off" in objection(block, 3, runs_scripts=False)
+
+
+def test_long_lists_enter_lua_whole_unless_their_hashes_collide_for_too_long():
+    key, names = OneKey(4 << 20), [b"%d" % number for number in range(1500)]
+    assert key(b"eval", b"return ARGV", b"1", KEY, *names) == names
+    assert key(b"eval", b"return redis.call('hmget', KEYS[1], unpack(ARGV))", b"1", KEY, *names) == [None] * 1500
+    digits = [b"%05d" % number for number in range(40_000)]
+    colliding = [b"x" * 70 + b"%bx%bx%bx" % (text[:2], text[2:4], text[4:] * 2) for text in digits]
+    assert "CPU time" in key(b"eval", b"return 1", b"1", KEY, *colliding).text

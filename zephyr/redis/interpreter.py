@@ -33,6 +33,9 @@ INSTRUCTIONS_MAX: Final = 1_000_000
 CPU_MAX_S: Final = 0.1
 """Stops scripts with few but slow instructions, such as concatenations of long strings."""
 CHECK_EVERY_INSTRUCTIONS: Final = 100
+PIECE_ITEMS: Final = 512
+"""Long lists enter Lua in pieces, between which the CPU time is checked. Lua hashes only a sample of a string's bytes,
+so strings that differ in the others take quadratic time."""
 _TOO_SLOW: Final = (
     f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
 )
@@ -87,12 +90,14 @@ class Interpreter:
         return self._compiled[text]
 
     def start(self, words: Words, memory_bytes: int, cluster_version: int) -> None:
-        """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` if it does not compile."""
+        """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
         if self._has_libraries != (cluster_version >= 3):  # A script gets the same result from owners of release 0.2.
             self._has_libraries = cluster_version >= 3
             self._host["offer_libraries"](self._has_libraries)
-        table, keys_end = self._lua.table_from, 3 + int(words[2])
-        self._host["start"](self.compile(words[1]), table(words[3:keys_end]), table(words[keys_end:]))
+        script, keys_end = self.compile(words[1]), 3 + int(words[2])
+        if len(words) > PIECE_ITEMS:
+            self.renew()
+        self._host["start"](script, self._table(words[3:keys_end]), self._table(words[keys_end:]))
         self._text, self._memory_max = words[1], self._lua.get_memory_used() + memory_bytes
 
     def next_call(self, copier: Copier) -> list[bytes] | None:
@@ -120,7 +125,21 @@ class Interpreter:
     def give(self, reply: Reply, copier: Copier) -> None:
         """Pass the reply to the script's last call. Raises `LimitError`."""
         copier.count(reply_bytes(reply))
-        self._host["give"](to_lua(self._lua.table_from, as_resp2(reply)))
+        self._host["give"](to_lua(self._table, as_resp2(reply)))
+
+    def give_more(self, items: list[Reply]) -> None:
+        """Append to the list that was passed to `give`. Raises `LimitError`."""
+        self._host["give_more"](to_lua(self._table, as_resp2(items)))
+
+    def _table(self, items: Any) -> object:
+        if len(items) <= PIECE_ITEMS:
+            return self._lua.table_from(items)
+        table = self._lua.table()
+        for start in range(0, len(items), PIECE_ITEMS):
+            if self.used_s() > CPU_MAX_S:
+                raise LimitError(_TOO_SLOW)
+            self._host["extend"](table, self._lua.table_from(items[start : start + PIECE_ITEMS]))
+        return table
 
     def renew(self) -> None:
         """Let the limits of instructions and CPU time count from now."""

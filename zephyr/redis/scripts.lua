@@ -170,7 +170,13 @@ function host.start(script, keys, arguments)
   debug.sethook(thread, check_limits, "", check_every)
 end
 
+function host.extend(list, more)
+  local length = #list
+  for index = 1, #more do list[length + index] = more[index] end
+end
+
 function host.give(reply) input = reply end
+function host.give_more(items) host.extend(input, items) end
 
 function host.resume()
   local has_failed = type(input) == "table" and input.err and not is_protected

@@ -23,12 +23,12 @@ from zephyr.api.resp import databases, many_keys, mass_deletion
 from zephyr.api.resp.packed_keys import PART_KEYS_MAX
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
-from zephyr.protocol.model import Failure
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Command
 from zephyr.redis.draft import Draft
-from zephyr.redis.interpreter import Interpreter, allowance_bytes
-from zephyr.redis.replies import CommandError, Error, LimitError, Reply, reply_bytes
+from zephyr.redis.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
+from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, reply_bytes
 from zephyr.redis.script_values import Copier
 from zephyr.redis.scripts import LISTINGS, READ_ONLY, WRONG_ARITY, call_without_key, command_name, on_other_key
 from zephyr.system.clock import monotonic_s
@@ -70,6 +70,8 @@ class _Script:
         self._session = session
         self._words = words
         self._deadline_s = deadline_s
+        self._allowance = allowance_bytes(session.commands.settings.value_max)
+        self._cpu_s = 0.0
         self._has_listed = False
         self._deleted = 0
         self.has_begun_deleting = False
@@ -81,18 +83,35 @@ class _Script:
         session, limits = self._session, self._session.api.clearing
         await session.pass_heavy_gate(Stage.NEW)
         session.api.splits["eval"] += 1
-        draft = Draft(None, 0, session.commands.settings.value_max)
-        allowance, interpreter, cpu_s = allowance_bytes(draft.value_max), Interpreter(), 0.0
-        interpreter.start(self._words, allowance + limits.listing_bytes_max, draft.cluster_version)
-        while (words := interpreter.next_call(Copier(draft, allowance))) is not None:
-            cpu_s += interpreter.used_s()
-            if cpu_s > limits.cpu_max_s:
-                raise LimitError(f"ERR the script exceeded {limits.cpu_max_s:g} s of CPU time")
-            reply = await self._reply_to(words)
-            draft.work = 0
-            interpreter.give(reply, Copier(draft, allowance))
-            interpreter.renew()
+        interpreter, memory_bytes = Interpreter(), self._allowance + limits.listing_bytes_max
+        interpreter.start(self._words, memory_bytes, CLUSTER_VERSION_MAX)
+        while (words := interpreter.next_call(self._copier())) is not None:
+            self._count_cpu(interpreter)
+            await self._give(interpreter, await self._reply_to(words))
         return interpreter.reply
+
+    def _copier(self) -> Copier:
+        return Copier(Draft(None, 0, self._session.commands.settings.value_max), self._allowance)
+
+    async def _give(self, interpreter: Interpreter, reply: Reply) -> None:
+        """Pass a reply to the script. The loop turns between the pieces of a long list."""
+        interpreter.renew()
+        if isinstance(reply, Array):
+            reply = as_resp2(reply)
+        if not isinstance(reply, list) or len(reply) <= PIECE_ITEMS:
+            interpreter.give(reply, self._copier())
+            return
+        interpreter.give([], self._copier())
+        for start in range(0, len(reply), PIECE_ITEMS):
+            interpreter.give_more(reply[start : start + PIECE_ITEMS])
+            self._count_cpu(interpreter)
+            await self._take_turn()
+            interpreter.renew()
+
+    def _count_cpu(self, interpreter: Interpreter) -> None:
+        self._cpu_s += interpreter.used_s()
+        if self._cpu_s > (cpu_max_s := self._session.api.clearing.cpu_max_s):
+            raise LimitError(f"ERR the script exceeded {cpu_max_s:g} s of CPU time")
 
     async def _take_turn(self) -> None:
         if monotonic_s() > self._deadline_s:
