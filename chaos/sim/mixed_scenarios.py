@@ -40,6 +40,8 @@ SMALL_SKEWS_MS = (2, 20, 100)
 FULL_MEMORY_BYTES = 256 << 10
 """A node remembers 170 versions of lost entries, and a run has fewer than 50 keys."""
 FILLER = bytes(int(FULL_MEMORY_BYTES * FILLER_SHARE))
+PACKED_MAX = (40, 1, 40)
+"""A collection is large from its second member on, or from its first. The seed selects which."""
 FILL_EVERY_S = 0.3
 FILL_TAKES_S = 0.006
 
@@ -65,7 +67,7 @@ class MixedRun(RandomFaults):
         self.is_faulty = kind >= 2
         self.evicted = 0
         """How often a key was evicted by some owners, but not by all."""
-        settings = replace(SETTINGS, redis="6379")
+        settings = replace(SETTINGS, redis="6379", packed_max=PACKED_MAX[seed % len(PACKED_MAX)])
         if self.is_full:
             settings = replace(settings, memory=FULL_MEMORY_BYTES, eviction=rng.choice(["slru", "lru", "lru"]))
         skew_ms = (0, rng.choice(SMALL_SKEWS_MS), SKEW_MAX_MS, SKEW_MAX_MS)[kind]

@@ -20,7 +20,17 @@ from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.ring.ring import RingMember, build_ring
-from zephyr.store.record import VERSION_MAX, VERSION_ZERO, HybridLogicalClock, ValueType, pack_record, type_extension
+from zephyr.store.large.body import empty_body
+from zephyr.store.large.head import pack_step
+from zephyr.store.record import (
+    VERSION_MAX,
+    VERSION_ZERO,
+    HybridLogicalClock,
+    ValueType,
+    head_extensions,
+    pack_record,
+    type_extension,
+)
 from zephyr.updates.codec import encode_outcome, encode_update
 
 NOW_MS, EXPIRY_MS = 1_700_000_004_000, 1_800_000_000_000
@@ -90,7 +100,15 @@ VERSION_2 = {
     "clock": (op.ReadClock(), op.ClockReading(NOW_MS)),
 }
 BALLOT = HybridLogicalClock("n3").stamp_update(NOW_MS)
+BODY = empty_body(is_ranked=False).changed({b"field": b"value"})
+STEP = pack_step(VERSION, BALLOT, {b"field": b"value", b"gone": None}, BODY)
+HEAD = pack_record(BALLOT, STEP, extensions=head_extensions(ValueType.HASH), origin=VERSION)
 VERSION_3 = {
+    "write of a head": (op.WriteRecord(KEY, HEAD), op.Refusal(Status.NO_BODY)),
+    "repair of a head": (op.RepairRecord(KEY, HEAD), op.Repaired(has_changed=True, lacks_body=True)),
+    "pull body": (op.PullBody(KEY, HEAD, (VERSION,)), op.BodyNews(BALLOT, False, STEP, HEAD)),
+    "pull snapshot": (op.PullSnapshot(KEY, BALLOT, 0), op.SnapshotPage(*BODY.page(0))),
+    "read body": (op.ReadBody(KEY, HEAD, b"\x90", 5, 1500), op.BodyReplies(b"\x90", 3000)),
     "write with an origin": (
         op.WriteRecord(KEY, pack_record(BALLOT, b"\x80", extensions=type_extension(ValueType.HASH), origin=VERSION)),
         op.Written(applied=True, existed=True, newest=BALLOT, unix_ms=NOW_MS),

@@ -4,18 +4,21 @@ from zephyr.config import Settings
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 from zephyr.redis.replies import pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
+from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.updates.large_reads import Reading
 from zephyr.updates.updater import Base, Updater
 
 KEY = b"key"
 
 
 class OneKey:
-    def __init__(self, value_max=1 << 20):
-        self.record = b""
+    def __init__(self, value_max=1 << 20, cluster_version=3, **settings):
+        self.record, self.body = b"", None
         self.now_unix_ms = 1_700_000_000_000
         self.value_max = value_max
-        self.updater = Updater(Settings(value_max=value_max, redis="127.0.0.1:0"), lambda _key, _record: False)
+        settings = Settings(value_max=value_max, redis="127.0.0.1:0", **settings)
+        self.updater = Updater(settings, lambda _key, _record: False, lambda: cluster_version)
         self._clock = HybridLogicalClock("n1")
 
     def __call__(self, *words):
@@ -29,9 +32,16 @@ class OneKey:
         if type(request) is WriteRequest:
             self.record = pack_record(version, request.value, now + request.ttl_ms if request.ttl_ms else 0)
         elif type(request) is not ReadRequest:
-            decision = self.updater.apply(Base(self.record), [request], version, now)
+            base = Base(self.record)
+            base.body = self.body if is_head(self.record) else None
+            decision = self.updater.apply(base, [request], version, now)
+            self.body = decision.body or self.body
             self.record, [outcome] = decision.record or self.record, decision.outcomes
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
+        elif request.commands and is_head(self.record):
+            reading = Reading(request, self.record, value_max)
+            while not reading.completes(outcome):
+                reading.add(*reading.next_part(self.body, now))
         if len(block) == 1:
             return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]
         return outcome.failure or replies_for(request, block, outcome, now, value_max)

@@ -89,11 +89,13 @@ class Readiness:
             return False
         copying = self._copying(view)
         reported = [self._cluster.progress.report(node_id).copied for node_id in copying]
-        progress = (self._rebalancing.transfers.progress, self._rebalancing.unsent, *reported)
+        copied = self._rebalancing.transfers.progress + self._coordinator.catch_up.pages_taken
+        progress = (copied, self._rebalancing.unsent, *reported)
         if progress != self._progress:
             self._progress, self._progress_s = progress, now.monotonic_s
         is_stalled = now.monotonic_s >= self._progress_s + STALLED_MAX_S
-        if (self._rebalancing.is_done and not copying and not self._awaits_return(view)) or is_stalled:
+        has_data = self._rebalancing.is_done and not self._rebalancing.awaits_bodies
+        if (has_data and not copying and not self._awaits_return(view)) or is_stalled:
             self._has_settled = True
             return False
         self._due_s = self._progress_s + STALLED_MAX_S
@@ -121,6 +123,8 @@ class Readiness:
             return f"checking the state file: {self._restore.pages_left} pages are left"
         if not self._rebalancing.is_done:
             return f"copying data: {self._rebalancing.pending} slots must still be fetched from other nodes"
+        if self._rebalancing.awaits_bodies:
+            return f"copying data: {len(self._rebalancing.missing_bodies())} large collections must still be fetched"
         if self._awaits_return(view) and self._cluster.absences.away:
             return f"waiting for the restart of {', '.join(sorted(self._cluster.absences.away))}"
         return f"waiting until {', '.join(self._copying(view)) or 'the other nodes'} have copied their data"

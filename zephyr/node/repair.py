@@ -21,6 +21,7 @@ from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.ring import Ring
+from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing
 
 
@@ -52,13 +53,13 @@ class Repair:
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return self.rebalancing.is_copying
+        return self.rebalancing.is_copying or self.rebalancing.awaits_bodies
 
     @property
     def pending_slots(self) -> int:
         """Number of slots that are not in sync. While the state file is checked, none of this node's is."""
         if not self.restore.is_checking:
-            return self.rebalancing.pending
+            return self.rebalancing.pending or len({*map(key_slot, self.rebalancing.missing_bodies())})
         return sum([self._own_id in owners for owners in self.rebalancing.ring.owners_of_range(range(SLOTS))])
 
     def deadline(self) -> float:
@@ -88,6 +89,7 @@ class Repair:
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
         """Do one slice of each kind of work."""
         self.departed.poll(ring)
+        self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done
         if self.restore.is_checking:

@@ -47,7 +47,7 @@ class SavedState:
 
     def reader(self) -> StateReader:
         """Return the reader of the file that this node starts with."""
-        self._reader = StateReader(self._restore.has_room, self._restore.keep, self._on_header)
+        self._reader = StateReader(self._restore.has_room, self._restore.keep, self._on_header, self._restore.keep_body)
         return self._reader
 
     def _on_header(self, departure: Departure) -> None:

@@ -1,7 +1,8 @@
 """What commands see of a collection, whatever its form.
 
 A hash, a set and a sorted set are each a map from members to values: a set's values are empty, and a sorted set's are
-its scores. Each type has a *packed* form (`zephyr.redis.packed`).
+its scores. Each type has a *packed* form (`zephyr.redis.packed`), and these three also a *large* one
+(`zephyr.redis.large`).
 """
 
 from __future__ import annotations
@@ -87,6 +88,10 @@ class Members(Collection):
     def items(self) -> dict[bytes, bytes]:
         """Return a copy of all members and their values."""
         raise NotImplementedError
+
+    def some_items(self, start: int, stop: int) -> dict[bytes, bytes]:
+        """Like `items`, for the members that `member_at` numbers from `start` to before `stop`."""
+        return self.items() if stop - start == self.count() else dict([*self.items().items()][start:stop])
 
     def member_at(self, index: int) -> bytes:
         """Return a member by any numbering from 0 that stays the same until the next change."""

@@ -41,6 +41,7 @@ class Command:
         version: int,
         is_brief: bool,
         is_random: bool,
+        is_listing: bool,
         counts_as: str,
         key_step: int,
         combine: Combine | None,
@@ -60,6 +61,8 @@ class Command:
         """Whether its reply is a number, a status or an error, whatever the key holds."""
         self.is_random = is_random
         """Whether it uses `Draft.random`."""
+        self.is_listing = is_listing
+        """Whether its reply has an item or a pair for each member of its one `Draft.window`."""
         self.counts_as = counts_as or ("get" if self.is_read else "put")
         """The nearest HTTP operation, for request metrics."""
         self.first_key = 1
@@ -95,6 +98,7 @@ class Group:
         version: int = 2,
         is_brief: bool = False,
         is_random: bool = False,
+        is_listing: bool = False,
         counts_as: str = "",
         key_step: int = 0,
         combine: Combine | None = None,
@@ -105,7 +109,7 @@ class Group:
             since = version if self.kind is None else max(version, self.kind.version)
             command = Command(
                 name, arity, flags, run, kind=self.kind, version=since, is_brief=is_brief, is_random=is_random,
-                counts_as=counts_as, key_step=key_step, combine=combine,
+                is_listing=is_listing, counts_as=counts_as, key_step=key_step, combine=combine,
             )  # fmt: skip
             self.commands.append(command)
             return run

@@ -1,26 +1,70 @@
 """DUMP and RESTORE, with which cluster clients such as Spring's rename a key to another slot.
 
 A payload is a tag of the type, the string or the packed form, and the CRC-32 of both. Redis cannot read it.
+
+COPY and RENAME pass a large collection as a *reference* to its state, which only RESTORE at the start of a block
+understands (`zephyr.replication.large.borrowing`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 from zlib import crc32
 
+from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.collection import Collection, Kind
-from zephyr.redis.declaration import GROW, READ, Group
+from zephyr.redis.declaration import GROW, READ, Group, Words
 from zephyr.redis.draft import ITEM_WORK, Draft
 from zephyr.redis.kinds import KINDS
-from zephyr.redis.replies import OK, CommandError, Reply
-from zephyr.store.record import ValueType
+from zephyr.redis.large import LargeMembers
+from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply
+from zephyr.store.large.head import standstill
+from zephyr.store.record import STEP_BYTES_MIN, ValueType, record_type
 
 DUMPS: Final = Group("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
+_REFERENCE_TAG: Final = b"Z@"
+_DATABASE_AT: Final = 4 + STEP_BYTES_MIN
+"""A reference has its tag, that of the type, a step, the database in one byte, and the name of the key."""
+_UNPACKED_FACTOR_MAX: Final = 8
+"""A large collection takes at most this many times the memory of its packed form."""
+
+
+class Reference:
+    """One state of a large collection."""
+
+    def __init__(self, kind: Kind, key: Key, step: bytes) -> None:
+        self.kind = kind
+        self.key = key
+        self.step = step
+
+
+def reference_to(key: Key, head: bytes) -> bytes:
+    """Return the payload that refers to the state in a head."""
+    kind = KINDS.get(record_type(head))
+    if kind is None:
+        raise CommandError("ERR the key holds a type of a later release")
+    return _sealed(_REFERENCE_TAG + kind.tag + standstill(head) + bytes([key_database(key)]) + key_name(key))
+
+
+def reference_in(block: Sequence[Words]) -> Reference | None:
+    """Return the reference that a block begins with."""
+    return _reference(block[0][3]) if block and block[0][0] == b"restore" and len(block[0]) > 3 else None
+
+
+def _reference(payload: bytes) -> Reference | None:
+    if not payload.startswith(_REFERENCE_TAG) or len(payload) <= _DATABASE_AT + 5 or _sealed(payload[:-4]) != payload:
+        return None
+    kind, database = _KINDS_BY_TAG.get(payload[2:4]), payload[_DATABASE_AT]
+    if kind is None or database >= DATABASES or len(payload) > _DATABASE_AT + 5 + KEY_BYTES_MAX:
+        return None
+    return Reference(kind, in_database(database, payload[_DATABASE_AT + 1 : -4]), payload[4:_DATABASE_AT])
 
 
 @DUMPS.command("dump", 2, READ)
@@ -33,8 +77,12 @@ def dump(key: Draft) -> bytes | None:
         body = _STRING_TAG + (key.string() or b"")
     elif value_type in KINDS:
         collection = key.open(KINDS[value_type])
+        is_large = isinstance(collection, LargeMembers)
+        key.check_size(collection.size_bytes // _UNPACKED_FACTOR_MAX if is_large else 0)
         key.spend(collection.count() * ITEM_WORK // 4)
-        body = collection.kind.tag + collection.encode()
+        packed = collection.encode()
+        key.check_size(ITEM_BYTES + len(packed) if is_large else 0)  # RESTORE would refuse it.
+        body = collection.kind.tag + packed
     else:
         raise CommandError("ERR the key holds a type of a later release")
     key.spend(len(body))
@@ -51,9 +99,12 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
         raise CommandError("ERR Invalid TTL value, must be >= 0")
     key.spend(len(payload))
     tag, value = payload[:2], payload[2:-4]
-    if (tag != _STRING_TAG and tag not in _KINDS_BY_TAG) or _sealed(tag + value) != payload:
+    if key.borrowed is not None and key.growth is not None and (reference := _reference(payload)):
+        key.replace_collection(LargeMembers(reference.kind, key.borrowed, reference.step, key.growth))
+        key.borrowed = None
+    elif (tag != _STRING_TAG and tag not in _KINDS_BY_TAG) or _sealed(tag + value) != payload:
         raise CommandError(_DAMAGED)
-    if tag == _STRING_TAG:
+    elif tag == _STRING_TAG:
         key.replace(value)
     else:
         key.replace_collection(_loaded(key, _KINDS_BY_TAG[tag], value))

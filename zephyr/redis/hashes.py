@@ -126,19 +126,19 @@ def hlen(key: Draft) -> int:
     return _fields(key).count()
 
 
-@HASHES.command("hgetall", 2, READ)
+@HASHES.command("hgetall", 2, READ, is_listing=True)
 def hgetall(key: Draft) -> Reply:
     """HGETALL key."""
     return all_items(key, _fields(key))
 
 
-@HASHES.command("hkeys", 2, READ)
+@HASHES.command("hkeys", 2, READ, is_listing=True)
 def hkeys(key: Draft) -> Reply:
     """HKEYS key."""
     return [*all_items(key, _fields(key))]
 
 
-@HASHES.command("hvals", 2, READ)
+@HASHES.command("hvals", 2, READ, is_listing=True)
 def hvals(key: Draft) -> Reply:
     """HVALS key."""
     return [*all_items(key, _fields(key)).values()]

@@ -9,7 +9,7 @@ from typing import Final
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, glob, integer
 from zephyr.redis.collection import Kind, Members
 from zephyr.redis.draft import ITEM_WORK, Draft
-from zephyr.redis.replies import CommandError
+from zephyr.redis.replies import ITEM_BYTES, CommandError
 
 PAGE_COUNT: Final = 10
 PAGE_COUNT_MAX: Final = 1000
@@ -30,8 +30,9 @@ def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> int:
     """Set all of these members, or none if the collection would be too large. Return how many are new."""
     kind, more_bytes, added = members.kind, 0, 0
     for member, value in changes.items():
-        old = members.get(member)
-        more_bytes += kind.item_bytes(member, value) - (0 if old is None else kind.item_bytes(member, old))
+        old, item_bytes = members.get(member), kind.item_bytes(member, value)
+        key.check_size(ITEM_BYTES + item_bytes)
+        more_bytes += item_bytes - (0 if old is None else kind.item_bytes(member, old))
         added += old is None
     if changes:
         key.grow(more_bytes)
@@ -46,9 +47,10 @@ def remove_all(key: Draft, members: Members, names: Sequence[bytes]) -> int:
 
 
 def all_items(key: Draft, members: Members) -> dict[bytes, bytes]:
-    """Return a copy of all members and their values."""
-    key.spend(members.count() * ITEM_WORK)
-    return members.items()
+    """Return a copy of all members and their values, or the window of a listing."""
+    start, stop = key.window(0, members.count())
+    key.spend((stop - start) * ITEM_WORK)
+    return members.some_items(start, stop)
 
 
 def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:

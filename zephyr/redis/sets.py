@@ -121,10 +121,10 @@ def _difference(sets: list[Any]) -> Reply:
     return _as_set([member for member in sets[0].items if member in left])
 
 
-@SETS.command("sdiff", -2, READ, key_step=1, combine=_difference)
-@SETS.command("sinter", -2, READ, key_step=1, combine=_intersection)
-@SETS.command("sunion", -2, READ, key_step=1, combine=_union)
-@SETS.command("smembers", 2, READ)
+@SETS.command("sdiff", -2, READ, is_listing=True, key_step=1, combine=_difference)
+@SETS.command("sinter", -2, READ, is_listing=True, key_step=1, combine=_intersection)
+@SETS.command("sunion", -2, READ, is_listing=True, key_step=1, combine=_union)
+@SETS.command("smembers", 2, READ, is_listing=True)
 def smembers(key: Draft) -> Reply:
     """SMEMBERS key, and one key's share of SUNION, SINTER and SDIFF."""
     return _as_set(all_items(key, _members(key)))

@@ -195,37 +195,37 @@ def zscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
 # --- reading ranges -----------------------------------------------------------------------------------
 
 
-@SORTED_SETS.command("zrange", -4, READ)
+@SORTED_SETS.command("zrange", -4, READ, is_listing=True)
 def zrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGE key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words))
 
 
-@SORTED_SETS.command("zrevrange", -4, READ)
+@SORTED_SETS.command("zrevrange", -4, READ, is_listing=True)
 def zrevrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGE key first last [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byindex", is_reverse=True))
 
 
-@SORTED_SETS.command("zrangebyscore", -4, READ)
+@SORTED_SETS.command("zrangebyscore", -4, READ, is_listing=True)
 def zrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore"))
 
 
-@SORTED_SETS.command("zrevrangebyscore", -4, READ)
+@SORTED_SETS.command("zrevrangebyscore", -4, READ, is_listing=True)
 def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore", is_reverse=True))
 
 
-@SORTED_SETS.command("zrangebylex", -4, READ)
+@SORTED_SETS.command("zrangebylex", -4, READ, is_listing=True)
 def zrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGEBYLEX key min max [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex"))
 
 
-@SORTED_SETS.command("zrevrangebylex", -4, READ)
+@SORTED_SETS.command("zrevrangebylex", -4, READ, is_listing=True)
 def zrevrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGEBYLEX key max min [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex", is_reverse=True))
@@ -279,6 +279,7 @@ def _read_range(key: Draft, first: bytes, last: bytes, options: _RangeOptions) -
     written, members = options.range(first, last), _members(key)
     start, stop = written.ranks(members)
     start, stop = options.limited(start, stop)
+    start, stop = key.window(start, stop, is_reverse=options.is_reverse)
     sort_keys = _between(key, members, start, stop, is_reverse=options.is_reverse)
     return _scored(sort_keys) if options.has_scores else [sort_key[SCORE_BYTES:] for sort_key in sort_keys]
 

@@ -6,7 +6,10 @@ from typing import ClassVar
 
 from zephyr.protocol.model import Version
 from zephyr.protocol.plain import Plain
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import standstill
 from zephyr.store.record import (
+    FLAG_LARGE,
     ValueType,
     pack_record,
     record_extensions,
@@ -21,13 +24,14 @@ class Entry(Plain):
 
     FIELDS: ClassVar[tuple[str, ...]] = ("value", "content_type", "expires_unix_ms", "value_type", "extensions")
 
-    def __init__(
+    def __init__(  # noqa: PLR0917
         self,
         value: bytes,
         content_type: bytes = b"",
         expires_unix_ms: int = 0,
         value_type: ValueType = ValueType.STRING,
         extensions: bytes = b"",
+        body: Body | None = None,
     ) -> None:
         self.value = value
         self.content_type = content_type
@@ -37,10 +41,22 @@ class Entry(Plain):
         self.value_type = value_type
         self.extensions = extensions
         """As `record_extensions` returns them. They encode the type, and whatever a later release adds."""
+        self.body = body
+        """That of a large collection, whose value is a step (`zephyr.store.large.head`)."""
+
+    @property
+    def is_head(self) -> bool:
+        """Whether this is a large collection."""
+        return bool(self.extensions) and self.extensions[0] & FLAG_LARGE != 0
+
+    def with_body(self, body: Body) -> Entry:
+        """Return the entry of a head with its body, and without the change that has led to it."""
+        step = standstill(self.value)
+        return Entry(step, self.content_type, self.expires_unix_ms, self.value_type, self.extensions, body)
 
     def with_expiry(self, expires_unix_ms: int) -> Entry:
         """Return the entry with another expiry."""
-        return Entry(self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions)
+        return Entry(self.value, self.content_type, expires_unix_ms, self.value_type, self.extensions, self.body)
 
     def with_value(self, value: bytes) -> Entry:
         """Return the entry with another value of the same type."""

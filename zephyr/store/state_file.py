@@ -2,7 +2,7 @@
 
     8 bytes   `MAGIC`
     2 bytes   the format version
-    blocks    a header, any number of pages, and an end mark
+    blocks    a header, any number of pages and snapshots, and an end mark
 
 A block is a *head* of 17 bytes and a body. All numbers are big-endian.
 
@@ -14,6 +14,10 @@ A block is a *head* of 17 bytes and a body. All numbers are big-endian.
 
 The header is a `Departure` in msgpack, and a page is one of `zephyr.protocol.pages`. Flush marks are not saved: pages
 have no flushed entries, and the marks of later flushes outlast the file in the ring record.
+
+A snapshot is the body of a large collection (`zephyr.store.large`), in blocks that follow each other. Each has the
+state, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body.
+A head whose snapshot is lost gets its body from another owner.
 
 Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
 the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`).
@@ -32,6 +36,8 @@ from msgspec.msgpack import decode, encode
 from zephyr.protocol.events import Departure
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, SHARED_BYTES_MAX
 from zephyr.protocol.pages import SlotPart, pack_page
+from zephyr.store.large.body import Body, Snapshot
+from zephyr.store.large.head import is_head, state_of
 from zephyr.store.pages import slot_parts
 from zephyr.store.store import Store
 
@@ -47,6 +53,9 @@ _HEAD_BYTES: Final = _HEAD.size + 4
 _HEADER: Final = 1
 _PAGE: Final = 2
 _END: Final = 3
+_SNAPSHOT: Final = 4
+_KEPT: Final = (_PAGE, _SNAPSHOT)
+_SNAPSHOT_HEAD: Final = struct.Struct(">16s?I?")
 
 
 class StateWriter:
@@ -76,6 +85,8 @@ class StateWriter:
             if self._store.is_blank(slot) or not self._is_saved(slot):
                 continue
             for part in slot_parts(self._store, slot):
+                if self._store.bodies.holdings:
+                    yield from self._snapshots(part)
                 part_count, part_bytes = _count(part), _size_bytes(part)
                 if page and (count + part_count > PAGE_KEYS_MAX or size_bytes + part_bytes > PAGE_BYTES_MAX):
                     yield self._page(page, count)
@@ -85,6 +96,16 @@ class StateWriter:
         if page:
             yield self._page(page, count)
         yield self._block(_END, b"", 0)
+
+    def _snapshots(self, part: SlotPart) -> Iterator[bytes]:
+        for key, record in part.entries.items():
+            body = self._store.bodies.find(key, state_of(record)) if is_head(record) else None
+            start = 0
+            while body is not None:
+                leaves, following = body.page(start)
+                place = _SNAPSHOT_HEAD.pack(state_of(record), body.is_ranked, start, not following)
+                yield self._block(_SNAPSHOT, place + leaves, 0)
+                body, start = body if following else None, following
 
     def _page(self, parts: list[SlotPart], count: int) -> bytes:
         self.entries += sum([len(part.entries) for part in parts])
@@ -123,6 +144,7 @@ class StateReader:
         has_room: Callable[[int, int], bool],
         keep: Callable[[bytes, int], None],
         on_header: Callable[[Departure], None] = lambda _departure: None,
+        keep_body: Callable[[bytes, Body], None] = lambda _state, _body: None,
     ) -> None:
         """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
         self.is_over = False
@@ -130,6 +152,9 @@ class StateReader:
         self._has_room = has_room
         self._keep = keep
         self._on_header = on_header
+        self._keep_body = keep_body
+        self._snapshot: Snapshot | None = None
+        self._snapshot_bytes = 0
         self._buffer = bytearray()
         self._wanted = len(_START)
         self._take: Callable[[bytes], None] = self._take_start
@@ -185,10 +210,12 @@ class StateReader:
             self._end("the header is damaged" if is_header else "the rest of the file is damaged")
         elif self._kind == _END:
             self._end("")
-        elif is_header or (self._kind == _PAGE and self._has_room(length, self._count)):
+        elif is_header or (
+            self._kind in (_PAGE, _SNAPSHOT) and self._has_room(length + self._snapshot_bytes, self._count)
+        ):
             self._wanted, self._take = length, self._take_body
         else:
-            self._skipped = length
+            self._snapshot, self._snapshot_bytes, self._skipped = None, 0, length
             self._left_out += self._count if self._kind == _PAGE else 0
 
     def _take_body(self, body: bytes) -> None:
@@ -200,12 +227,33 @@ class StateReader:
                 self._end("the header is damaged")
             else:
                 self._on_header(self.departure)
+        elif self._kind == _SNAPSHOT:
+            self._take_snapshot(body if is_valid else b"")
         elif is_valid:
             self._keep(body, self._count)
             self._entries += self._count
             self._size_bytes += len(body)
         else:
             self._damaged += self._count
+
+    def _take_snapshot(self, block: bytes) -> None:
+        """Add a block to its snapshot. After a block that is damaged or left out, the rest of it is ignored."""
+        snapshot, self._snapshot = self._snapshot, None
+        size_bytes, self._snapshot_bytes = self._snapshot_bytes, 0
+        if len(block) < _SNAPSHOT_HEAD.size:
+            return
+        state, is_ranked, start, is_last = _SNAPSHOT_HEAD.unpack_from(block)
+        if not start:
+            snapshot, size_bytes = Snapshot(state, is_ranked=is_ranked), 0
+        if snapshot is None or (snapshot.state, snapshot.start) != (state, start):
+            return
+        if not snapshot.takes(block[_SNAPSHOT_HEAD.size :], 0):
+            return
+        if is_last:
+            self._keep_body(state, snapshot.finish())
+            self._size_bytes += size_bytes + len(block)
+        else:
+            self._snapshot, self._snapshot_bytes = snapshot, size_bytes + len(block)
 
 
 def _read_header(body: bytes) -> Departure | None:

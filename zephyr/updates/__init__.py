@@ -4,5 +4,7 @@
     http      HTTP's four kinds of update; those of Redis are in `zephyr.redis`
     codec     updates and their outcomes as messages between nodes
 
+`large_reads` does the same for the reads of a large collection, which also run at an owner.
+
 `zephyr.replication.updates` decides where and when updates run.
 """

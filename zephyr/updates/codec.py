@@ -8,10 +8,12 @@ from msgspec import DecodeError, Meta, ValidationError
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.config import KEY_BYTES_MAX
+from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import BATCH_BYTES_MAX, FRAME_OVERHEAD_BYTES
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
+from zephyr.redis.dumps import reference_in
 from zephyr.redis.replies import Error, pack_reply, unpack_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 
@@ -54,16 +56,23 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
         sent_version=message.sent_version,
     )
     if request.kind == "commands":
-        request.commands, request.value = _decode_block(message.value), b""
+        request.commands, request.value = decode_block(message.value), b""
         request.seed, request.step = message.step, 0
     return request
 
 
-def _decode_block(packed: bytes) -> Block:
+def decode_block(packed: bytes) -> Block:
+    """Return the commands in a message. Raises `ValidationError`."""
     try:
         return _BLOCK.decode(packed)
     except DecodeError as error:
         raise ValidationError(str(error)) from None
+
+
+def state_to_borrow(request: UpdateRequest) -> tuple[Key, bytes] | None:
+    """Return the other key and the step of a large collection that an update refers to, and does not have yet."""
+    reference = reference_in(request.commands)
+    return None if reference is None or request.borrowed is not None else (reference.key, reference.step)
 
 
 def frame_bytes(request: UpdateRequest, message: ForwardUpdate) -> int:

@@ -18,7 +18,9 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
 from zephyr.redis.blocks import has_script, objection, run_block
 from zephyr.redis.draft import Draft
+from zephyr.redis.large import Growth
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
+from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES
 from zephyr.updates.http import run_http
 
@@ -28,6 +30,8 @@ if TYPE_CHECKING:
 ROUND_WORK_MAX: Final = 16 << 20
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
 SLOW_SCRIPTS_MAX: Final = 64
+ROUND_STEP_BYTES_USUAL: Final = 256 << 10
+"""A round also ends with the update that makes the head of a large collection this long."""
 
 
 class Base:
@@ -40,8 +44,15 @@ class Base:
         """The origin of the new record (`zephyr.store.record`). Empty before cluster version 3."""
         self.is_ghost = is_ghost
         """Whether only a ghost was found. Updates then act on a miss, which a tombstone must make final."""
+        self.body: Body | None = None
+        """That of the record, if it is a head."""
         self.applied: tuple[Version, ...] = ()
         """The contested plain writes that have taken effect before the record. They succeed if it is written again."""
+
+    def entry(self) -> Entry | None:
+        """Return the entry, with its body if it has one."""
+        entry = unpack_entry(self.record)
+        return entry if entry is None or self.body is None else entry.with_body(self.body)
 
 
 class Decision:
@@ -50,6 +61,8 @@ class Decision:
     def __init__(self) -> None:
         self.record = b""
         """The record to write. Empty without a change."""
+        self.body: Body | None = None
+        """That of the record, if it is a head."""
         self.outcomes: list[Outcome] = []
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
@@ -71,6 +84,7 @@ class Updater:
         self._value_max = settings.value_max
         self._is_too_large = is_too_large
         self._cluster_version = cluster_version
+        self._growth = Growth(settings)
         self._slow_scripts: set[int] = set()
         """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
@@ -89,12 +103,13 @@ class Updater:
 
     def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
         """Run the updates of a round. The new record gets this version."""
-        entry, etag, must_write = unpack_entry(base.record), base.record[:VERSION_BYTES], base.is_ghost
+        entry, etag, must_write = base.entry(), base.record[:VERSION_BYTES], base.is_ghost
         decision, cluster_version = Decision(), self._cluster_version()
-        outcomes = decision.outcomes
+        self._growth.state, outcomes = version, decision.outcomes
+        growth = self._growth if cluster_version >= 3 else None
         last_change: Outcome | None = None
         for request in requests:
-            if decision.work > ROUND_WORK_MAX:
+            if decision.work > ROUND_WORK_MAX or (decision.body and len(decision.record) > ROUND_STEP_BYTES_USUAL):
                 break
             if request.sent_version in base.applied and request.sent_version != etag:
                 outcomes.append(Outcome(version=request.sent_version))
@@ -105,6 +120,7 @@ class Updater:
                 outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
                 continue
             draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
+            draft.growth, draft.borrowed = growth, request.borrowed
             try:
                 changed, outcome = self._run(draft, request)
                 is_change = changed is not entry or request.kind == "delete"
@@ -122,11 +138,12 @@ class Updater:
                     outcome.record = packed if request.kind == "increment" else None
                     etag = outcome.version = unstored_version(version, len(outcomes))
                     entry, decision.record, last_change = changed, packed, outcome
+                    decision.body = None if entry is None else entry.body
             outcomes.append(outcome)
         if last_change is not None:
             last_change.version = version
         elif must_write:
-            decision.record = pack_entry(entry, version, base.origin)
+            decision.record, decision.body = pack_entry(entry, version, base.origin), base.body
         return decision
 
     def _run(self, draft: Draft, request: UpdateRequest) -> tuple[Entry | None, Outcome]:

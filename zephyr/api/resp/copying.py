@@ -8,13 +8,15 @@ from zephyr.api.resp.databases import database_index
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.protocol.keys import Key, in_database, key_name
+from zephyr.protocol.limits import copy_s
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, UpdateRequest
 from zephyr.redis.arguments import SYNTAX_ERROR
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import BUSY, dump
+from zephyr.redis.dumps import BUSY, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
 from zephyr.redis.requests import replies_for, request_for, watch_condition
 from zephyr.store.entry import unpack_entry
+from zephyr.store.large.head import body_bytes, is_head
 
 
 async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
@@ -25,7 +27,7 @@ async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
     if old_name == new_name:
         return OK
     session.api.splits["rename"] += 1
-    await _write(session, record, session.key(new_name), may_replace=True)
+    await _write(session, old_name, record, session.key(new_name), may_replace=True)
     deletion = UpdateRequest(session.key(old_name), "delete", (watch_condition(record),))
     try:
         deleted = await session.commands.outcome(session.caller, deletion)
@@ -54,23 +56,26 @@ async def copy(session: Session, old_name: bytes, new_name: bytes, *options: byt
     if record is None:
         return 0
     session.api.splits["copy"] += 1
-    return int(await _write(session, record, in_database(database, new_name), may_replace=may_replace))
+    return int(await _write(session, old_name, record, in_database(database, new_name), may_replace=may_replace))
 
 
 async def _read(session: Session, name: bytes) -> bytes | None:
     return succeeded(await session.commands.outcome(session.caller, ReadRequest(session.key(name)))).record
 
 
-async def _write(session: Session, record: bytes, key: Key, *, may_replace: bool) -> bool:
+async def _write(session: Session, old_name: bytes, record: bytes, key: Key, *, may_replace: bool) -> bool:
     """Give a key the value and the expiry of a record. Return False if it keeps a value of its own."""
     commands, value_max = session.commands, session.commands.settings.value_max
     old = Draft(unpack_entry(record), commands.now().unix_ms, value_max)
     if may_replace and old.type_name == "string" and not old.expires_unix_ms:
         words = [b"set", key_name(key), old.string() or b""]  # A plain write needs no round.
     else:
-        words = [b"restore", key_name(key), b"%d" % old.expires_unix_ms, dump(old) or b"", b"absttl"]
+        payload = reference_to(session.key(old_name), record) if is_head(record) else dump(old) or b""
+        words = [b"restore", key_name(key), b"%d" % old.expires_unix_ms, payload, b"absttl"]
         words += [b"replace"] if may_replace else []
     request = request_for(key, [words], value_max)
+    if is_head(record):
+        request.timeout_s = commands.settings.request_timeout + copy_s(body_bytes(record))
     [reply] = replies_for(request, [words], succeeded(await commands.outcome(session.caller, request)), 0, value_max)
     if isinstance(reply, Error) and reply.text != BUSY:
         raise CommandError(reply.text)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from zephyr.redis.replies import Array, Error, Typed, double_text
+from zephyr.redis.replies import Array, Error, Listing, Typed, double_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ def encode(reply: object, protocol: int) -> bytes:  # noqa: C901  # one for each
         return b"-%b\r\n" % reply.text.encode()
     if type(reply) is Encoded:
         return reply.resp2 if protocol == 2 else reply.resp3
-    if type(reply) is Pieces:
+    if type(reply) is Pieces or type(reply) is Listing:
         return b"".join(reply.pieces)
     if type(reply) is dict:
         head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)

@@ -20,7 +20,9 @@ from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
-from zephyr.redis.replies import reply_bytes
+from zephyr.redis.replies import Reply, reply_bytes
+from zephyr.redis.requests import read_bytes
+from zephyr.store.large.head import is_head
 
 CALLS_MAX: Final = 256
 """Size of the window."""
@@ -214,7 +216,11 @@ class SlidingWindow:
         if count:
             sharing = call.sharing = line[:count]
             del line[:count]
-            if not is_read:
+            if type(request) is ReadRequest:
+                if request.protocol:
+                    block = [item.words for item in [call, *sharing]]
+                    request = ReadRequest(request.key, None, None, None, request.seed, block, request.protocol)
+            else:
                 request = UpdateRequest(request.key, "commands", commands=[item.words for item in [call, *sharing]])
         outcome = self._submit(call, request, self._commands.now())
         if outcome is not None:
@@ -250,6 +256,9 @@ class SlidingWindow:
 
     def _share(self, first: Call, others: list[Call], outcome: Outcome | Exception) -> None:
         replies = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
+        if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
+            self._share_replies(first, others, replies)
+            return
         if type(replies) is list:
             first.outcome = Outcome(replies=replies[:1])
         for index, call in enumerate(others):
@@ -260,6 +269,15 @@ class SlidingWindow:
                     return
             call.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
             call.ended = first.ended
+
+    def _share_replies(self, first: Call, others: list[Call], replies: list[Reply] | None) -> None:
+        """Hand out the replies that an owner of a large collection has made. The calls that have none read again."""
+        assert isinstance(first.outcome, Outcome)
+        record, answered = first.outcome.record, [first, *others][: len(replies or ())]
+        for call, reply in zip(answered, replies or (), strict=True):
+            call.outcome, call.ended = Outcome(record=record, replies=[reply]), first.ended
+        self._commands.counts.hits += len(answered[1:])
+        self._order.lines[first.request.key][:0] = others[len(answered[1:]) :]
 
     def take_ended(self) -> list[Call]:
         """Remove the whole commands at the front that have ended, and return their calls."""
@@ -284,5 +302,5 @@ def room_bytes(calls: list[Call]) -> int:
         outcome = call.outcome
         if type(outcome) is Outcome and call.is_open_ended():
             is_read = type(call.request) is ReadRequest
-            size_bytes += len(outcome.record or b"") if is_read else reply_bytes(outcome.replies)
+            size_bytes += read_bytes(outcome) if is_read else reply_bytes(outcome.replies)
     return size_bytes

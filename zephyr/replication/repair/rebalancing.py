@@ -45,6 +45,7 @@ from msgspec import ValidationError
 
 from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage
@@ -96,6 +97,8 @@ class Rebalancing:
         """The sources of the slots that this node keeps, while they get fewer owners."""
         self._is_shrinking = False
         """Whether the slots that are being examined get fewer owners."""
+        self._has_fetched = False
+        """Whether slots were fetched since the store last had the bodies of all its heads."""
 
     def _new_source(self, node_id: NodeId) -> Source:
         return Source(self.transfers, self.owns, self.holders, node_id)
@@ -133,6 +136,19 @@ class Rebalancing:
     def is_copying(self) -> bool:
         """Whether this node still fetches slots: those that are not in sync, or those of a hand-over."""
         return not self.is_done or bool(self._hand_over.members)
+
+    @property
+    def awaits_bodies(self) -> bool:
+        """Whether fetched slots may have heads whose bodies are still on their way (`zephyr.store.large`)."""
+        return self._has_fetched and bool(self.transfers.store.bodies.lacking)
+
+    def missing_bodies(self) -> list[Key]:
+        """Return the keys of those heads."""
+        return [*self.transfers.store.bodies.lacking] if self._has_fetched else []
+
+    def follow_bodies(self) -> None:
+        """Stop waiting for bodies once none is missing. Those that go missing later hold nothing up."""
+        self._has_fetched = self.is_copying or self.awaits_bodies
 
     def is_ready_for(self, ring: Ring) -> bool:
         """Return whether the ring may change now.

@@ -28,6 +28,8 @@ from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S
 from zephyr.replication.repair.witness import NEWER, NOTHING, SAVED_VERSION_BYTES, SavedVersions, testify, weigh
 from zephyr.ring.slots import key_slot
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import is_head, state_of
 from zephyr.store.pages import check_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
@@ -82,6 +84,8 @@ class Restore:
         self.versions: SavedVersions | None = None
         """What this node's file says to the other owners. None unless they need it."""
         self._versions_bytes = 0
+        self._bodies: dict[bytes, int] = {}
+        """State -> memory of the bodies that wait for their heads."""
 
     # --- state for other modules ----------------------------------------------------------------------
 
@@ -125,6 +129,12 @@ class Restore:
             self._versions_bytes += count * SAVED_VERSION_BYTES
             self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
 
+    def keep_body(self, state: bytes, body: Body) -> None:
+        """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
+        if state not in self._bodies:
+            self._bodies[state], self._store.bodies.offered[state] = body.entries.size_bytes, body
+            self._store.memory.restored_bytes += body.entries.size_bytes
+
     def begin(self, stop: str, files_needed: int) -> None:
         """Begin the check, when this node has a place in the ring. The arguments are those of a full stop."""
         self._has_begun, self._due_s = True, -inf
@@ -135,6 +145,9 @@ class Restore:
     def abandon(self) -> None:
         """Drop all that is left of the file."""
         self._forget_versions()
+        for state in self._bodies:
+            self._store.bodies.offered.pop(state, None)
+        self._bodies.clear()
         self._pages, self._questions, self._store.memory.restored_bytes = [], [], 0
 
     def _forget_versions(self) -> None:
@@ -202,12 +215,22 @@ class Restore:
     def _store_page(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         self._release(question.packed)
+        states = self._release_bodies(question) if self._bodies else []
         owned = [part for part in question.parts if self._rebalancing.owns(part.saved.slot)]
         current = self._store.forgotten.without_outdated([part.saved for part in owned], question.forgotten_count)
         for part, saved in zip(owned, current, strict=True):
             part.saved = saved
         self._transfers.take_page([self._witnessed(part, now) for part in owned], now)
+        for state in states:
+            self._store.bodies.offered.pop(state, None)
         self._transfers.progress += 1
+
+    def _release_bodies(self, question: _Question) -> list[bytes]:
+        """Stop counting the bodies of a page, because their heads need the room. Return their states."""
+        records = [record for part in question.parts for record in part.saved.entries.values()]
+        states = [state_of(record) for record in records if is_head(record)]
+        self._store.memory.restored_bytes -= sum([self._bodies.pop(state, 0) for state in states])
+        return states
 
     def _witnessed(self, part: _Part, now: Instant) -> SlotPart:
         """Return a part without the values that must not be kept."""

@@ -1,0 +1,415 @@
+"""Large collections on whole nodes: what travels, who catches up, and what survives."""
+
+import random
+
+import pytest
+from test_restored_entries import Restarts
+from test_update_rounds import KEY, Scene
+
+from zephyr.config import Settings
+from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.peer import Operation
+from zephyr.redis.dumps import reference_to
+from zephyr.redis.replies import Error
+from zephyr.redis.requests import replies_for, request_for
+from zephyr.replication.large.catch_up import STALLED_MAX_S
+from zephyr.replication.replica import Replica
+from zephyr.ring.slots import key_slot
+from zephyr.store.large import bodies, body
+from zephyr.store.large.head import is_head, state_of
+
+VALUE_MAX = Settings().value_max
+FIELDS = {b"field-%d" % number: b"%040d" % number for number in range(2000)}
+
+
+def hset(fields, key=KEY):
+    return [b"hset", key, *[word for pair in fields.items() for word in pair]]
+
+
+def block(*commands, **options):
+    request = request_for(commands[0][1], commands, VALUE_MAX)
+    for name, value in options.items():
+        setattr(request, name, value)
+    return request
+
+
+def held(node, key=KEY):
+    """Return what a node has of a large hash, or None without the body of its head."""
+    head = node.store.stored(key_slot(key), key)
+    found = node.store.bodies.find(key, state_of(head)) if is_head(head) else None
+    return found and found.items(0, found.count)
+
+
+class Large(Scene):
+    """A cluster with one large hash at all its owners."""
+
+    def __init__(self, **changes):
+        super().__init__(redis="6379", **changes)
+        self.fields = dict(FIELDS)
+        assert self.run(self.outsider, hset(FIELDS)) == [len(FIELDS)]
+        assert self.run(self.first, hset({b"field-0": FIELDS[b"field-0"]})) == [0]  # This head has not all fields.
+        self.wait(0.1)
+        for owner in self.owners(KEY):
+            self.node(owner).store.bodies.holdings[KEY].log.clear()  # As after a minute.
+
+    def finish(self, node_id, request):
+        result = self.begin(node_id, request)
+        self.until(lambda: isinstance(result, Outcome) or result in self.simulation.outcomes)
+        return self.ended(result)
+
+    def run(self, node_id, *commands, **options):
+        request = block(*commands, **options)
+        outcome = self.finish(node_id, request)
+        return outcome.failure or replies_for(request, commands, outcome, self.simulation.instant().unix_ms, VALUE_MAX)
+
+    def change(self, count, by=""):
+        for _ in range(count):
+            field = b"new-%d" % len(self.fields)
+            self.fields[field] = b"value"
+            assert self.run(by or self.first, [b"hset", KEY, field, b"value"]) == [1]
+
+    def catch_up(self, node_id):
+        return self.node(node_id).coordinator.catch_up
+
+    def assert_replicated(self, key=KEY):
+        for node_id in self.node(next(iter(self.simulation.nodes))).ring.owners(key_slot(key)):
+            assert held(self.node(node_id), key) == self.fields
+            self.node(node_id).store.check_invariants()
+
+    def drop(self, *operations, to=()):
+        """Let these calls vanish, to some nodes or to all."""
+        passes = type(self.simulation)._passes.__get__(self.simulation)
+        self.simulation._passes = lambda sender, target, *more: (
+            not (more and more[0] in operations and (not to or target in to)) and passes(sender, target, *more)
+        )
+
+
+@pytest.fixture
+def scene(monkeypatch):
+    monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
+    return Large()
+
+
+def test_only_the_change_and_the_reply_travel(scene, monkeypatch):
+    sizes = []
+    arrive = scene.simulation._arrive, scene.simulation._answer
+    monkeypatch.setattr(scene.simulation, "_arrive", lambda *a: (sizes.append(len(repr(a[1]))), arrive[0](*a)))
+    monkeypatch.setattr(scene.simulation, "_answer", lambda *a: (sizes.append(len(repr(a[2]))), arrive[1](*a)))
+    scene.change(3, by=scene.outsider)
+    assert scene.run(scene.outsider, [b"hget", KEY, b"field-7"], [b"hlen", KEY]) == [FIELDS[b"field-7"], 2003]
+    assert 0 < max(sizes) < 1000
+    scene.assert_replicated()
+
+
+def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
+    reading = scene.begin(scene.outsider, block([b"hgetall", KEY], [b"hlen", KEY], [b"hkeys", KEY]))
+    scene.keep_sending([scene.first], block([b"hincrby", KEY, b"count", b"1"], [b"hdel", KEY, b"field-1"]), 0.002)
+    scene.wait(0.3)
+    fields, count, names = scene.ended(reading).replies
+    assert (len(fields), [*fields]) == (count, names)
+    assert (b"count" in fields) != (b"field-1" in fields)
+
+
+def test_a_scan_through_changing_nodes_and_changes_returns_each_lasting_member_once(scene):
+    cursor, seen, nodes = b"0", [], [*scene.simulation.nodes]
+    while cursor != b"0" or not seen:
+        [[cursor, page]] = scene.run(random.Random(cursor).choice(nodes), [b"hscan", KEY, cursor, b"count", b"200"])
+        assert len(page) <= 400
+        seen += page[::2]
+        scene.change(1)
+    assert sorted(name for name in seen if name in FIELDS) == sorted(FIELDS)
+
+
+def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
+    scene.simulation.tcp_stalled[scene.third] = True
+    scene.change(5)
+    scene.simulation.tcp_stalled.clear()
+    scene.change(1)
+    scene.wait(0.2)
+    scene.assert_replicated()
+    assert (scene.catch_up(scene.third).steps_taken, scene.catch_up(scene.third).snapshots_taken) == (1, 0)
+
+
+def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, monkeypatch):
+    monkeypatch.setattr(bodies, "PATH_STEPS_MAX", 3)
+    scene.drop(Operation.PULL_SNAPSHOT)
+    scene.simulation.tcp_stalled[scene.third] = True
+    scene.change(5)
+    scene.simulation.tcp_stalled.clear()
+    scene.change(1)
+    scene.wait(0.1)
+    began_s = scene.simulation.now_s
+    assert scene.run(scene.third, [b"hlen", KEY]) == [2006]
+    assert scene.simulation.now_s - began_s < 0.03
+    assert held(scene.node(scene.third)) is None
+    scene.drop()
+    scene.wait(2)
+    scene.assert_replicated()
+    assert scene.catch_up(scene.third).snapshots_taken == 1
+
+
+def acknowledges_only_with_a_quorum_of_bodies(scene):
+    scene.drop(Operation.PULL_BODY)
+    scene.simulation.tcp_stalled[scene.third] = True
+    scene.change(2)
+    scene.simulation.tcp_stalled = {scene.second: True}
+    assert scene.run(scene.first, [b"hset", KEY, b"lost", b"1"]) in (Failure.UNAVAILABLE, Failure.UNKNOWN)
+    assert scene.run(scene.third, [b"hlen", KEY]) == [2002]
+    scene.drop()
+    scene.change(1)
+
+
+def test_a_head_without_its_body_counts_for_no_update(scene):
+    acknowledges_only_with_a_quorum_of_bodies(scene)
+
+
+def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(scene):
+    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
+    scene.simulation.tcp_stalled[scene.second] = True
+    scene.change(1)
+    assert held(scene.node(scene.third)) == scene.fields
+
+
+def test_the_first_owner_passes_updates_on_while_it_lacks_the_body(scene):
+    scene.drop(Operation.PULL_SNAPSHOT)
+    scene.node(scene.first).store.lose(key_slot(KEY), KEY)
+    for node_id in scene.simulation.nodes:
+        scene.change(2, by=node_id)
+    assert scene.updates(scene.second).rounds.update_count == 10
+    scene.drop()
+    scene.wait(2)
+    scene.assert_replicated()
+
+
+def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(scene):
+    scene.drop(Operation.WRITE, to=[scene.second, scene.first])
+    scene.begin(scene.first, block([b"hset", KEY, b"lost", b"1"], timeout_s=0.05))
+    scene.wait(0.1)
+    assert b"lost" in held(scene.node(scene.third))
+    scene.drop()
+    scene.simulation.tcp_stalled[scene.third] = True
+    scene.change(1)
+    scene.simulation.tcp_stalled.clear()
+    scene.run(scene.third, [b"hlen", KEY])
+    scene.wait(0.1)
+    scene.assert_replicated()
+    assert scene.catch_up(scene.third).snapshots_taken == 0
+
+
+def test_a_head_whose_body_nobody_has_is_an_eviction(scene):
+    scene.drop(Operation.PULL_BODY)
+    for node_id in (scene.second, scene.third):
+        scene.node(node_id).store.lose(key_slot(KEY), KEY)
+    scene.run(scene.first, [b"hset", KEY, b"a", b"1"], timeout_s=0.1)
+    scene.node(scene.first).store.lose(key_slot(KEY), KEY)
+    scene.drop()
+    scene.wait(3)
+    assert scene.run(scene.outsider, [b"hlen", KEY], [b"exists", KEY]) == [0, 0]
+    assert scene.run(scene.outsider, [b"hset", KEY, b"a", b"1"], [b"hlen", KEY]) == [1, 1]
+
+
+def test_so_is_one_whose_body_stays_out_of_reach(scene):
+    scene.drop(Operation.PULL_BODY)
+    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
+    scene.change(1)
+    scene.wait(STALLED_MAX_S - 1)
+    assert scene.catch_up(scene.third).lost == 0
+    scene.wait(4)
+    assert scene.catch_up(scene.third).lost == 1
+    assert scene.run(scene.third, [b"hlen", KEY]) == [2001]
+
+
+@pytest.mark.parametrize(
+    "ending",
+    [WriteRequest(KEY, b"text"), WriteRequest(KEY, None), UpdateRequest(KEY, "expire", ttl_ms=50),
+     block([b"hdel", KEY, *FIELDS])],
+)  # fmt: skip
+def test_the_memory_counts_and_goes_with_the_head(scene, ending):
+    store = scene.node(scene.second).store
+    assert store.values.bytes_used > sum(map(len, [*FIELDS, *FIELDS.values()]))
+    assert scene.finish(scene.outsider, ending).failure is None
+    scene.wait(1.2)
+    assert store.values.bytes_used < 1000
+    assert store.bodies.holdings == {}
+    store.check_invariants()
+
+
+def test_a_ttl_is_kept_through_changes_and_a_flush_removes_all(scene):
+    assert scene.run(scene.outsider, [b"expire", KEY, b"100"]) == [1]
+    scene.change(1)
+    assert scene.run(scene.outsider, [b"ttl", KEY], [b"type", KEY], [b"hlen", KEY]) == [100, "hash", 2001]
+    scene.assert_replicated()
+    version = scene.finish(scene.first, WriteRequest(b"other", None)).version
+    assert scene.finish(scene.first, FlushRequest(b"", version, 5)).failure is None
+    assert scene.run(scene.outsider, [b"hlen", KEY]) == [0]
+
+
+def test_a_block_that_fails_leaves_no_trace_and_a_script_sees_its_own_changes(scene):
+    script = b"redis.call('hset', KEYS[1], 'a', '1') redis.call('hdel', KEYS[1], 'field-1') "
+    assert scene.run(scene.outsider, [b"hget", KEY, b"a"]) == [None]
+    endless = request_for(KEY, [[b"eval", script + b"while true do end", b"1", KEY]], VALUE_MAX)
+    assert isinstance(scene.finish(scene.outsider, endless).replies, Error)
+    scene.assert_replicated()
+    counting = [b"eval", script + b"return #redis.call('hkeys', KEYS[1])", b"1", KEY]
+    assert scene.finish(scene.outsider, request_for(KEY, [counting], VALUE_MAX)).replies == [2000]
+
+
+def test_the_limit_refuses_growth_and_nothing_else():
+    scene = Large(value_max=1000, collection_max=200_000)
+    [refusal] = scene.run(scene.first, hset({b"more-%d" % number: bytes(900) for number in range(100)}))
+    assert "--collection-max" in refusal.text
+    [refusal] = scene.run(scene.first, hset({b"long": bytes(1001)}))
+    assert "--value-max" in refusal.text
+    scene.change(1)
+    scene.wait(0.1)
+    scene.assert_replicated()
+
+
+def test_dump_gives_only_what_restore_takes():
+    scene = Large(value_max=120_000)
+    [payload] = scene.run(scene.outsider, [b"dump", KEY])
+    assert scene.run(scene.outsider, [b"restore", b"copy", b"0", payload], [b"hlen", b"copy"]) == ["OK", 2000]
+    scene.run(scene.first, hset({b"more": bytes(20_000)}))
+    assert "--value-max" in scene.run(scene.outsider, [b"dump", KEY])[0].text
+
+
+def test_one_step_changes_a_bounded_amount_but_may_remove_everything(scene):
+    for batch in range(5):
+        names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]
+        scene.run(scene.first, [b"zadd", b"z", *[word for name in names for word in (b"1", name)]])
+    assert "one atomic step may change" in scene.run(scene.first, [b"zremrangebyrank", b"z", b"1", b"-1"])[0].text
+    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [50, 0]
+
+
+def test_collections_stay_packed_before_cluster_version_3():
+    scene = Scene(redis="6379")
+    for node_id in scene.simulation.nodes:
+        scene.updates(node_id).rounds.updater._cluster_version = lambda: 2
+    assert scene.ask(scene.outsider, block(hset(FIELDS))).replies == [2000]
+    assert not is_head(scene.ask(scene.outsider, ReadRequest(KEY)).record)
+    for node_id in scene.simulation.nodes:
+        scene.updates(node_id).rounds.updater._cluster_version = lambda: 3
+    assert scene.ask(scene.outsider, block([b"hdel", KEY, b"field-0"])).replies == [1]
+    assert len(held(scene.node(scene.third))) == 1999
+
+
+def test_a_reference_copies_one_state_to_the_owners_of_another_key(scene):
+    target = next(key for key in map(b"copy-%d".__mod__, range(99)) if scene.owners(key)[0] == scene.outsider)
+    restore = [b"restore", target, b"0", reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)]
+    scene.run(scene.first, [b"hdel", KEY, b"field-0"])
+    assert scene.run(scene.first, restore) == ["OK"]
+    scene.wait(0.5)
+    scene.assert_replicated(target)
+    scene.finish(scene.first, WriteRequest(KEY, None))
+    scene.wait(0.1)
+    assert scene.run(scene.first, [*restore, b"replace"]) is Failure.UNAVAILABLE
+    scene.assert_replicated(target)
+
+
+def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
+    scene = Large(memory=2 << 20, value_max=100_000, eviction="lru")
+    store = scene.node(scene.first).store
+    for number in range(40):
+        scene.finish(scene.first, WriteRequest(b"{%b}%d" % (KEY, number), bytes(50_000)))
+    assert store.bodies.holdings == {}
+    assert scene.run(scene.outsider, hset(FIELDS)) == [2000]
+    scene.wait(0.1)
+    assert store.bytes_used <= store.bytes_max
+    scene.assert_replicated()
+
+
+# --- rings and restarts -------------------------------------------------------------------------------
+
+
+def test_the_collection_outlives_the_leave_of_all_its_owners_at_once(scene):
+    owners = scene.owners(KEY)
+    for node_id in owners:
+        scene.simulation.leave(node_id)
+    scene.wait(12)
+    for node_id in owners:
+        assert not scene.simulation.is_running(node_id)
+        scene.simulation.crash(node_id)
+    scene.assert_replicated()
+
+
+def test_a_restarted_node_is_not_ready_before_it_has_the_body(scene):
+    scene.drop(Operation.PULL_SNAPSHOT)
+    scene.simulation.crash(scene.second)
+    scene.simulation.start(scene.second)
+    scene.wait(8)
+    assert "1 large collections" in scene.node(scene.second).readiness()[0]
+    assert scene.node(scene.second).status(scene.simulation.instant()).repair.pending_slots == 1
+    scene.drop()
+    scene.wait(3)
+    assert scene.node(scene.second).readiness() == ()
+    scene.assert_replicated()
+
+
+def test_anti_entropy_repairs_a_replica_that_has_no_hint(scene):
+    scene.simulation.tcp_stalled[scene.third] = True
+    scene.change(3)
+    scene.wait(2.5)
+    scene.node(scene.first).hints.spare([scene.third])
+    scene.simulation.tcp_stalled.clear()
+    scene.node(scene.third).anti_entropy.hurry([scene.first], scene.simulation.instant())
+    scene.wait(5)
+    scene.assert_replicated()
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("role", ["first", "third"])
+def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_one_snapshot(role):
+    scene = Large()
+    for first in range(0, 100_000, 5000):
+        more = {b"more-%d" % number: bytes(100) for number in range(first, first + 5000)}
+        assert scene.run(scene.first, hset(more)) == [5000]
+    victim, results = getattr(scene, role), []
+    scene.simulation.crash(victim)
+    scene.wait(1)
+    scene.simulation.start(victim)
+    for number in range(4000):
+        results.append(scene.begin(scene.outsider, block([b"hset", KEY, b"load-%d" % number, b"1"])))
+        scene.wait(0.001)
+    assert scene.node(victim).readiness() == ()
+    assert scene.catch_up(victim).snapshots_taken == 1
+    scene.wait(0.5)
+    fields = held(scene.node(victim))
+    acknowledged = {b"load-%d" % at for at, result in enumerate(results) if scene.ended(result).failure is None}
+    assert len(acknowledged) > 3900
+    assert acknowledged <= fields.keys()
+    assert fields == held(scene.node(scene.second))
+
+
+@pytest.mark.parametrize(("count", "stopped"), [(1, ["n1"]), (3, ["n2"]), (3, ["n1", "n2", "n3"])])
+def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
+    monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
+    cluster = Restarts(count, redis="6379", memory=4 << 20)
+    cluster.ask(block(hset(FIELDS), quorum="all"))
+    cluster.ask(block([b"hdel", KEY, b"field-0"], quorum="all"))
+    cluster.stop(*stopped)
+    cluster.start(*stopped)
+    for node in map(cluster.node, stopped):
+        assert held(node) == dict([*FIELDS.items()][1:])
+        assert node.coordinator.catch_up.snapshots_taken == node.store.memory.restored_bytes == 0
+        assert node.store.bodies.offered == {}
+
+
+def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monkeypatch):
+    monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
+    cluster = Restarts(3, redis="6379", memory=4 << 20)
+    cluster.ask(block(hset(FIELDS), quorum="all"))
+    cluster.ask(block([b"hset", KEY, b"field-0", b"0"], quorum="all"))
+    for damaged, length in (["n1", "n2"], 2000), (cluster.ids, 0):
+        cluster.stop(*cluster.ids)
+        for node_id in damaged:
+            cluster.simulation.files[node_id] = cluster.simulation.files[node_id].replace(b"field-777", b"field-778")
+        cluster.start(*cluster.ids)
+        assert [len(held(cluster.node(node_id)) or ()) for node_id in cluster.ids] == [length] * 3
+
+
+def test_the_mutant_that_counts_a_head_without_its_body_is_red(scene, monkeypatch):
+    monkeypatch.setattr(Replica, "lacks_body", lambda *_: False)
+    for node_id in scene.simulation.nodes:
+        scene.node(node_id).coordinator.replica.lacking = {}
+    with pytest.raises(AssertionError):
+        acknowledges_only_with_a_quorum_of_bodies(scene)

@@ -1,0 +1,154 @@
+"""Bodies against a dict, their snapshots and steps, and their place in the store."""
+
+import random
+from bisect import bisect_left
+
+import pytest
+from msgspec.msgpack import encode
+
+from zephyr.ring.slots import key_slot
+from zephyr.store.large import body as body_module
+from zephyr.store.large import ordered
+from zephyr.store.large.bodies import LOG_MS
+from zephyr.store.large.body import Snapshot, empty_body
+from zephyr.store.large.head import NO_STATE, changes_in, join_steps, pack_step
+from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
+from zephyr.store.store import Store
+
+NOW_MS, KEY = 1_700_000_000_000, b"key"
+SLOT = key_slot(KEY)
+
+
+@pytest.fixture(autouse=True)
+def deep_trees(monkeypatch):
+    monkeypatch.setattr(ordered, "LEAF_ENTRIES_MAX", 8)
+    monkeypatch.setattr(ordered, "CHILDREN_MAX", 8)
+    monkeypatch.setattr(body_module, "PAGE_LEAVES_MAX", 20)
+
+
+def copied(body):
+    snapshot, following = Snapshot(b"", is_ranked=body.is_ranked), None
+    while following != 0:
+        page, following = body.page(snapshot.start)
+        assert snapshot.takes(page, following)
+    return snapshot.finish()
+
+
+def assert_like(body, model, rng):
+    assert (body.count, body.items(0, body.count)) == (len(model), model)
+    member = b"m" * 20 + b"%d" % rng.randrange(1500)
+    assert body.get(member) == model.get(member)
+    sort_keys = sorted(value + member for member, value in model.items()) if body.is_ranked else []
+    if sort_keys:
+        start, probe = rng.randrange(len(model)), rng.choice([rng.choice(sort_keys), rng.randbytes(1), b"\xff" * 9])
+        assert body.sort_keys(0, len(model)) == sort_keys
+        assert body.sort_keys(start, start + 30) == sort_keys[start : start + 30]
+        assert body.rank(probe) == bisect_left(sort_keys, probe)
+
+
+@pytest.mark.parametrize("is_ranked", [False, True])
+def test_a_body_grows_and_shrinks_like_a_dict_and_its_past_stays_as_it_was(is_ranked):
+    rng, body, model, past = random.Random(1), empty_body(is_ranked=is_ranked), {}, []
+    for turn in range(150):
+        removing = (0.1, 0.5, 0.99)[turn // 25 % 3]
+        changes = {
+            b"m" * 20 + b"%d" % rng.randrange(1500): (
+                None if rng.random() < removing else bytes([rng.randrange(9)]) * rng.choice([8] * 99 + [5000])
+            )
+            for _ in range(rng.choice([1, 5, 600]))
+        }
+        body = body.changed(changes)
+        model = {member: value for member, value in {**model, **changes}.items() if value is not None}
+        assert_like(body, model, rng)
+        if turn % 15 == 0 and model:
+            past.append((body, model))
+            body = copied(body)
+    for earlier, its_model in past:
+        assert_like(earlier, its_model, rng)
+    assert body.changed(dict.fromkeys(model)).entries.size_bytes == ordered.EMPTY.size_bytes
+
+
+def test_a_body_that_loses_most_members_one_by_one_gives_its_memory_back():
+    members = [b"%d" % number for number in range(2000)]
+    body = empty_body(is_ranked=False).changed(dict.fromkeys(members, b""))
+    for member in members[100:]:
+        body = body.changed({member: None})
+    fresh = empty_body(is_ranked=False).changed(dict.fromkeys(members[:100], b""))
+    assert body.entries.size_bytes < 2.5 * fresh.entries.size_bytes
+
+
+def test_members_with_one_hash_share_a_page_of_a_scan(monkeypatch):
+    monkeypatch.setattr(body_module, "mmh3_32_digest", lambda member: member[-1:] * 4)
+    members = {bytes([first, last]): b"" for first in range(3) for last in (0, 7, 255)}
+    body, cursor, pages = empty_body(is_ranked=True).changed(members), 0, []
+    while cursor or not pages:
+        cursor, page = body.scan(cursor, 1)
+        pages.append({member[-1] for member in page} if len(page) == 3 else None)
+    assert pages == [{0}, {7}, {255}]
+    assert body.scan(1 << 63, 10) == (0, {})
+
+
+@pytest.mark.parametrize(
+    "leaves",
+    [[], [b"?"], [encode([[], []])], [encode([[b"a"], []])], [encode([[b"b", b"a"], [b"", b""]])],
+     [encode([[b"a"], [b""]])] * 2, [1]],
+)  # fmt: skip
+def test_a_malformed_page_is_refused(leaves):
+    assert not Snapshot(b"", is_ranked=False).takes(encode(leaves), 0)
+
+
+def test_steps_join_and_a_malformed_one_is_refused():
+    body = empty_body(is_ranked=False)
+    first = pack_step(NO_STATE, b"1" * 16, {b"a": b"1", b"b": b""}, body)
+    joined = join_steps([first, pack_step(b"1" * 16, b"2" * 16, {b"a": None}, body)])
+    assert changes_in(joined) == {b"a": None, b"b": b""}
+    for damaged in (first[1:], b"\xc0" + first[3:], b"\x01" + first, b"\xff" * 43):
+        with pytest.raises(ValueError):  # noqa: PT011
+            changes_in(damaged)
+    assert not record_is_valid(pack_record(b"1" * 16, first[-42:], extensions=head_extensions(ValueType.HASH)))
+
+
+class Writer:
+    """Makes the heads of one collection."""
+
+    def __init__(self):
+        self.clock, self.state, self.body = HybridLogicalClock("n1"), NO_STATE, empty_body(is_ranked=False)
+
+    def head(self, changes):
+        base, self.state, self.body = self.state, self.clock.stamp_update(NOW_MS), self.body.changed(changes)
+        step = pack_step(base, self.state, changes, self.body)
+        return pack_record(self.state, step, extensions=head_extensions(ValueType.HASH))
+
+
+def make_store(size_bytes):
+    limits = {"tombstone_bytes_max": 10_000, "tombstone_grace_ms": 1000, "ghosts_max": 100}
+    return Store(memory_bytes_max=size_bytes, eviction="slru", slot_of=key_slot, **limits)
+
+
+def test_the_log_and_past_states_stay_within_their_share_and_end():
+    store, writer = make_store(1 << 20), Writer()
+    for number in range(500):
+        store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(100)}), NOW_MS)
+        assert 0 < store.bodies.kept_bytes == store.bytes_used - store.values.bytes_used <= store.bytes_max / 32
+    holding = store.bodies.holdings[KEY]
+    assert holding.body.count == 500
+    assert len(holding.past) < len(holding.log) < 50
+    store.expire(NOW_MS + LOG_MS + 1, 100)
+    assert (store.bodies.kept_bytes, holding.past, holding.log) == (0, {}, {})
+    store.check_invariants()
+
+
+def test_a_full_store_makes_room_for_a_body_in_slices_before_it_arrives():
+    store, writer = make_store(2 << 20), Writer()
+    for number in range(20_000):
+        key = b"%d" % number
+        store.apply(key_slot(key), key, pack_record(writer.clock.stamp(NOW_MS), b"v"), NOW_MS)
+    writer.head({b"%d" % number: bytes(4000) for number in range(200)})
+    before = store.evictions
+    assert store.apply(SLOT, KEY, writer.head({b"a": b""}), NOW_MS).applied
+    assert KEY in store.bodies.lacking
+    assert store.evictions - before <= 401
+    store.check_invariants()
+    while store.memory.evict_slice():
+        pass
+    assert store.bytes_used <= store.bytes_max

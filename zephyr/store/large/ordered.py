@@ -1,0 +1,267 @@
+"""An immutable map from bytes to bytes, in the order of its keys: a B+ tree with packed leaves and counts.
+
+A change copies only the path to each leaf that it touches, so an earlier version costs little and stays readable. A
+leaf is one `bytes` object. 200,000 entries are therefore some 20,000 objects, which are freed within a millisecond, and
+they travel between nodes as they are.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator
+from typing import Any, Final
+
+from msgspec.msgpack import Decoder, Encoder
+
+LEAF_ENTRIES_MAX: Final = 32
+LEAF_BYTES_MAX: Final = 4096
+"""A leaf with a single entry may be larger."""
+CHILDREN_MAX: Final = 48
+SPARSE: Final = 4
+"""What has shrunk to this fraction of its limits joins its neighbor."""
+CHILD_BYTES: Final = 112
+"""Memory of a child beside the lengths of its leaf and its bound: two object headers, and its places in three lists."""
+NODE_BYTES: Final = 288
+
+_pack: Final[Callable[[object], bytes]] = Encoder().encode
+_unpack: Final[Callable[[bytes], tuple[list[bytes], list[bytes]]]] = Decoder(tuple[list[bytes], list[bytes]]).decode
+
+
+class Row:
+    """Neighboring children of one height, while they are collected."""
+
+    def __init__(self, bounds: list[bytes], children: list[Any], counts: list[int]) -> None:
+        self.bounds = bounds
+        self.children = children
+        self.counts = counts
+
+    def add(self, bound: bytes, child: object, count: int) -> None:
+        """Append a child."""
+        self.bounds.append(bound)
+        self.children.append(child)
+        self.counts.append(count)
+
+    def extend(self, node: Ordered, start: int, stop: int) -> None:
+        """Append some children of a node."""
+        self.bounds += node.bounds[start:stop]
+        self.children += node.children[start:stop]
+        self.counts += node.counts[start:stop]
+
+    def add_leaves(self, bound: bytes, keys: list[bytes], values: list[bytes]) -> None:
+        """Append entries, in as many leaves as they need."""
+        if len(keys) <= LEAF_ENTRIES_MAX:
+            leaf = _pack((keys, values))
+            if len(leaf) <= LEAF_BYTES_MAX or len(keys) == 1:
+                self.add(bound, leaf, len(keys))
+                return
+        half = len(keys) // 2
+        self.add_leaves(bound, keys[:half], values[:half])
+        self.add_leaves(_bound(keys[half - 1], keys[half]), keys[half:], values[half:])
+
+    def add_nodes(self, bound: bytes, below: Row, height: int) -> None:
+        """Append the children of a lower row, in as many nodes as they need."""
+        count = len(below.children)
+        if 0 < count <= CHILDREN_MAX:
+            node = Ordered(height, below.bounds, below.children, below.counts)
+            self.add(bound, node, node.count)
+            return
+        parts = (count + CHILDREN_MAX - 1) // CHILDREN_MAX
+        for part in range(parts):
+            start, stop = count * part // parts, count * (part + 1) // parts
+            node = Ordered(height, below.bounds[start:stop], below.children[start:stop], below.counts[start:stop])
+            self.add(below.bounds[start] if part else bound, node, node.count)
+
+    def root(self, height: int) -> Ordered:
+        """Return the map that consists of these children. Leaves have height 0."""
+        row = self
+        while len(row.children) > CHILDREN_MAX:
+            above = Row([], [], [])
+            above.add_nodes(b"", row, height)
+            row, height = above, height + 1
+        node = Ordered(height if row.children else 0, row.bounds, row.children, row.counts)
+        while node.height and len(node.children) == 1:
+            node = node.children[0]
+        return node
+
+
+class Ordered:
+    """A node of the tree. The root stands for the map."""
+
+    def __init__(self, height: int, bounds: list[bytes], children: list[Any], counts: list[int]) -> None:
+        self.height = height
+        self.bounds = bounds
+        """For each child, a key above those of earlier children, and not above any of its own. The first is unused."""
+        self.children = children
+        """Packed leaves at height 0, otherwise nodes."""
+        self.counts = counts
+        count, size_bytes = 0, NODE_BYTES + CHILD_BYTES * len(children)
+        for at in range(len(children)):
+            count += counts[at]
+            size_bytes += len(bounds[at])
+            if height:
+                node: Ordered = children[at]
+                size_bytes += node.size_bytes
+            else:
+                leaf: bytes = children[at]
+                size_bytes += len(leaf)
+        self.count: int = count
+        self.size_bytes: int = size_bytes
+        """The memory of the node and all below it."""
+
+    def get(self, key: bytes) -> bytes | None:
+        """Return the value of a key."""
+        if not self.count:
+            return None
+        node = self
+        while node.height:
+            node = node.children[node.child_of(key)]
+        keys, values = _unpack(node.children[node.child_of(key)])
+        at: int = bisect_left(keys, key)
+        return values[at] if at < len(keys) and keys[at] == key else None
+
+    def rank(self, key: bytes) -> int:
+        """Return the number of lower keys."""
+        if not self.count:
+            return 0
+        at = self.child_of(key)
+        before: int = sum(self.counts[:at])
+        if self.height:
+            node: Ordered = self.children[at]
+            return before + node.rank(key)
+        return before + bisect_left(_unpack(self.children[at])[0], key)
+
+    def between(self, start: int, stop: int) -> tuple[list[bytes], list[bytes]]:
+        """Return the keys and the values from one rank to before another."""
+        keys: list[bytes] = []
+        values: list[bytes] = []
+        self._collect(start, stop, keys, values)
+        return keys, values
+
+    def _collect(self, start: int, stop: int, keys: list[bytes], values: list[bytes]) -> None:
+        for at, count in enumerate(self.counts):
+            if stop <= 0:
+                return
+            if start < count and self.height:
+                node: Ordered = self.children[at]
+                node._collect(start, stop, keys, values)
+            elif start < count:
+                leaf_keys, leaf_values = _unpack(self.children[at])
+                keys += leaf_keys[max(start, 0) : stop]
+                values += leaf_values[max(start, 0) : stop]
+            start -= count
+            stop -= count
+
+    def leaves(self, start: int) -> Iterator[tuple[bytes, int]]:
+        """Yield the packed leaves with their numbers of entries, from the one that holds this rank."""
+        for at, count in enumerate(self.counts):
+            if start < count and self.height:
+                node: Ordered = self.children[at]
+                yield from node.leaves(start)
+            elif start < count:
+                yield self.children[at], count
+            start -= count
+
+    def changed(self, changes: dict[bytes, bytes | None]) -> Ordered:
+        """Return the map with these values. None removes a key."""
+        if not changes:
+            return self
+        keys = sorted(changes)
+        if self.count:
+            return self._changed(changes, keys, 0, len(keys)).root(self.height)
+        row = Row([], [], [])
+        _change_leaf(row, b"", _EMPTY_LEAF, changes, keys)
+        return row.root(0)
+
+    def _changed(self, changes: dict[bytes, bytes | None], keys: list[bytes], first: int, end: int) -> Row:
+        """Return this node's children after the changes of `keys[first:end]`."""
+        row, done = Row([], [], []), 0
+        while first < end:
+            at = self.child_of(keys[first])
+            stop: int = end if at + 1 == len(self.bounds) else bisect_left(keys, self.bounds[at + 1], first, end)
+            row.extend(self, done, at)
+            if self.height:
+                node: Ordered = self.children[at]
+                _add_joined(row, self.bounds[at], node._changed(changes, keys, first, stop), node.height)
+            else:
+                _change_leaf(row, self.bounds[at], self.children[at], changes, keys[first:stop])
+            first, done = stop, at + 1
+        row.extend(self, done, len(self.bounds))
+        return row
+
+    def child_of(self, key: bytes) -> int:
+        """Return the number of the child that a key belongs to."""
+        return bisect_right(self.bounds, key, 1) - 1
+
+
+EMPTY: Final = Ordered(0, [], [], [])
+_EMPTY_LEAF: Final = _pack(([], []))
+
+
+class Loader:
+    """Builds a map from the leaves of another one, which come from a peer or a file."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        self._row = Row([], [], [])
+        self._last = b""
+
+    def add(self, leaf: bytes) -> None:
+        """Append the next leaf. Raises `ValueError` if it is malformed or out of order."""
+        keys, values = _unpack(leaf)
+        if not 0 < len(keys) == len(values) <= LEAF_ENTRIES_MAX:
+            raise ValueError("not a leaf")
+        last = self._last
+        for key in keys:
+            if key <= last:
+                raise ValueError("keys out of order")
+            last = key
+        self._row.add(_bound(self._last, keys[0]), leaf, len(keys))
+        self._last = last
+        self.count += len(keys)
+
+    def finish(self) -> Ordered:
+        """Return the map."""
+        return self._row.root(0)
+
+
+def _change_leaf(row: Row, bound: bytes, leaf: bytes, changes: dict[bytes, bytes | None], changed: list[bytes]) -> None:
+    """Append a leaf to a row, after the changes of some keys, which are in order."""
+    keys, values = _unpack(leaf)
+    count = len(keys)
+    for key in changed:
+        at: int = bisect_left(keys, key)
+        value, exists = changes[key], at < len(keys) and keys[at] == key
+        if value is None:
+            if exists:
+                del keys[at], values[at]
+        elif exists:
+            values[at] = value
+        else:
+            keys.insert(at, key)
+            values.insert(at, value)
+    if not keys:
+        return
+    is_sparse = len(keys) < count and len(keys) <= LEAF_ENTRIES_MAX // SPARSE and len(leaf) <= LEAF_BYTES_MAX
+    if is_sparse and row.children and len(row.children[-1]) <= LEAF_BYTES_MAX:
+        earlier_keys, earlier_values = _unpack(row.children.pop())
+        bound, keys, values = row.bounds.pop(), earlier_keys + keys, earlier_values + values
+        row.counts.pop()
+    row.add_leaves(bound, keys, values)
+
+
+def _add_joined(row: Row, bound: bytes, below: Row, height: int) -> None:
+    """Append the children of a changed node to a row. Few of them join the node before."""
+    if row.children and 0 < len(below.children) <= CHILDREN_MAX // SPARSE:
+        earlier: Ordered = row.children.pop()
+        bounds = [*earlier.bounds, bound, *below.bounds[1:]]
+        bound, below = row.bounds.pop(), Row(bounds, earlier.children + below.children, earlier.counts + below.counts)
+        row.counts.pop()
+    row.add_nodes(bound, below, height)
+
+
+def _bound(lower: bytes, key: bytes) -> bytes:
+    """Return a short prefix of a key that is above a lower one."""
+    length = 8
+    while key[:length] <= lower:
+        length *= 2
+    return key[:length]
