@@ -29,6 +29,7 @@ from bench import (
     growth,
     http,
     idle,
+    large,
     memory,
     others,
     overload,
@@ -48,8 +49,8 @@ from zephyr.installation import IS_COMPILED
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, http, commits, replication, size, growth, failover, others, overload, ring, store, memory, eviction,
-        detection, idle,
+        resp, large, http, commits, replication, size, growth, failover, others, overload, ring, store, memory,
+        eviction, detection, idle,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
