@@ -170,7 +170,16 @@ def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(s
     assert held(scene.node(scene.third)) == scene.fields
 
 
-def test_the_first_owner_passes_updates_on_while_it_lacks_the_body(scene):
+def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_competes(scene):
+    scene.node(scene.first).store.lose(key_slot(KEY), KEY)
+    for node_id in scene.simulation.nodes:
+        scene.change(2, by=node_id)
+    assert scene.updates(scene.second).rounds.round_count == 0
+    scene.wait(0.1)
+    scene.assert_replicated()
+
+
+def test_it_passes_updates_on_if_that_takes_long(scene):
     scene.drop(Operation.PULL_SNAPSHOT)
     scene.node(scene.first).store.lose(key_slot(KEY), KEY)
     for node_id in scene.simulation.nodes:

@@ -7,9 +7,11 @@ from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import Read
 from zephyr.replication.writes import outbid
+from zephyr.store.large.bodies import Bodies
+from zephyr.store.large.head import NO_STATE, base_of, changes_in, state_of
 from zephyr.updates.updater import Updater
 
-APPLY, OVERTAKEN = Updater.apply, PlainWrite.overtaken
+APPLY, APPLY_STEP, OVERTAKEN = Updater.apply, Bodies.apply, PlainWrite.overtaken
 
 
 def assert_green(run):
@@ -58,6 +60,14 @@ def repeats_a_contested_write(write, setbacks, now):
         return OVERTAKEN(write, setbacks, now)
     outbid(write.context, write._restamps, now)
     return write._restamp(now)
+
+
+def applies_a_change_to_the_latest_body(bodies, key, step):
+    holding = bodies.holdings[key]
+    if holding.body is None or base_of(step) == NO_STATE:
+        return APPLY_STEP(bodies, key, step)
+    bodies.install(key, state_of(step), holding.body.changed(changes_in(step)), 1)
+    return True
 
 
 def asks_no_third_owner(_read, _now):

@@ -11,6 +11,7 @@ are out of reach. An eviction is always safe: it can cause a miss, but brings ba
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
 from math import inf
@@ -51,6 +52,8 @@ RETRY_S: Final = 0.1
 """Pause after all owners were asked in vain."""
 DENIALS_MAX: Final = 3
 """A body is lost when all other owners have denied having it this many times in a row."""
+NEAR_S: Final = 1.0
+"""Updates wait this long for the body of their first owner, unless that is healing."""
 STALLED_MAX_S: Final = 15.0
 NO_BODY: Final = Refusal(Status.NO_BODY)
 
@@ -61,7 +64,7 @@ class _Task:
     def __init__(self, key: Key, ask_s: float) -> None:
         self.key = key
         self.slot = key_slot(key)
-        self.ask_s = ask_s
+        self.ask_first_s = self.ask_s = ask_s
         """Monotonic second before which no peer is asked."""
         self.due_s = inf
         self.progress_s = inf
@@ -80,6 +83,8 @@ class CatchUp:
 
     def __init__(self, context: Context) -> None:
         self.steps_taken = self.snapshots_taken = self.pages_taken = self.lost = 0
+        self.is_healing: Callable[[], bool] = lambda: False
+        """Returns whether this node is copying slots, so that many bodies may be missing. The node sets it."""
         self._context = context
         self._store = context.replica.store
         self._bodies = self._store.bodies
@@ -102,6 +107,12 @@ class CatchUp:
         if task is None or not (task.call_id or task.due_s == -inf):
             self._news[key] = None
             self._context.requests.wake_by(-inf)
+
+    def is_near(self, key: Key, now: Instant) -> bool:
+        """Hurry the search for a body. Return whether it will probably end soon."""
+        self.hurry(key)
+        task = self._tasks.get(key)
+        return not self.is_healing() and (task is None or now.monotonic_s < task.ask_first_s + NEAR_S)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
