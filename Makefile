@@ -54,7 +54,7 @@ help:
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
-	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts"
+	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts, messages"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
 	@echo "make etcd-faults  measure the effect of each fault of etcd"
 	@echo "make convergence  measure how soon all views agree after each fault:"
@@ -137,7 +137,8 @@ $(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
 
 redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py tests/redis_clients/test_fastapi_cache.py
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py tests/redis_clients/test_fastapi_cache.py \
+		tests/redis_clients/test_socket_io.py
 
 redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
 	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_following.py
