@@ -116,6 +116,7 @@ class Outbox:
             if reader.repeat_s <= now_s:
                 reader.repeat_s, reader.is_late = inf, True
             self._send(reader, now_s)
+            reader.is_late &= reader.repeat_s < inf  # With nothing left to send, it gets a new chance.
             self._peers.wake_by(reader.repeat_s)
         self._end_requests(now_s)
 
