@@ -9,7 +9,8 @@
 The scenario `cluster` has whole nodes and etcd under random faults (`cluster_scenarios`). The scenario `claims` also
 checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
 few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
-save their state and start again (`restart_scenarios`).
+save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
+(`message_scenarios`).
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim import restart_scenarios as restarts
 from zephyr.chaos.sim.cluster_scenarios import RandomRun, log_digest, run_seed
@@ -55,6 +57,7 @@ PLANS = {
     "claims": Plan(200, ()),
     "mixed": Plan(500, ()),
     "restarts": Plan(300, ()),
+    "messages": Plan(300, ()),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -65,17 +68,19 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
-RECORDED: dict[str, type[claims.ClaimsRun | mixed.MixedRun | restarts.RestartsRun]] = {
+RECORDED: dict[str, type[claims.ClaimsRun | mixed.MixedRun | restarts.RestartsRun | messages.MessagesRun]] = {
     "claims": claims.ClaimsRun,
     "mixed": mixed.MixedRun,
     "restarts": restarts.RestartsRun,
+    "messages": messages.MessagesRun,
 }
 """The scenarios that have a history."""
 
 
 def node_count(scenario: str, seed: int) -> int:
     """Return the number of nodes that a seed selects."""
-    return {"mixed": mixed.node_count, "restarts": restarts.node_count}.get(scenario, claims.node_count)(seed)
+    counts = {"mixed": mixed.node_count, "restarts": restarts.node_count, "messages": messages.node_count}
+    return counts.get(scenario, claims.node_count)(seed)
 
 
 def cases(
@@ -142,6 +147,8 @@ def replay_command(case: Case) -> str:
         return mixed.replay_command(case.seed, case.nodes)
     if case.scenario == "restarts":
         return restarts.replay_command(case.seed, case.nodes)
+    if case.scenario == "messages":
+        return messages.replay_command(case.seed, case.nodes)
     return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
 
 

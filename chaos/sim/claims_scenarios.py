@@ -36,6 +36,7 @@ from zephyr.chaos.sim.bulk_client import BulkClient
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import HEAL_MAX_S, SETTINGS
 from zephyr.chaos.sim.full_cache import MEMORY_BYTES, FullCache, full_settings
+from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import CLIENT_TIMEOUT_S, SETTLE_S, RecordedSimulation
@@ -286,7 +287,7 @@ def play_seed(seed: int, nodes: int = 0) -> Played:
     return play_run(ClaimsRun(seed, nodes))
 
 
-def play_run(run: ClaimsRun | MixedRun | RestartsRun) -> Played:
+def play_run(run: ClaimsRun | MixedRun | RestartsRun | MessagesRun) -> Played:
     """Play a run that has a history. An exception becomes part of the result."""
     report, failure = None, ""
     try:

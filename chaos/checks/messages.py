@@ -1,0 +1,124 @@
+"""Judges what subscribers have received, by the guarantees for messages (docs/guarantees.md)."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from math import inf
+
+from zephyr.chaos.checks.checkers import Verdict
+from zephyr.chaos.checks.history import Fault, OutcomeWord
+from zephyr.protocol.model import NodeId
+
+NOTICED_WITHIN_S = 8.0
+"""Time in which a subscriber gets a message or is disconnected, without the pauses of its node."""
+
+
+@dataclass(eq=False)
+class Sent:
+    """A message."""
+
+    connection: str
+    number: int
+    channel: bytes
+    invoked_s: float
+    ring: frozenset[NodeId]
+    outcome: OutcomeWord = "info"
+    completed_s: float = inf
+    is_owed: bool = False
+    """Whether its PUBLISH has succeeded, or its script has written."""
+    receivers: int | None = None
+
+    @property
+    def name(self) -> str:
+        """Its text."""
+        return f"{self.connection}#{self.number}"
+
+
+@dataclass(eq=False)
+class Subscription:
+    """One subscriber, from its confirmation on."""
+
+    node_id: NodeId
+    channels: tuple[bytes, ...]
+    confirmed_s: float
+    ring: frozenset[NodeId]
+    ended_s: float = inf
+    dropped_for: str = ""
+    received: list[Sent] = field(default_factory=list)
+    too_early: list[Sent] = field(default_factory=list)
+    """Messages that came before the write of their script."""
+
+    def __str__(self) -> str:
+        """Name it in a violation."""
+        return f"the subscriber at {self.node_id} since {self.confirmed_s:.3f}"
+
+    def expects(self, sent: Sent) -> bool:
+        """Return whether a message is for it. In a split brain, each side has a majority of a ring of its own."""
+        common = len(self.ring & sent.ring)
+        spare = sum((len(ring) - 1) // 2 for ring in (self.ring, sent.ring))
+        is_split = common <= spare and self.ring != sent.ring and self.node_id not in sent.ring
+        return sent.channel in self.channels and self.confirmed_s < sent.invoked_s < self.ended_s and not is_split
+
+
+def check_messages(
+    messages: Sequence[Sent], subscriptions: Sequence[Subscription], faults: Sequence[Fault], *, is_healthy: bool
+) -> list[Verdict]:
+    """Return the verdicts. A healthy cluster must also disconnect nobody, and count all receivers."""
+    names = ("at most once", "message order", "no silent loss", "after the write", *["undisturbed"] * is_healthy)
+    once, order, loss, after, *undisturbed = verdicts = [Verdict(name) for name in names]
+    for subscription in subscriptions:
+        _check_received(subscription, once, order)
+        _check_missing(subscription, messages, faults, order, loss)
+        after.judged += len(subscription.received)
+        for sent in subscription.too_early:
+            after.add(f"{subscription} got {sent.name} before its write")
+    for verdict in undisturbed:
+        _check_undisturbed(messages, subscriptions, verdict)
+    return [verdict.close() for verdict in verdicts]
+
+
+def _check_received(subscription: Subscription, once: Verdict, order: Verdict) -> None:
+    last: dict[str, int] = {}
+    for sent, count in Counter(subscription.received).items():
+        once.judged += 1
+        if count > 1 or sent.outcome == "fail" or sent.channel not in subscription.channels:
+            once.add(f"{subscription} got {sent.name} ({sent.outcome}) {count} times")
+        order.judged += 1
+        if sent.number < last.get(sent.connection, 0):
+            order.add(f"{subscription} got {sent.name} after number {last[sent.connection]}")
+        last[sent.connection] = sent.number
+
+
+def _check_missing(
+    subscription: Subscription, messages: Sequence[Sent], faults: Sequence[Fault], order: Verdict, loss: Verdict
+) -> None:
+    received, last = {*subscription.received}, {sent.connection: sent.number for sent in subscription.received}
+    pauses = [fault for fault in faults if fault.fault == "pause" and subscription.node_id in fault.nodes]
+    for sent in messages:
+        if not sent.is_owed or not subscription.expects(sent):
+            continue
+        loss.judged += 1
+        if sent in received:
+            continue
+        if sent.number < last.get(sent.connection, 0):
+            order.add(f"{subscription} got a later message of its connection, but not {sent.name}")
+        since_s = sent.completed_s if sent.outcome == "ok" else sent.invoked_s
+        due_s = since_s + NOTICED_WITHIN_S
+        for pause in pauses:
+            if pause.at_s <= due_s and pause.until_s > since_s:
+                due_s += pause.until_s - max(pause.at_s, since_s)
+        if subscription.ended_s > due_s:
+            loss.add(f"{subscription} missed {sent.name} ({sent.outcome}) of {since_s:.3f}, and stayed connected")
+
+
+def _check_undisturbed(messages: Sequence[Sent], subscriptions: Sequence[Subscription], verdict: Verdict) -> None:
+    deliveries = Counter(sent for subscription in subscriptions for sent in subscription.received)
+    verdict.judged = len(messages) + len(subscriptions)
+    for subscription in subscriptions:
+        if subscription.dropped_for:
+            verdict.add(f"{subscription} was disconnected: {subscription.dropped_for}")
+    for sent in messages:
+        if sent.outcome != "ok" or sent.receivers != deliveries[sent]:
+            verdict.add(f"{sent.name} ({sent.outcome}) counted {sent.receivers} of {deliveries[sent]} receivers")

@@ -1,0 +1,179 @@
+"""A subscriber gets each message or is disconnected, whatever happens to the nodes."""
+
+from dataclasses import replace
+
+import pytest
+
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.message_scenarios import MessagesRun
+from zephyr.chaos.sim.simulator import Simulation
+from zephyr.protocol.events import DropSubscribers
+from zephyr.protocol.model import CensusRequest, Failure, Outcome, PublishRequest, SubscribeRequest
+from zephyr.protocol.peer import Operation
+from zephyr.protocol.posts import CHANNEL
+from zephyr.pubsub.inbox import Inbox
+from zephyr.pubsub.subscribers import Subscribers
+
+RECEIVE = Inbox.receive
+OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
+
+
+class Cluster(Simulation):
+    """Three nodes, whose subscribers all append to `heard`."""
+
+    def __init__(self, version_max=3):
+        super().__init__(1, settings=replace(SETTINGS, memory=1 << 24))
+        self.version_max, self.heard, self.calls = version_max, [], 0
+        self.tell_subscribers = lambda effect: self.heard.append(
+            effect.reason if isinstance(effect, DropSubscribers) else effect.text
+        )
+        self.tick_etcd(0.5, 100)
+        for node_id in ("n1", "n2", "n3"):
+            self.start(node_id)
+        self.wait(4)
+
+    def _send(self, caller, effect):
+        self.calls += effect.operation in OPERATIONS
+        super()._send(caller, effect)
+
+    def wait(self, duration_s):
+        self.run_until(self.now_s + duration_s)
+
+    def ask(self, node_id, request):
+        result = self.submit(node_id, request)
+        while not isinstance(result, Outcome):
+            self.wait(0.001)
+            result = self.outcomes.get(result, result)
+        return result
+
+    def subscribe(self, node_id):
+        while not (outcome := self.ask(node_id, SubscribeRequest(1, CHANNEL, (b"news",)))).existed:
+            if outcome.failure is not None:
+                return outcome.failure
+        return None
+
+    def publish(self, node_id, text):
+        outcome = self.ask(node_id, PublishRequest([(CHANNEL, b"news", text)]))
+        return outcome.failure or outcome.replies[0]
+
+    def cut(self, one, *others):
+        self.cuts.update({way: True for other in others for way in ((one, other), (other, one))})
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def test_without_subscribers_an_idle_node_sends_nothing_and_a_busy_one_asks_once_a_second(cluster):
+    assert cluster.calls == 0
+    cluster.subscribe("n1")
+    cluster.nodes["n1"].node.hub.subscribers.remove(1, CHANNEL, b"news")
+    cluster.wait(4)
+    cluster.calls = 0
+    cluster.wait(2)
+    assert cluster.calls == 0
+    for _ in range(290):
+        assert cluster.publish("n2", b"text") == 0
+        cluster.wait(0.01)
+    assert cluster.calls == 3 * 2
+    began_s = cluster.now_s
+    cluster.subscribe("n1")
+    assert cluster.now_s < began_s + 0.05
+    assert (cluster.publish("n2", b"first"), cluster.heard) == (1, [b"first"])
+
+
+def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cluster):
+    cluster.publish("n2", b"nobody")
+    cluster.cut("n2", "n1")
+    cluster.subscribe("n1")
+    assert cluster.publish("n2", b"late") == 0
+    cluster.cuts.clear()
+    cluster.wait(1)
+    assert cluster.heard == [b"late"]
+
+
+def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
+    cluster.subscribe("n1")
+    cluster.cuts["n1", "n2"] = True
+    assert [cluster.publish("n2", text) for text in (b"a", b"b")] == [0, 0]
+    cluster.wait(1)
+    cluster.cuts.clear()
+    cluster.wait(6)
+    assert cluster.heard == [b"a", b"b"]
+
+
+def test_a_witness_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
+    cluster.cut("n2", "n1")
+    cluster.subscribe("n1")
+    cluster.wait(4)
+    assert cluster.subscribe("n1") is None
+    cluster.wait(8)
+    assert cluster.heard == ["n2 does not answer"]
+    assert cluster.publish("n2", b"last") == 0
+    cluster.wait(3)
+    assert cluster.heard[1].endswith("has not arrived")
+    cluster.subscribe("n1")
+    cluster.wait(6)
+    cluster.cuts.clear()
+    cluster.wait(1)
+    assert (cluster.publish("n2", b"next"), cluster.heard[2:]) == (1, [b"next"])
+
+
+def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_ones(cluster):
+    cluster.subscribe("n1")
+    cluster.subscribe("n2")
+    assert cluster.ask("n3", CensusRequest(CHANNEL, b"n*")).replies == {b"news": 2}
+    cluster.tcp_stalled["n1"] = True
+    assert cluster.ask("n3", CensusRequest(CHANNEL, None, (b"news",))).replies == {b"news": 1}
+    cluster.wait(2.1)
+    assert sorted(cluster.heard) == ["n1 does not answer", "this node reaches too few of the others"]
+    assert (cluster.subscribe("n1"), cluster.publish("n1", b"")) == (Failure.UNAVAILABLE, Failure.UNKNOWN)
+    assert (cluster.subscribe("n2"), cluster.publish("n3", b"")) == (None, 1)
+
+
+def test_messages_for_a_silent_node_have_a_bound_and_their_loss_is_noticed(cluster):
+    cluster.subscribe("n1")
+    cluster.cuts["n2", "n1"] = True
+    for _ in range(9):
+        assert cluster.publish("n2", bytes(1 << 20)) == 0
+    cluster.cuts.clear()
+    cluster.wait(0.6)
+    assert cluster.heard == ["messages of n2 are lost"]
+    cluster.cut("n2", "n1", "n3")
+    results = [cluster.submit("n2", PublishRequest([(CHANNEL, b"news", bytes(1 << 20))])) for _ in range(8)]
+    assert [getattr(result, "failure", None) for result in results] == [*[None] * 7, Failure.OVERLOADED]
+
+
+def test_an_older_cluster_gets_no_call():
+    cluster = Cluster(version_max=2)
+    assert "cluster version 3" in cluster.ask("n1", PublishRequest([(CHANNEL, b"news", b"")])).detail
+    assert cluster.subscribe("n1") is None
+    cluster.crash("n3")
+    cluster.wait(2)
+    assert (cluster.ask("n2", CensusRequest(CHANNEL, b"*")).replies, cluster.calls, cluster.heard) == ({}, 0, [])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [8, 10, 19])
+def test_random_runs_are_green(seed):
+    assert {verdict.colour for verdict in MessagesRun(seed).run().verdicts} == {"green"}
+
+
+def takes_any_messages_for_the_next(inbox, request, now_s):
+    inbox._heads[request.stream] = request.first - 1, now_s
+    return RECEIVE(inbox, request, now_s)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(
+    ("mutant", "seed", "red"),
+    [
+        ((Inbox, "receive", takes_any_messages_for_the_next), 19, {"at most once"}),
+        ((Subscribers, "missed", lambda *_: None), 18, {"no silent loss"}),
+    ],
+    ids=["without numbers", "without disconnections"],
+)
+def test_a_mutant_is_red(monkeypatch, mutant, seed, red):
+    monkeypatch.setattr(*mutant)
+    assert red <= {verdict.name for verdict in MessagesRun(seed).run().red}
