@@ -1,5 +1,6 @@
 """A subscriber gets each message or is disconnected, whatever happens to the nodes."""
 
+from collections import Counter
 from dataclasses import replace
 
 import pytest
@@ -12,7 +13,7 @@ from zephyr.protocol.model import CensusRequest, Failure, Outcome, PublishReques
 from zephyr.protocol.peer import Operation
 from zephyr.protocol.posts import CHANNEL
 from zephyr.pubsub.inbox import Inbox
-from zephyr.pubsub.subscribers import Subscribers
+from zephyr.pubsub.subscribers import DELIVERIES_PER_TURN_MAX, Subscribers
 
 RECEIVE = Inbox.receive
 OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
@@ -143,6 +144,18 @@ def test_messages_for_a_silent_node_have_a_bound_and_their_loss_is_noticed(clust
     cluster.cut("n2", "n1", "n3")
     results = [cluster.submit("n2", PublishRequest([(CHANNEL, b"news", bytes(1 << 20))])) for _ in range(8)]
     assert [getattr(result, "failure", None) for result in results] == [*[None] * 7, Failure.OVERLOADED]
+
+
+def test_many_subscribers_get_a_burst_over_several_turns(cluster):
+    turns = Counter()
+    cluster.tell_subscribers = lambda effect: turns.update({(cluster.now_s, effect.subscribers[0]): 1000})
+    for node_id, first in (("n1", 0), ("n2", 1000)):
+        request = SubscribeRequest(first, CHANNEL, (b"news",))
+        cluster.ask(node_id, request)
+        for number in range(first, first + 1000):
+            assert cluster.ask(node_id, SubscribeRequest(number, CHANNEL, (b"news",))).existed
+    assert cluster.ask("n2", PublishRequest([(CHANNEL, b"news", b"")] * 50)).replies == [2000] * 50
+    assert (turns.total(), max(turns.values())) == (100_000, DELIVERIES_PER_TURN_MAX)
 
 
 def test_an_older_cluster_gets_no_call():

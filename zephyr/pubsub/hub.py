@@ -36,7 +36,7 @@ from zephyr.pubsub.census import Census
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, age_ms
-from zephyr.pubsub.subscribers import Subscribers
+from zephyr.pubsub.subscribers import DELIVERIES_PER_TURN_MAX, Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
 
 
@@ -47,12 +47,12 @@ class Hub:
         self, settings: Settings, member: Member, calls: Calls, *, emit: Callable[[Effect], None],
         wake_by: Callable[[float], None], now: Instant,
     ) -> None:  # fmt: skip
-        bytes_max, stream = memory_shares(settings).bodies, f"{member.id}/{member.epoch}"
+        stream = f"{member.id}/{member.epoch}"
         self._timeout_s = settings.request_timeout
         self._peers = Peers(member.id, calls, emit, wake_by)
-        self.subscribers = Subscribers(bytes_max, emit)
+        self.subscribers = Subscribers(memory_shares(settings).bodies, self._peers)
         self._inbox = Inbox(self._peers, self.subscribers, now.monotonic_s)
-        self._outbox = Outbox(self._peers, stream, bytes_max, settings.request_timeout, now.monotonic_s)
+        self._outbox = Outbox(settings, self._peers, self.subscribers, stream, now.monotonic_s)
         self._watch = Watch(self._peers, self.subscribers, self._inbox, stream)
         self._census = Census(self._peers, self.subscribers)
 
@@ -85,7 +85,7 @@ class Hub:
             self._poll(now.monotonic_s)
 
     def _poll(self, now_s: float) -> None:
-        self._peers.due_s = inf
+        self._peers.due_s, self.subscribers.turn_left = inf, DELIVERIES_PER_TURN_MAX
         self._outbox.poll(now_s)
         self._watch.poll(now_s)
         self._census.poll(now_s)
@@ -108,7 +108,7 @@ class Hub:
             return Outcome(Failure.UNAVAILABLE, NO_MAJORITY)
         if not request.is_owed and not outbox.has_room(posts):
             return Outcome(Failure.OVERLOADED, "too many messages wait for other nodes")
-        return outbox.add(posts, [self.subscribers.deliver(post, now_s) for post in posts], now_s)
+        return outbox.add(posts, now_s)
 
     def subscribe(self, request: SubscribeRequest, now: Instant) -> Outcome | int:
         """Add subscriptions, and return the outcome. They get every message from now on, or `DropSubscribers`.

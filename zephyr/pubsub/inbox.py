@@ -37,14 +37,15 @@ class Inbox:
         return [(stream, head, age_ms(at_s, now_s)) for stream, (head, at_s) in self._heads.items() if at_s > since_s]
 
     def receive(self, request: PassPosts, now_s: float) -> Receivers:
-        """Deliver the messages that are new."""
+        """Deliver the messages that are new. If they take too long, the sender has to offer the rest again."""
         head = self.head(request.stream)
         if request.first > head + 1:
             self._subscribers.missed(now_s - request.previous_age_ms / 1000, f"messages of {request.node_id} are lost")
-        counts = [
-            self._subscribers.deliver(post, now_s) if request.first + index > head else 0
-            for index, post in enumerate(request.posts)
-        ]
+        counts: list[int] = []
+        for post in request.posts:
+            counts.append(self._subscribers.deliver(post, now_s) if request.first + len(counts) > head else 0)
+            if self._subscribers.turn_left <= 0:
+                break
         last = request.first + len(counts) - 1
         if last > head:
             self._heads.pop(request.stream, None)

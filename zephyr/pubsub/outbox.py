@@ -1,4 +1,4 @@
-"""The stream of messages that this node's clients publish, on its way to all peers.
+"""The stream of messages that this node's clients publish, on its way to its own subscribers and to all peers.
 
 Messages are numbered from 1. Each peer has one call in flight, which carries all that have gathered, and is repeated
 until the peer answers. A request ends when a majority has its messages, and all peers that are not late.
@@ -12,12 +12,14 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, memory_shares, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import PassPosts, Receivers, reply_of
 from zephyr.protocol.posts import Post
 from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, Peers, age_ms
+from zephyr.pubsub.subscribers import Subscribers
 
 POST_BYTES: Final = 256
 """Memory of a kept message beyond its channel and text."""
@@ -64,7 +66,7 @@ class _Request:
 class Outbox:
     """Keeps this node's messages until all peers have them, within limits of time and memory."""
 
-    def __init__(self, peers: Peers, stream: str, bytes_max: int, timeout_s: float, now_s: float) -> None:
+    def __init__(self, settings: Settings, peers: Peers, subscribers: Subscribers, stream: str, now_s: float) -> None:
         self.stream = stream
         self.head = 0
         """The number of the last message."""
@@ -72,8 +74,11 @@ class Outbox:
         self.quiet_until_s = -inf
         """Until then, a majority vouches that no other node confirms a subscription without asking this one."""
         self._peers = peers
-        self._bytes_max = bytes_max
-        self._timeout_s = timeout_s
+        self._subscribers = subscribers
+        self._delivered = 0
+        """The number of the last message that this node's subscribers have got."""
+        self._bytes_max = memory_shares(settings).bodies
+        self._timeout_s = settings.request_timeout
         self._kept: dict[int, _Kept] = {}
         """The last messages, by number."""
         self._kept_bytes = 0
@@ -91,8 +96,8 @@ class Outbox:
         self._readers = {node_id: known.get(node_id) or _Reader(node_id) for node_id in self._peers.epochs}
         self._count_promises()
 
-    def add(self, posts: Sequence[Post], counts: list[int], now_s: float) -> int:
-        """Publish messages that had `counts` receivers here. Return the id of the request."""
+    def add(self, posts: Sequence[Post], now_s: float) -> int:
+        """Publish messages. Return the id of the request."""
         size_bytes = sum(map(post_bytes, posts))
         for post in posts:
             self.head += 1
@@ -100,10 +105,10 @@ class Outbox:
             self.head_s = now_s
         self._kept_bytes += size_bytes
         deadline_s = now_s + self._timeout_s + transfer_s(size_bytes)
-        request = _Request(self._peers.calls.next_id(), self.head, counts, size_bytes, deadline_s)
+        request = _Request(self._peers.calls.next_id(), self.head, [0] * len(posts), size_bytes, deadline_s)
         self._requests.append(request)
         self._requests_bytes += size_bytes
-        self._forget(now_s)
+        self._deliver_here(now_s)
         for reader in self._readers.values():
             self._send(reader, now_s)
         self._end_requests(now_s)
@@ -111,7 +116,7 @@ class Outbox:
 
     def poll(self, now_s: float) -> None:
         """Repeat calls, and end the requests that are due."""
-        self._forget(now_s)
+        self._deliver_here(now_s)
         for reader in self._readers.values():
             if reader.repeat_s <= now_s:
                 reader.repeat_s, reader.is_late = inf, True
@@ -120,12 +125,21 @@ class Outbox:
             self._peers.wake_by(reader.repeat_s)
         self._end_requests(now_s)
 
+    def _deliver_here(self, now_s: float) -> None:
+        first = self._delivered + 1
+        counts: list[int] = []
+        while self._delivered < self.head and self._subscribers.turn_left > 0:
+            self._delivered += 1
+            counts.append(self._subscribers.deliver(self._kept[self._delivered].post, now_s))
+        self._add_counts(first, tuple(counts))
+        self._forget(now_s)
+
     def _oldest(self) -> int:
         return self.head - len(self._kept) + 1
 
     def _forget(self, now_s: float) -> None:
         """A peer that lacks a forgotten message sees the gap, and disconnects its subscribers."""
-        everywhere = min([reader.acknowledged for reader in self._readers.values()], default=self.head)
+        everywhere = min([self._delivered, *[reader.acknowledged for reader in self._readers.values()]])
         bytes_max = max(self._bytes_max, self._requests[-1].size_bytes if self._requests else 0)
         awaited = self._requests[0].first if self._requests else self.head + 1
         while self._kept:
@@ -133,7 +147,13 @@ class Outbox:
             is_old = number < awaited and now_s > self._kept[number].published_s + KEPT_S
             if number > everywhere and self._kept_bytes <= bytes_max and not is_old:
                 return
-            self._kept_bytes -= post_bytes(self._kept.pop(number).post)
+            forgotten = self._kept.pop(number)
+            self._kept_bytes -= post_bytes(forgotten.post)
+            if number > self._delivered:
+                self._delivered = number
+                self._subscribers.missed(
+                    forgotten.published_s, "messages came faster than this node could deliver them"
+                )
 
     def _send(self, reader: _Reader, now_s: float) -> None:
         first = max(reader.acknowledged + 1, self._oldest())
@@ -160,7 +180,10 @@ class Outbox:
         reply, now_s = reply_of(event, Receivers), now.monotonic_s
         if self._readers.get(reader.node_id) is not reader or last <= reader.acknowledged:
             return
-        if isinstance(reply, Receivers) and len(reply.counts) == last - first + 1:
+        if isinstance(reply, Receivers) and 0 < len(reply.counts) <= last - first + 1:
+            last = first + len(reply.counts) - 1
+            if last <= reader.acknowledged:
+                return  # An earlier call with the same messages has been answered.
             reader.acknowledged, reader.repeat_s = last, inf
             reader.is_late = last < self.head and now_s > sent_s + PATIENCE_S
             self._add_counts(first, reply.counts)
@@ -195,7 +218,7 @@ class Outbox:
         while self._requests:
             request, readers = self._requests[0], self._readers.values()
             is_awaited = any(item.acknowledged < request.last and not item.is_late for item in readers)
-            if is_awaited and now_s < request.deadline_s:
+            if (is_awaited or self._delivered < request.last) and now_s < request.deadline_s:
                 break
             if self._peers.is_majority([item.node_id for item in readers if item.acknowledged >= request.last]):
                 outcome = Outcome(replies=request.counts)

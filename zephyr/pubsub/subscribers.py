@@ -7,14 +7,17 @@ from collections.abc import Callable, Sequence
 from math import inf
 from typing import Final
 
-from zephyr.protocol.events import DropSubscribers, Effect, PushMessage
+from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.posts import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
+from zephyr.pubsub.peers import Peers
 from zephyr.redis.arguments import glob
 
 SUBSCRIPTION_BYTES: Final = 400
 """Memory of a subscription beyond its name, here and in its connection."""
 PATTERNS_BYTES_MAX: Final = 64 << 10
 """Limit of the text of a node's distinct patterns. It bounds the time to match a channel."""
+DELIVERIES_PER_TURN_MAX: Final = 5000
+"""After this many, further messages wait until the node has looked at its other work."""
 _LITERAL_START: Final = re.compile(rb"[^*?\[\\]{0,64}")
 
 
@@ -61,17 +64,19 @@ def _start_of(pattern: bytes) -> bytes:
 class Subscribers:
     """Who gets which messages. A subscriber is the number of a connection."""
 
-    def __init__(self, bytes_max: int, emit: Callable[[Effect], None]) -> None:
+    def __init__(self, bytes_max: int, peers: Peers) -> None:
         self.by_name: dict[int, dict[bytes, dict[int, None]]] = {CHANNEL: {}, SHARD_CHANNEL: {}, PATTERN: {}}
         """Kind -> name -> its subscribers."""
         self.count = 0
         """The number of subscriptions."""
         self.since_s = inf
         """Monotonic second since which there have been subscriptions."""
+        self.turn_left = DELIVERIES_PER_TURN_MAX
+        """Deliveries until the next poll, which is due at once when none are left."""
         self._patterns = Patterns()
         self._size_bytes = 0
         self._bytes_max = bytes_max
-        self._emit = emit
+        self._peers = peers
 
     def objection(self, subscriber: int, kind: int, names: Sequence[bytes]) -> str:
         """Return why these subscriptions do not fit, or an empty string."""
@@ -121,13 +126,16 @@ class Subscribers:
         count = self._push(CHANNEL if kind == CHANNEL else SHARD_CHANNEL, channel, channel, text)
         for pattern in self._patterns.matching(channel) if kind == CHANNEL else ():
             count += self._push(PATTERN, pattern, channel, text)
+        self.turn_left -= count
+        if self.turn_left <= 0:
+            self._peers.wake_by(now_s)
         return count
 
     def _push(self, kind: int, name: bytes, channel: bytes, text: bytes) -> int:
         subscribers = self.by_name[kind].get(name)
         if subscribers is None:
             return 0
-        self._emit(PushMessage(tuple(subscribers), kind, name, channel, text))
+        self._peers.emit(PushMessage(tuple(subscribers), kind, name, channel, text))
         return len(subscribers)
 
     def missed(self, published_s: float, reason: str) -> None:
@@ -135,7 +143,7 @@ class Subscribers:
         if published_s < self.since_s:
             return
         everyone = {item for table in self.by_name.values() for subscribers in table.values() for item in subscribers}
-        self._emit(DropSubscribers(tuple(sorted(everyone)), reason))
+        self._peers.emit(DropSubscribers(tuple(sorted(everyone)), reason))
         for table in self.by_name.values():
             table.clear()
         self.count, self.since_s, self._size_bytes, self._patterns = 0, inf, 0, Patterns()
