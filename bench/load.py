@@ -222,7 +222,9 @@ class Resp:
 
     def send(self, servers: Sequence[Server]) -> Sent:
         """Send one round. Each server gets an equal share of the connections and the requests."""
-        share, size = self.requests // len(servers), (self.data.bytes_min + self.data.bytes_max) // 2
+        # If a pipeline takes it beyond its count, redis-benchmark may report at the end that all clients disconnected.
+        share = self.requests // (len(servers) * self.depth) * self.depth
+        size = (self.data.bytes_min + self.data.bytes_max) // 2
         command = [
             require("redis-benchmark", "redis-tools"), "--csv", "-h", "127.0.0.1", "-t", self.command, "-n", share,
             "-c", round(CONNECTIONS / len(servers)), "-d", size, "-r", self.data.keys, "-P", self.depth, "-p",
