@@ -5,6 +5,7 @@ from math import inf
 
 import pytest
 
+from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import ReadRequest
 from zephyr.runtime import driver
 from zephyr.runtime.driver import GATHER_MAX_S, GATHER_WAITING_MIN, Driver, now
@@ -43,3 +44,30 @@ async def test_later_requests_join_the_turn_of_a_busy_node_for_a_limited_time(mo
             running.submit(ReadRequest(b"key"), now(), lambda *_: None)
         await asyncio.sleep(0)
     assert await node.turns.get() == first + joined
+
+
+class BusyNode:
+    """It always has work, and counts the slices."""
+
+    slices = 0
+
+    def handle(self, _event, _now):
+        self.slices += 1
+        return []
+
+    def deadline(self):
+        return now().monotonic_s - 1 - self.slices  # Each is earlier than the one before, and so moves the timer.
+
+
+async def test_a_timer_that_moves_while_it_fires_does_not_multiply():
+    node, running = BusyNode(), Driver()
+    running.attach(node, {}, flush_peers=lambda: None, drain_gossip=lambda: None)
+    for turn in range(60):
+        running.dispatch(TimerFired())
+        for _ in range(1 + turn % 5):
+            await asyncio.sleep(0)
+    before = node.slices
+    for _ in range(30):
+        await asyncio.sleep(0)
+    assert 0 < node.slices - before <= 10
+    node.deadline = lambda: inf
