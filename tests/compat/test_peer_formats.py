@@ -21,7 +21,7 @@ from zephyr.redis.replies import Error
 from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.large.body import empty_body
-from zephyr.store.large.head import pack_step
+from zephyr.store.large.head import pack_step, without_change
 from zephyr.store.record import (
     VERSION_MAX,
     VERSION_ZERO,
@@ -106,6 +106,7 @@ HEAD = pack_record(BALLOT, STEP, extensions=head_extensions(ValueType.HASH), ori
 VERSION_3 = {
     "write of a head": (op.WriteRecord(KEY, HEAD), op.Refusal(Status.NO_BODY)),
     "repair of a head": (op.RepairRecord(KEY, HEAD), op.Repaired(has_changed=True, lacks_body=True)),
+    "brief read": (op.ReadRecord(KEY, is_brief=True), op.Found(without_change(HEAD), True, VERSION_ZERO)),
     "pull body": (op.PullBody(KEY, HEAD, (VERSION,)), op.BodyNews(BALLOT, False, STEP, HEAD)),
     "pull snapshot": (op.PullSnapshot(KEY, BALLOT, 0), op.SnapshotPage(*BODY.page(0))),
     "read body": (op.ReadBody(KEY, HEAD, b"\x90", 5, 1500), op.BodyReplies(b"\x90", 3000)),

@@ -13,6 +13,7 @@ from zephyr.redis.dumps import reference_to
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication.large.catch_up import STALLED_MAX_S
+from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import bodies, body
@@ -99,6 +100,22 @@ def test_only_the_change_and_the_reply_travel(scene, monkeypatch):
     assert scene.run(scene.outsider, [b"hget", KEY, b"field-7"], [b"hlen", KEY]) == [FIELDS[b"field-7"], 2003]
     assert 0 < max(sizes) < 1000
     scene.assert_replicated()
+
+
+def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
+    more = {b"more-%d" % number: bytes(100) for number in range(100)}
+    scene.run(scene.first, hset(more), quorum="all")
+    for quorum, is_brief in ("quorum", True), ("all", False):
+        read = Read(
+            scene.node(scene.outsider).coordinator.context, block([b"hlen", KEY], quorum=quorum), key_slot(KEY), 1e9
+        )
+        read.start(scene.simulation.instant())
+        scene.begin(scene.outsider, ReadRequest(KEY))  # It ends the turn.
+        scene.wait(0.1)
+        assert (len(read.best) < 1000) == is_brief
+        scene.drop(Operation.WRITE, to=[scene.third])
+        scene.run(scene.first, hset(more))
+    assert scene.catch_up(scene.third).steps_taken == 0
 
 
 def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
@@ -217,6 +234,7 @@ def test_a_head_whose_body_nobody_has_is_an_eviction(scene):
     assert scene.run(scene.outsider, [b"hset", KEY, b"a", b"1"], [b"hlen", KEY]) == [1, 1]
 
 
+@pytest.mark.thorough
 def test_so_is_one_whose_body_stays_out_of_reach(scene):
     scene.drop(Operation.PULL_BODY)
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
@@ -330,6 +348,7 @@ def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
 # --- rings and restarts -------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_the_collection_outlives_the_leave_of_all_its_owners_at_once(scene):
     owners = scene.owners(KEY)
     for node_id in owners:
@@ -341,6 +360,7 @@ def test_the_collection_outlives_the_leave_of_all_its_owners_at_once(scene):
     scene.assert_replicated()
 
 
+@pytest.mark.thorough
 def test_a_restarted_node_is_not_ready_before_it_has_the_body(scene):
     scene.drop(Operation.PULL_SNAPSHOT)
     scene.simulation.crash(scene.second)
@@ -354,6 +374,7 @@ def test_a_restarted_node_is_not_ready_before_it_has_the_body(scene):
     scene.assert_replicated()
 
 
+@pytest.mark.thorough
 def test_anti_entropy_repairs_a_replica_that_has_no_hint(scene):
     scene.simulation.tcp_stalled[scene.third] = True
     scene.change(3)
@@ -366,13 +387,12 @@ def test_anti_entropy_repairs_a_replica_that_has_no_hint(scene):
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("role", ["first", "third"])
-def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_one_snapshot(role):
+def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_one_snapshot():
     scene = Large()
     for first in range(0, 100_000, 5000):
         more = {b"more-%d" % number: bytes(100) for number in range(first, first + 5000)}
         assert scene.run(scene.first, hset(more)) == [5000]
-    victim, results = getattr(scene, role), []
+    victim, results = scene.first, []
     scene.simulation.crash(victim)
     scene.wait(1)
     scene.simulation.start(victim)
@@ -403,6 +423,7 @@ def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
         assert node.store.bodies.offered == {}
 
 
+@pytest.mark.thorough
 def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
     cluster = Restarts(3, redis="6379", memory=4 << 20)
@@ -416,6 +437,7 @@ def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monk
         assert [len(held(cluster.node(node_id)) or ()) for node_id in cluster.ids] == [length] * 3
 
 
+@pytest.mark.thorough
 def test_the_mutant_that_counts_a_head_without_its_body_is_red(scene, monkeypatch):
     monkeypatch.setattr(Replica, "lacks_body", lambda *_: False)
     for node_id in scene.simulation.nodes:

@@ -203,6 +203,10 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_read_repairs": _counter(
             "Records sent to replicas after a read found a missing or outdated entry there."
         ),
+        "zephyr_collection_catch_ups": _counter(
+            "Times that a large collection was behind here: mended from a log, by a snapshot, or lost.", "result",
+            series_max=3,
+        ),
         "zephyr_compared_slots": _counter(
             "Slots compared by anti-entropy, by result.", "result", series_max=2
         ),
@@ -456,6 +460,7 @@ def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_repair_left_out", repair.left_out_total
     yield "zephyr_repair_bytes", repair.bytes_taken
     yield "zephyr_read_repairs", requests.read_repairs
+    yield "zephyr_collection_catch_ups", requests.catch_ups
     yield "zephyr_compared_slots", repair.compared_slots
     yield "zephyr_hints_pending", repair.hints_pending
     yield "zephyr_hints_pending_bytes", node.store.hint_bytes

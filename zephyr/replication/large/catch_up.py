@@ -40,7 +40,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.memory import OVERDRAFT_MAX
-from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES, node_tag, record_is_valid, version_tag
+from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES, node_tag, record_is_valid, record_value, version_tag
 
 CALLS_MAX: Final = 4
 """Limit of calls in flight, and of the keys that one slice works on."""
@@ -169,7 +169,7 @@ class CatchUp:
                 self._schedule(task, now.monotonic_s + ROOM_WAIT_S)
             else:
                 self._call(task, PullSnapshot(key, task.snapshot.state, task.snapshot.start), len(head), now)
-        elif self._takes_step(task, bodies.bridge(key, holding.wanted, {*holding.states()}), now):
+        elif self._takes_step(task, bodies.bridge(key, holding.wanted, {*holding.states()}) or record_value(head), now):
             self._schedule(task, -inf)
         elif now.monotonic_s < task.ask_s:
             self._schedule(task, task.ask_s)

@@ -135,8 +135,8 @@ class Bodies:
 
     # --- what the store reports -----------------------------------------------------------------------
 
-    def attach(self, key: Key, head: bytes, now_ms: int) -> None:
-        """Follow a head that was stored."""
+    def attach(self, key: Key, head: bytes, now_ms: int, *, is_copy: bool) -> None:
+        """Follow a head that was stored. The step of a copy has to wait, because a page may bring hundreds."""
         holding = self.holdings.get(key)
         if holding is None:
             holding = self.holdings[key] = Holding()
@@ -145,7 +145,7 @@ class Bodies:
         self._note(holding, step)
         if (body := self.find(key, state)) is not None:
             self.install(key, state, body, pairs_in(step))
-        elif not self.apply(key, step):
+        elif is_copy or not self.apply(key, step):
             in_use_bytes = 0 if holding.body is None else holding.body.entries.size_bytes
             owed_bytes = max(0, body_bytes(step) - in_use_bytes)
             self.owed_bytes += owed_bytes - self.lacking.get(key, 0)

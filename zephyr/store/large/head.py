@@ -19,7 +19,7 @@ from typing import Final
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.store.large.body import Body, Changes
-from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value
+from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value_at
 
 NO_STATE: Final = VERSION_ZERO
 BODY_OVERHEAD_BYTES: Final = 640
@@ -86,7 +86,7 @@ def standstill(step: bytes) -> bytes:
 
 def without_change(head: bytes) -> bytes:
     """Return a head that names the same state, for those who need not make it."""
-    return head[: len(head) - len(record_value(head))] + standstill(head)
+    return head[: record_value_at(head)] + standstill(head)
 
 
 def changes_in(step: bytes) -> Changes:
