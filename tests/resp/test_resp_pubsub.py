@@ -129,6 +129,13 @@ async def test_a_transaction_that_loses_its_client_counts_as_a_missed_message():
         assert await listener.ended() == b""
 
 
+async def test_a_subscription_that_cannot_begin_now_ends_its_connection_without_a_reply(served, redis):
+    served.failing[None] = Failure.UNAVAILABLE
+    assert (await redis("PUBLISH news 1")).startswith("-TRYAGAIN")
+    redis.send("PING", "SUBSCRIBE news", "PING")
+    assert await redis.ended() == b"+PONG\r\n"
+
+
 async def test_no_message_comes_before_its_subscription_is_confirmed_or_after_it_has_ended(served, redis):
     async def flood():
         while True:

@@ -63,8 +63,10 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
     shared = tuple([name for name, is_shared in new.items() if is_shared])
     if len(shared) < len(new) and _event_count(session) + len(new) - len(shared) > EVENTS_MAX:
         raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
-    if shared:
-        await _join(session, SubscribeRequest(session.id, kind, shared))
+    if shared and not await _join(session, SubscribeRequest(session.id, kind, shared)):
+        # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
+        session.leave("unserved-subscriber")
+        return Encoded(b"", b"")
     replies: list[bytes] = []
     for name in names:
         if name not in held:
@@ -88,16 +90,20 @@ def _event_count(session: Session) -> int:
     return sum([not is_shared for held in session.subscriptions for is_shared in held.values()])
 
 
-async def _join(session: Session, request: SubscribeRequest) -> None:
-    """Return in the same turn of the event loop in which the core has added the subscriptions."""
+async def _join(session: Session, request: SubscribeRequest) -> bool:
+    """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now."""
     commands = session.commands
-    objection = commands.served_node().hub.version_objection
+    objection = "" if commands.node is None else commands.node.hub.version_objection
     if objection and request.names != (b"*",):  # That may be a client of Sentinel. The upgrade disconnects it.
         raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
-    for _ in range(ATTEMPTS_MAX):
-        if _result(await commands.ask(session.caller, Role.READ, request)).existed:
-            return
-    raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the members of the cluster keep changing")
+    try:
+        for _ in range(ATTEMPTS_MAX):
+            if _result(await commands.ask(session.caller, Role.READ, request)).existed:
+                return True
+    except RefusedError as refused:
+        if not refused.problem.retryable:
+            raise
+    return False
 
 
 def _result(outcome: Outcome) -> Outcome:
