@@ -84,6 +84,17 @@ async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(s
 
 
 @pytest.mark.thorough
+async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, target, copy):
+    [old] = (await start_cluster(1, etcd=False, program=releases.program(releases.BY_CLUSTER_VERSION[1]))).nodes
+    target.set("0.1 a", "{}", ttl=1000, content_type="application/json")
+    assert copy(lone_node.http, "--to", old.http, "--prefix", "0.1 ")[0] == 0
+    target.delete("0.1 a")
+    assert copy(old.http)[0] == 0
+    entry = target.get_entry("0.1 a")
+    assert (entry.value, entry.content_type, 500 < entry.ttl <= 1000) == (b"{}", "application/json", True)
+
+
+@pytest.mark.thorough
 async def test_the_previous_release_gives_everything_once_its_redis_port_is_named(start_cluster, copy):
     [old] = (await start_cluster(1, etcd=False, redis=True, program=releases.program(releases.PREVIOUS))).nodes
     [new] = (await start_cluster(1, etcd=False, redis=True)).nodes

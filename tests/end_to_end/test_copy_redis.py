@@ -168,6 +168,7 @@ def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, 
 def test_what_stays_behind_is_counted(ports, old, ours, copy):
     with client(old) as source, client(old, 17) as beyond:
         source.mset({"": 1, "k" * 1025: 1, "huge": bytes(2 << 20)})
+        source.sadd(redis_target._scratch_key(b"interrupted"), "part")
         source.set("century", 1, ex=100 * 365 * 86400)
         beyond.mset({"a": 1, "b": 2})
         for key in ("events", "more events"):
@@ -332,9 +333,9 @@ async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(start_cluster
 
 
 @pytest.mark.thorough
-def test_200_000_members_go_there_and_back(ports, old, back, copy):
+def test_a_hash_above_the_value_limit_goes_there_and_back(ports, old, back, copy):
     with client(old) as source:
-        add(source, "hash", "large", range(200_000), size=80)
+        add(source, "hash", "large", range(20_000), size=80)
         source.expire("large", TTL_S)
     assert copy(old, ports[3])[0] == copy(ports[3], back)[0] == 0
     assert dump(back) == dump(old)

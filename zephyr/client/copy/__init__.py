@@ -17,6 +17,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Literal, NamedTuple
 
+from zephyr.client.copy.redis_target import SCRATCH_PREFIX
 from zephyr.client.copy.values import (
     ChangedError,
     DatabaseSkippedError,
@@ -61,7 +62,8 @@ def copy_keys(
     pending: deque[Future[KeyResult]] = deque()
     threads = ThreadPoolExecutor(concurrency)
     try:
-        for page in source.keys(prefix):
+        for keys in source.keys(prefix):
+            page = [listed for listed in keys if not listed.key.startswith(SCRATCH_PREFIX)]  # Left by a killed copy.
             for listed in page:
                 pending.append(threads.submit(copy, listed))
                 while pending and (len(pending) >= 2 * concurrency or listed is page[-1]):
