@@ -158,6 +158,13 @@ def test_many_subscribers_get_a_burst_over_several_turns(cluster):
     assert (turns.total(), max(turns.values())) == (100_000, DELIVERIES_PER_TURN_MAX)
 
 
+def test_a_node_without_a_ring_takes_no_subscriber_and_blames_no_version(cluster):
+    cluster.cut_from_etcd["n4"] = True
+    cluster.start("n4")
+    assert (cluster.subscribe("n4"), cluster.publish("n4", b"")) == (Failure.UNAVAILABLE, Failure.UNAVAILABLE)
+    assert cluster.nodes["n4"].node.hub.version_objection == ""
+
+
 def test_an_older_cluster_gets_no_call():
     cluster = Cluster(version_max=2)
     assert "cluster version 3" in cluster.ask("n1", PublishRequest([(CHANNEL, b"news", b"")])).detail

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from math import inf
+from typing import Final
 
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Services
@@ -38,6 +39,8 @@ from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, age_ms
 from zephyr.pubsub.subscribers import DELIVERIES_PER_TURN_MAX, Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
+
+NO_RING: Final = "this node has no ring yet"
 
 
 class Hub:
@@ -94,13 +97,14 @@ class Hub:
 
     @property
     def version_objection(self) -> str:
-        """Why the cluster cannot pass messages on. Empty if it can."""
-        return "" if self._peers.calls.supports(PassPosts) else needs_version(VERSION, "publish/subscribe")
+        """The error if the cluster is known to have an older version. Otherwise empty."""
+        is_older = self._peers.has_ring and not self._peers.calls.supports(PassPosts)
+        return needs_version(VERSION, "publish/subscribe") if is_older else ""
 
     def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
         """Return the outcome, whose `replies` count the receivers of each message, or the id of the request."""
         peers, outbox, posts, now_s = self._peers, self._outbox, request.posts, now.monotonic_s
-        if objection := self.version_objection:
+        if objection := self.version_objection if peers.has_ring else NO_RING:
             return Outcome(Failure.UNAVAILABLE, objection)
         if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):
             return Outcome(replies=[0] * len(posts))
@@ -116,6 +120,8 @@ class Hub:
         Its `existed` is then true. If an id is returned, nothing was added: try again when that request has succeeded.
         """
         subscribers, now_s = self.subscribers, now.monotonic_s
+        if not self._peers.has_ring:
+            return Outcome(Failure.UNAVAILABLE, NO_RING)
         if objection := subscribers.objection(request.subscriber, request.kind, request.names):
             return Outcome(Failure.TOO_LARGE, objection)
         self._watch.start(now_s)

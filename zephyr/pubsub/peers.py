@@ -53,6 +53,11 @@ class Peers:
         self._voters = frozenset(view.owners)
         return [node_id for node_id, epoch in before.items() if self.epochs.get(node_id) != epoch]
 
+    @property
+    def has_ring(self) -> bool:
+        """Without one, a node knows neither the members nor the cluster's version."""
+        return bool(self._voters)
+
     def is_majority(self, others: Iterable[NodeId]) -> bool:
         """Return whether these peers and this node are more than half of the ring."""
         return 2 * len(self._voters.intersection([self.own_id, *others])) > len(self._voters)
