@@ -4,7 +4,7 @@ import base64
 
 import pytest
 from full_nodes import FullNodes
-from upgrading import NEW, Upgrade, old_program
+from upgrading import NEW, RedisData, Upgrade, old_program
 from waiting import WAIT_MAX_S, until
 
 pytestmark = pytest.mark.thorough
@@ -54,6 +54,11 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
         await upgrade.roll(NEW, first)
         if version == 1:  # All three releases at once.
             await upgrade.roll(old_program(2), second)
+        else:
+            commands = ["SADD set a", "HSET hash a 1", "COPY hash copy", "RENAME copy moved", "HGET moved a"]
+            refusal, *replies = await RedisData.ask(first, 3, *commands)
+            assert refusal == "-ERR unavailable: SADD needs cluster version 3: run zephyr upgrade finish"
+            assert replies == [1, 1, "+OK", b"1"]
         refused = await upgrade.command("finish")
         assert refused.returncode != 0
         assert f"{second.id} knows only version 2" in refused.stderr
@@ -75,6 +80,7 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
         await upgrade.finish()
         [(finished, cluster_id)] = await identities(cluster)
         assert finished == 3
+        assert version == 1 or await RedisData.ask(second, 3, "SADD set a") == [1]
         assert cluster_id == former_id if version > 1 else cluster_id
         await upgrade.data.flush(second, "kept-49")
 

@@ -8,8 +8,13 @@ import subprocess
 
 import pytest
 from recording import FORMS, RECORDING, RUNS, record, replay
+from resp_wire import serving
 
 from zephyr.redis.commands import COMMANDS
+
+
+def recorded(name):
+    return json.loads(gzip.decompress(RECORDING.read_bytes()))[name]
 
 
 async def check(redis, run, theirs):
@@ -20,7 +25,13 @@ async def check(redis, run, theirs):
 
 @pytest.mark.parametrize("name", RUNS)
 async def test_random_commands_get_the_recorded_replies(redis, name):
-    await check(redis, RUNS[name], json.loads(gzip.decompress(RECORDING.read_bytes()))[name])
+    await check(redis, RUNS[name], recorded(name))
+
+
+@pytest.mark.thorough
+async def test_small_values_get_them_in_the_large_form_too():
+    async with serving(packed_max=1) as served:
+        await check(await served.connect(), RUNS["small-resp3"], recorded("small-resp3"))
 
 
 @pytest.mark.thorough

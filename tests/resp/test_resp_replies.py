@@ -18,6 +18,7 @@ LARGE = {
     "transaction": (["MULTI", "APPEND a x", "GETDEL a", "EXEC"], [100_001, VALUE + b"x"]),
     "MGET of a small key": ([["MGET", *["small"] * 100]], [bytes(1000)] * 100),
     "HMGET of a small field": ([["HMGET", "hash", *["f"] * 100]], [bytes(1000)] * 100),
+    "HRANDFIELD with repetitions": (["HRANDFIELD hash -100 WITHVALUES"], [b"f", bytes(1000)] * 100),
 }
 """Commands, and the last reply."""
 

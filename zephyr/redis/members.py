@@ -14,7 +14,7 @@ from zephyr.redis.replies import ITEM_BYTES, CommandError
 PAGE_COUNT: Final = 10
 PAGE_COUNT_MAX: Final = 1000
 """A higher COUNT of a scan is lowered to this."""
-DRAW_WORK: Final = 8 * ITEM_WORK
+DRAW_WORK: Final = 32 * ITEM_WORK
 """The work of choosing one member at random."""
 _CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
@@ -69,6 +69,7 @@ def sample(key: Draft, members: Members, count: int) -> list[bytes]:
     """Return up to `count` different members at random. For a negative count, return that many, with repetitions."""
     total = members.count()
     if count >= total or not total:
+        key.spend(total * DRAW_WORK // 4)
         return list(all_items(key, members))
     key.spend(abs(count) * DRAW_WORK)
     indexes = key.random().sample(range(total), count) if count >= 0 else key.random().choices(range(total), k=-count)

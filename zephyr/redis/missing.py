@@ -11,8 +11,9 @@ _BY_REASON: Final = {
     ),
     "has nothing that is atomic across keys; of the commands on several sets, it has SUNION, SINTER and SDIFF": (
         "smove sunionstore sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore zdiffstore "
-        "zintercard zrangestore zmpop"
+        "zintercard zrangestore"
     ),
+    "pops from one sorted set only, with ZPOPMIN and ZPOPMAX": "zmpop",
     "has no bitmaps, HyperLogLogs or geospatial indexes": (
         "setbit getbit bitcount bitpos bitop bitfield pfadd pfcount pfmerge geoadd geopos geodist geosearch georadius"
     ),
