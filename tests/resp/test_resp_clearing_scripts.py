@@ -16,6 +16,7 @@ from zephyr.protocol.tokens import Role, TokenLine
 BY_KEYS = (
     "local names = redis.call('KEYS', ARGV[1]) for at = 1, #names do redis.call('DEL', names[at]) end return #names"
 )
+ONE_BY_ONE = "for _, name in ipairs(redis.call('keys', ARGV[1])) do redis.call('del', name) redis.call('ping') end"
 AT_ONCE = "return redis.call('unlink', unpack(redis.call('keys', ARGV[1])))"
 BY_SCAN = """
 local cursor, count = 0, 0
@@ -64,6 +65,26 @@ async def test_it_deletes_the_matching_keys_of_the_selected_database(redis, scri
         "+OK",
         6,
     ]
+
+
+@pytest.mark.parametrize("script", [BY_KEYS, BY_SCAN], ids=["keys", "scan"])
+async def test_the_deletions_of_listed_keys_do_not_wait_for_each_other(served, redis, script):
+    await fill(redis)
+    served.holding = set(NAMES)
+    redis.send(clearing(script))
+    await until(lambda: sorted(served.held()) == NAMES)
+    served.release()
+    assert await redis.read() == len(NAMES)
+
+
+async def test_it_sees_its_own_deletions_and_they_stay_after_its_error(redis):
+    await fill(redis)
+    calls = ["'del', 'group:0'", "'del', 'group:0'", "'del', 'group:1'", "'exists', 'group:1'"]
+    calls += ["'del', 'group:2', 'absent'", "'del', 'group:2'", "'del', 'group:3'", "'keys', 'group:*'"]
+    script = "return {" + ", ".join(f"redis.call({call})" for call in calls) + "}"
+    assert await redis(after_listing(script)) == [1, 0, 1, 0, 1, 0, 1, [b"group:4"]]
+    assert "mistake" in await redis(after_listing("redis.call('del', 'group:4') error('mistake')"))
+    assert await redis("KEYS *") == [b"other"]
 
 
 async def test_it_deletes_the_keys_that_sets_name(redis):
@@ -141,7 +162,7 @@ async def test_a_failure_ends_it_despite_pcall_and_says_that_a_part_ran(served, 
     await fill(redis)
     served.failing = {(await redis("KEYS group:*"))[2]: Failure.UNAVAILABLE}
     reply = await redis(clearing(BY_SCAN))
-    assert reply == "-ERR outcome unknown: by the test; a part of the script ran, and deleted 2 keys"
+    assert reply == "-ERR outcome unknown: by the test; a part of the script ran, and deleted 4 keys"
     served.failing = {b"other": Failure.UNAVAILABLE}
     assert await redis(after_listing("redis.pcall('get', 'other')")) == "-TRYAGAIN unavailable: by the test"
 
@@ -194,7 +215,7 @@ async def test_only_a_few_run_at_once_and_the_others_wait_for_a_time(served, red
 async def test_it_completes_for_a_client_that_has_closed_its_connection_after_a_timeout(served, redis):
     await held_at_third_key(served, redis)
     leaving = await served.connect()
-    leaving.send(clearing())
+    leaving.send(clearing(ONE_BY_ONE))
     await until(served.held)
     leaving.writer.close()
     await leaving.writer.wait_closed()
@@ -228,7 +249,7 @@ async def test_it_needs_the_role_write_to_its_end():
             assert (await redis(clearing(BY_KEYS, command))).startswith("-NOPERM")
         await redis(["AUTH", lines[1].secret])
         await held_at_third_key(served, redis)
-        redis.send(clearing())
+        redis.send(clearing(ONE_BY_ONE))
         await until(served.held)
         served.api.commands.access.load(lines[:1])
         served.release()

@@ -4,6 +4,9 @@ Such a script runs at the node that was asked, command by command, and is not at
 two commands, so it needs an interpreter of its own. The usual limits of a script apply from one command to the next.
 
 A failure of the cluster ends it even inside `redis.pcall`. Otherwise it could report success, and leave stale values.
+
+Scripts delete key by key, and a round trip for each would outlast their clients' timeouts. So the keys of the latest
+listing count as present, and their deletions are collected: until any other command, a full part, or the script's end.
 """
 
 from __future__ import annotations
@@ -73,6 +76,8 @@ class _Script:
         self._allowance = allowance_bytes(session.commands.settings.value_max)
         self._cpu_s = 0.0
         self._has_listed = False
+        self._listed: set[Reply] = set()
+        self._doomed: list[bytes] = []
         self._deleted = 0
         self.has_begun_deleting = False
 
@@ -88,6 +93,7 @@ class _Script:
         while (words := interpreter.next_call(self._copier())) is not None:
             self._count_cpu(interpreter)
             await self._give(interpreter, await self._reply_to(words))
+        await self._delete_doomed()
         return interpreter.reply
 
     def _copier(self) -> Copier:
@@ -131,6 +137,13 @@ class _Script:
                 self._session.commands.admission.give_back_room(caller, caller.response_bytes - before_bytes)
 
     async def _call(self, name: bytes, words: list[bytes]) -> Reply:
+        if name in _DELETIONS and len(words) == 2 and words[1] in self._listed and self._words[0] != EVAL_RO:
+            self._listed.remove(words[1])
+            self._doomed.append(words[1])
+            if len(self._doomed) >= PART_KEYS_MAX:
+                await self._delete_doomed()
+            return 1
+        await self._delete_doomed()
         if name in LISTINGS:
             self._has_listed = True
             return await self._list(name, words[1:])
@@ -154,15 +167,24 @@ class _Script:
         if not arguments or (name == b"keys" and len(arguments) > 1):
             return Error(WRONG_ARITY)
         if name == b"scan":
-            return cast("Reply", await databases.scan_page(session, arguments[0], arguments[1:], is_script=True))
+            page = cast("list[Reply]", await databases.scan_page(session, arguments[0], arguments[1:], is_script=True))
+            self._listed = set(cast("list[Reply]", page[1]))
+            return page
         listing = _Listing(session.api.clearing.listing_bytes_max, self._take_turn)
         selection = await databases.select_keys(session, arguments[0], is_script=True)
         await list_keys(session.commands, session.caller, selection, listing.add)
+        self._listed = set(listing.names)
         return listing.names
+
+    async def _delete_doomed(self) -> None:
+        if self._doomed:
+            names, self._doomed = self._doomed, []
+            await self._delete(names)
 
     async def _delete(self, names: list[bytes]) -> int:
         before = self._deleted
         self.has_begun_deleting = True
+        self._listed.difference_update(names)
         for start in range(0, len(names), PART_KEYS_MAX):
             if start:
                 await self._take_turn()
