@@ -91,6 +91,10 @@ def test_credentials_are_masked_however_they_are_written(credentials):
     assert redact(f"at 'https://{credentials}@h/v1?token=fish' now") == "at 'https://********@h/v1?token=********' now"
 
 
+def test_the_password_in_a_connection_string_of_dotnet_is_masked():
+    assert redact_url("h:6380,password=f&i sh,ssl=True") == "h:6380,password=********"
+
+
 def test_a_message_without_credentials_is_unchanged():
     text = "http://h:1/kv?key=a has no user:ann@example.org"
     assert redact(text) == text

@@ -15,6 +15,8 @@ MASK = "********"
 
 _SCHEME = re.compile(r"[^:@]*://")
 _SECRET_PARAMETER = re.compile(r"([?&][\w-]{0,32}(?:password|secret|token|api[_-]?key)=)[^&\s'\"]+", re.IGNORECASE)
+_SECRET_OPTION = re.compile(r"([,;]\s*password\s*=).+", re.IGNORECASE | re.DOTALL)
+"""As in `HOST:PORT,password=SECRET`, which .NET and Azure use for a Redis. Nothing in it is escaped."""
 _FAILED_QUERY = re.compile(r"((?:with|for) url: [^\s?]*\?)\S+")
 """How urllib3 and requests quote a failed request. Any of its parameters may be a credential."""
 
@@ -25,9 +27,12 @@ def redact_url(url: str) -> str:
     Everything up to the last `@` goes, because people do not escape passwords, and a user name can be a token.
     """
     url = _SECRET_PARAMETER.sub(rf"\1{MASK}", url)
-    credentials, _, rest = url.rpartition("@")
+    credentials, at, rest = url.rpartition("@")
+    if _SECRET_OPTION.search(credentials):  # The `@` may be inside that password, or end another one.
+        return MASK
+    rest = _SECRET_OPTION.sub(rf"\1{MASK}", rest)
     if ":" not in credentials:
-        return url
+        return credentials + at + rest
     scheme = _SCHEME.match(credentials)
     return f"{scheme[0] if scheme else ''}{MASK}@{rest}"
 
