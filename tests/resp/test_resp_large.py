@@ -1,6 +1,7 @@
 """Large collections through the Redis port: long replies, pipelines, and copies."""
 
 import pytest
+from waiting import until
 
 COUNT = 4000
 MEMBERS = [b"member-%05d" % number for number in range(COUNT)]
@@ -49,3 +50,14 @@ async def test_rename_and_copy_keep_members_and_ttl_and_the_copies_part_ways(fil
     replies = await filled("expire z 100", "copy z y", "copy z y", "zrem y member-00000", "rename z x", "exists z")
     assert replies == [1, 1, 0, 1, "+OK", 0]
     assert await filled("zcard x", "zcard y", "ttl x", "zrank y member-00005") == [COUNT, COUNT - 1, 100, 4]
+
+
+async def test_a_random_read_that_shares_the_request_of_another_read_is_random(served, filled):
+    chosen = set()
+    for _ in range(8):
+        served.holding.add(b"s")
+        filled.send("sadd s other", "scard s", "srandmember s")
+        await until(served.held)
+        served.release()
+        chosen.add((await filled.read(3))[2])
+    assert len(chosen) > 1

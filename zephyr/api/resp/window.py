@@ -219,7 +219,8 @@ class SlidingWindow:
             if type(request) is ReadRequest:
                 if request.protocol:
                     block = [item.words for item in [call, *sharing]]
-                    request = ReadRequest(request.key, None, None, None, request.seed, block, request.protocol)
+                    seed = max([item.request.seed for item in [call, *sharing] if type(item.request) is ReadRequest])
+                    request = ReadRequest(request.key, None, None, None, seed, block, request.protocol)
             else:
                 request = UpdateRequest(request.key, "commands", commands=[item.words for item in [call, *sharing]])
         outcome = self._submit(call, request, self._commands.now())
