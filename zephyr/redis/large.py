@@ -1,6 +1,7 @@
 """The large form of hashes, sets and sorted sets: a working copy on top of a body (`zephyr.store.large`).
 
-A collection becomes large with the change that takes it beyond `--packed-max`, and stays so until it is empty.
+A collection becomes large with the change that takes it beyond `--packed-max`, and stays so until it is empty, or
+one command removes most of a sorted set.
 """
 
 # ruff: noqa: D102  # `zephyr.redis.collection` describes the methods
@@ -23,6 +24,8 @@ PACKED_MEMBER_BYTES: Final = 32
 """A member counts as at least this large for `--packed-max`, because decoding costs by the member."""
 MEMBER_BYTES: Final = 16
 """About what an entry of a body takes beyond its member and its value."""
+PAGE_BYTES_USUAL: Final = 512 << 10
+"""A page of a scan has fewer members than its COUNT if that many of average size exceed this."""
 
 
 class Growth:
@@ -139,7 +142,8 @@ class LargeMembers(Ranked):
         return next(iter(self.body().items(index, index + 1)))
 
     def scan(self, cursor: int, count: int) -> tuple[int, dict[bytes, bytes]]:
-        return self.body().scan(cursor, count)
+        body = self.body()
+        return body.scan(cursor, min(count, 1 + PAGE_BYTES_USUAL * body.count // body.entries.size_bytes))
 
     def rank(self, sort_key: bytes) -> int:
         return self.body().rank(sort_key)

@@ -11,8 +11,9 @@ from msgspec.msgpack import encode
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer
 from zephyr.redis.collection import SCORE_BYTES, Collection, Kind, Ranked
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, Group
-from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.draft import CHANGE_WORK, ITEM_WORK, Draft
 from zephyr.redis.floats import double
+from zephyr.redis.large import LargeMembers
 from zephyr.redis.members import put_all, random_options, remove_all, sample, scan_page
 from zephyr.redis.packed import PackedRanked, decode_array
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
@@ -333,8 +334,15 @@ def _remove_range(key: Draft, written: Range) -> int:
 
 
 def _remove(key: Draft, members: Ranked, start: int, stop: int) -> None:
-    if stop - start == members.count():
+    """Remove a range. It costs the members that go, or those that stay if they are fewer."""
+    removed, kept = stop - start, members.count() - (stop - start)
+    if isinstance(members, LargeMembers):
+        key.spend(min(removed, kept) * CHANGE_WORK)
+    if not kept:
         key.delete()
+    elif kept < removed:
+        left = _between(key, members, 0, start) + _between(key, members, stop, members.count())
+        key.keep_only(PackedRanked(ZSET, left, ITEM_BYTES + sum([packed_bytes(sort_key) for sort_key in left])))
     else:
         sort_keys = _between(key, members, start, stop, is_reverse=True)  # Fewer items move up that way.
         remove_all(key, members, [sort_key[SCORE_BYTES:] for sort_key in sort_keys])
