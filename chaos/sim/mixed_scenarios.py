@@ -22,6 +22,7 @@ from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
+from zephyr.chaos.sim.tally import Tally
 from zephyr.protocol.model import WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
@@ -79,6 +80,7 @@ class MixedRun(RandomFaults):
         super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, WARM_S + self._lasts_s)
         self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts)
         self._clients = MixedClients(self.simulation)
+        self.tally = Tally(self.simulation, ids, seed)
 
     def run(self) -> Report:
         """Play the whole run, and judge it. Raises AssertionError when the cluster itself fails."""
@@ -90,6 +92,7 @@ class MixedRun(RandomFaults):
             simulation.run_until(simulation.now_s + 0.2)
         simulation.run_until(WARM_S)
         assert simulation.is_in_sync(self.ids), "the cluster did not start in time"
+        self.tally.start(WARM_S, self.faults_end_s)
         for _ in range(BURSTS):
             simulation.at(WARM_S + self._rng.uniform(0, self._lasts_s), self._burst)
         for step in range(int(self._lasts_s / FILL_EVERY_S) if self.is_full else 0):

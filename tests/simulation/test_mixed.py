@@ -25,6 +25,7 @@ def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
     run = MixedRun(9)
     assert assert_green(run).verdict("values").unknown == 0
     assert run.evicted > 10
+    assert run.tally.answered > 100
 
 
 @pytest.mark.parametrize("seed", [14, pytest.param(2, marks=pytest.mark.thorough)])
@@ -92,3 +93,10 @@ def test_a_healthy_run_turns_red(monkeypatch, name):
     for change in MUTANTS[name]:
         monkeypatch.setattr(*change)
     assert any(MixedRun(seed).run().verdict("values").colour == "red" for seed in HEALTHY_SEEDS)
+
+
+@pytest.mark.thorough
+def test_a_change_that_is_applied_to_the_wrong_base_is_red(monkeypatch):
+    monkeypatch.setattr(Bodies, "apply", applies_a_change_to_the_latest_body)
+    with pytest.raises(AssertionError, match="the tally has"):
+        [MixedRun(seed).run() for seed in (6, 5, 12, 13, 14, 15, 20, 21)]
