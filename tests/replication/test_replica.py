@@ -16,7 +16,7 @@ from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_ZERO, record_version
         (Operation.READ, (b"",), Status.BAD_REQUEST),
         (Operation.READ, (bytes(2000),), Status.BAD_REQUEST),
         (Operation.READ, (b"key", b"more"), Status.BAD_REQUEST),
-        (Operation.DIGEST, (b"key", bytes(16), b"a later field"), Status.OK),
+        (Operation.DIGEST, (b"key", bytes(16), False, b"a later field"), Status.OK),
         (Operation.WRITE, (b"key",), Status.BAD_REQUEST),
         (Operation.WRITE, (b"key", b"short"), Status.BAD_REQUEST),
         (Operation.WRITE, (b"key", bytes(16) + b"\x09\x01"), Status.BAD_REQUEST),
