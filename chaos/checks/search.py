@@ -162,7 +162,7 @@ class _Stage(NamedTuple):
     """The calls whose tags are still needed afterwards, if they have begun."""
 
 
-def _stages(calls: list[Terms]) -> Iterator[_Stage]:
+def _stages(calls: list[Terms], *, flushes_first: bool) -> Iterator[_Stage]:
     events = [(terms.call.invoked_s, _BEGINS, at) for at, terms in enumerate(calls)]
     events += [
         (terms.until_s, _OVERWRITTEN if terms.call.outcome == "info" else _ENDS, at)
@@ -184,21 +184,25 @@ def _stages(calls: list[Terms]) -> Iterator[_Stage]:
         if event == _OVERWRITTEN:
             overwritten = [*overwritten, terms]
         else:
-            yield _Stage(terms, sorted(begun.values(), key=partial(_promise, terms)), overwritten, frozenset(tags))
+            ranked = sorted(begun.values(), key=partial(_promise, terms, flushes_first=flushes_first))
+            yield _Stage(terms, ranked, overwritten, frozenset(tags))
         del begun[at]
 
 
-def _promise(ending: Terms, terms: Terms) -> tuple[bool, bool, bool, float]:
+def _promise(ending: Terms, terms: Terms, *, flushes_first: bool) -> tuple[bool, bool, bool, bool, float]:
     """Rank a call. One whose answer depends on the key fits only rarely, so its moment should not be missed."""
     is_blind = terms.call.is_plain_write or terms.call.is_flush
-    return terms.is_required, not is_blind, terms is ending, -terms.until_s
+    return terms.is_required, flushes_first and terms.call.is_flush, not is_blind, terms is ending, -terms.until_s
 
 
 class Search:
     """The search through some calls of a key, which is absent before them."""
 
-    def __init__(self, calls: Iterable[Terms], positions_max: int = POSITIONS_MAX) -> None:
-        self._stages = list(_stages(list(calls)))
+    def __init__(
+        self, calls: Iterable[Terms], positions_max: int = POSITIONS_MAX, *, flushes_first: bool = False
+    ) -> None:
+        """`flushes_first` changes only which positions are tried first."""
+        self._stages = list(_stages(list(calls), flushes_first=flushes_first))
         self._positions_max = positions_max
         self._visited: list[Positions] = [{} for _ in self._stages]
         self._reached = 0

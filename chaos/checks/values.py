@@ -173,6 +173,9 @@ def _judge(key: _Key, troubles: _Troubles, positions_max: int) -> Iterator[Stuck
         from_s, until_s = next((period for period in troubles.breaks if period[1] >= begun_s), (inf, inf))
         search = Search(key.between(first, from_s), positions_max)
         stuck = search.run()
+        if stuck is not None and stuck.is_undecided:  # A flush that waits for a node has taken effect long before.
+            search = Search(key.between(first, from_s), positions_max, flushes_first=True)
+            stuck = search.run()
         yield search.placed
         if stuck is not None:
             yield stuck
