@@ -16,11 +16,11 @@ from zephyr.protocol.gossip import Ping
 
 CLUSTER = "faults"
 PROGRAM = """
-import sys
-import zephyr.etcd.client, zephyr.node.node, zephyr.peer.tcp, zephyr.ring.slots
+import pkgutil, sys
 def fail(*_arguments, **_names):
     raise LookupError("injected")
-zephyr.{place} = fail
+owner, _, name = "{place}".rpartition(".")
+setattr(pkgutil.resolve_name(owner), name, fail)
 from zephyr.cli import main
 sys.exit(main())
 """
@@ -50,11 +50,11 @@ def ping(node) -> None:
     ("place", "etcd", "provoke"),
     [
         # The coordinator hashes the key with it. Compiled code would not notice a patch of its own methods.
-        ("ring.slots.crc_hqx", "none", ask),
-        ("gossip.swim.Swim.handle", "none", ping),
-        ("gossip.swim.Swim.poll", "none", None),
-        ("peer.tcp.PeerTransport._sweep", "none", None),
-        ("etcd.client.EtcdClient._invoke", "127.0.0.1:1", None),
+        ("binascii.crc_hqx", "none", ask),
+        ("zephyr.gossip.swim.Swim.handle", "none", ping),
+        ("zephyr.gossip.swim.Swim.poll", "none", None),
+        ("zephyr.peer.tcp.PeerTransport._sweep", "none", None),
+        ("zephyr.etcd.client.EtcdClient._invoke", "127.0.0.1:1", None),
     ],
     ids=["client", "datagram", "timer", "shell-timer", "shell-task"],
 )

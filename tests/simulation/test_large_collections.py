@@ -301,11 +301,11 @@ def test_dump_gives_only_what_restore_takes():
 
 
 def test_one_step_changes_a_bounded_amount_but_may_remove_everything(scene):
-    for batch in range(5):
+    for batch in range(9):
         names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]
         scene.run(scene.first, [b"zadd", b"z", *[word for name in names for word in (b"1", name)]])
-    assert "one atomic step may change" in scene.run(scene.first, [b"zremrangebyrank", b"z", b"1", b"-1"])[0].text
-    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [50, 0]
+    assert "one atomic step may change" in scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"44"])[0].text
+    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [90, 0]
 
 
 def test_collections_stay_packed_before_cluster_version_3():
