@@ -52,6 +52,7 @@ RIGHTLY_EMPTY = {
     "zephyr_peer_wire_errors": "no peer broke the protocol",
     "zephyr_redis_commands": "these nodes have no Redis port",
     "zephyr_redis_connections": "these nodes have no Redis port",
+    "zephyr_redis_delivered_messages": "these nodes have no Redis port",
     "zephyr_redis_split_commands": "these nodes have no Redis port",
 }
 
