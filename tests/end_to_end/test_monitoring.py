@@ -54,6 +54,8 @@ RIGHTLY_EMPTY = {
     "zephyr_redis_connections": "these nodes have no Redis port",
     "zephyr_redis_delivered_messages": "these nodes have no Redis port",
     "zephyr_redis_split_commands": "these nodes have no Redis port",
+    "zephyr_redis_subscriptions": "these nodes have no Redis port",
+    "zephyr_redis_waiting_message_bytes": "these nodes have no Redis port",
 }
 
 
