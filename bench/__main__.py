@@ -1,7 +1,7 @@
 """`python -m bench` measures the rows, prints their table, and writes the results to files.
 
-Without `--only`, it measures the headline rows. A run on the compiled build updates the rows of docs/performance.md
-that it measured. That page has neither goals nor rows against a commit.
+Without `--only`, it measures the rows of docs/performance.md and the other headline rows. A run on the compiled build
+updates the rows of that page that it measured. The page has neither goals nor rows against a commit.
 
 The exit code is 0 even when a goal is missed, because a measurement is not a test. It is 1 when a row could not be
 measured.

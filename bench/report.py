@@ -101,7 +101,7 @@ def update_document(findings: list[Finding], path: Path) -> None:
             name, what, ours, baseline, value, _goal, _verdict, cpu, _command = finding.cells()
             lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {value} |"
     text = "\n".join(lines)
-    if all(f"| `{row.name}`" in measured for row in selected(["page"]) if row.is_headline):
+    if all(f"| `{row.name}`" in measured for row in selected(["page"])):
         where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())
         text = re.sub(r"^Measured on .*", where, text, count=1, flags=re.MULTILINE)
     path.write_text(text, encoding="utf-8")

@@ -97,7 +97,7 @@ class Row:
     goal: Goal
     measure: Callable[[], Measured]
     is_headline: bool = False
-    """Whether it is in the table that a plain `make bench` prints."""
+    """Whether a plain `make bench` measures it even if the page does not show it."""
 
     @property
     def command(self) -> str:
@@ -131,7 +131,7 @@ def _named(name: str) -> list[Row]:
         shown = re.findall(r"^\| `([\w.-]+)` \|", DOCUMENT.read_text(encoding="utf-8"), flags=re.MULTILINE)
         return [item for item in ROWS if item.name in shown]
     if name == "headline":
-        return [item for item in ROWS if item.is_headline]
+        return [item for item in ROWS if item.is_headline] + _named("page")
     if name == "all":
         return [item for item in ROWS if not item.name.startswith(SLOW)]
     exact = [item for item in ROWS if SUCCESSORS.get(name, name) in (item.name, item.group)]

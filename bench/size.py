@@ -191,4 +191,5 @@ for _name, _title, _baseline, _unit, _goal in (
     ("size-full-busy", "CPU when full, 1,000 writes/s", "the writes alone", "% more", 5),
 ):
     _measure = partial(_RESULTS.of, _name)
-    ROWS.append(Row(_name, "size", _title, _baseline, _unit, Goal(high=_goal), _measure, is_headline=True))
+    _is_quick = not _name.endswith(("-idle", "-busy"))  # Each of those waits for a round of anti-entropy.
+    ROWS.append(Row(_name, "size", _title, _baseline, _unit, Goal(high=_goal), _measure, is_headline=_is_quick))

@@ -24,9 +24,19 @@ def names(*only):
 
 def test_the_page_shows_only_rows_that_exist_and_none_against_a_commit():
     shown = set(re.findall(r"^\| `([\w.-]+)` \|", PAGE, flags=re.MULTILINE))
-    assert {row.name for row in selected(["headline"]) if row.baseline != RELEASE} <= shown <= set(names("all"))
     assert shown == set(names("page"))
+    assert 10 <= len(shown) <= 14
     assert [row.name for row in selected(["page"]) if row.baseline == RELEASE] == []
+
+
+def test_a_plain_run_rewrites_each_row_of_the_page_and_says_where_it_ran(tmp_path):
+    page = tmp_path / "page.md"
+    page.write_text(re.sub(r"Measured on .*", "Measured on an abacus.", PAGE))
+    update_document([Finding(row, Measured(0.5, "new", "figures")) for row in selected(["headline"])], page)
+    rewritten = page.read_text()
+    assert rewritten.count("| new | figures |") == len(names("page"))
+    assert rewritten.count("\n") == PAGE.count("\n")
+    assert "abacus" not in rewritten
 
 
 def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
