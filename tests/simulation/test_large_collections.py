@@ -7,7 +7,15 @@ from test_restored_entries import Restarts
 from test_update_rounds import KEY, Scene
 
 from zephyr.config import Settings
-from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.protocol.model import (
+    ExplainRequest,
+    Failure,
+    FlushRequest,
+    Outcome,
+    ReadRequest,
+    UpdateRequest,
+    WriteRequest,
+)
 from zephyr.protocol.peer import Operation
 from zephyr.redis.dumps import reference_to
 from zephyr.redis.replies import Error
@@ -100,6 +108,22 @@ def test_only_the_change_and_the_reply_travel(scene, monkeypatch):
     assert scene.run(scene.outsider, [b"hget", KEY, b"field-7"], [b"hlen", KEY]) == [FIELDS[b"field-7"], 2003]
     assert 0 < max(sizes) < 1000
     scene.assert_replicated()
+
+
+def test_an_explanation_has_the_type_and_the_size_of_a_value_unless_old_nodes_may_read_it(scene):
+    def explained(key):
+        asked = scene.simulation.submit(scene.outsider, ExplainRequest(key))
+        scene.until(lambda: asked in scene.simulation.surveys)
+        return {(row.value_type, row.size_bytes) for row in scene.simulation.surveys[asked].replicas}
+
+    [(value_type, size_bytes)] = explained(KEY)
+    assert value_type == "hash"
+    assert size_bytes > sum(map(len, FIELDS.values()))
+    scene.finish(scene.outsider, WriteRequest(b"small", b"12345", ttl_ms=60_000, quorum="all"))
+    assert explained(b"small") == {("string", 5)}
+    for node_id in scene.simulation.nodes:
+        scene.node(node_id).calls.cluster_version = lambda: 1
+    assert explained(b"small") == {("", 0)}
 
 
 def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):

@@ -12,7 +12,14 @@ from zephyr.protocol.operations import Explain, KeyState
 from zephyr.replication.jobs import Context
 from zephyr.replication.survey import Survey
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import record_expires_unix_ms, record_is_tombstone, record_version
+from zephyr.store.large.head import body_bytes, is_head
+from zephyr.store.record import (
+    record_expires_unix_ms,
+    record_is_tombstone,
+    record_type,
+    record_value_at,
+    record_version,
+)
 
 TIMEOUT_S: Final = 1.0
 """The result names the owners that did not answer within this time."""
@@ -36,7 +43,8 @@ def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
     if reply is None:
         return ReplicaState(node_id, "unreachable", b"", 0, is_in_sync=False, is_owner=True, hinted=())
     entry = reply.state, reply.version, reply.expires_unix_ms
-    return ReplicaState(node_id, *entry, reply.is_in_sync, reply.is_owner, reply.hinted)
+    role = reply.is_in_sync, reply.is_owner, reply.hinted
+    return ReplicaState(node_id, *entry, *role, reply.value_type, reply.size_bytes)
 
 
 def serve_explain(context: Context, request: Explain, _version: RingVersion, now: Instant) -> KeyState:
@@ -49,4 +57,9 @@ def serve_explain(context: Context, request: Explain, _version: RingVersion, now
         ghost = replica.store.ghost(slot, key)
         return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role)
     version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
-    return KeyState("tombstone" if record_is_tombstone(record) else "value", version, expires_unix_ms, *role)
+    if record_is_tombstone(record):
+        return KeyState("tombstone", version, expires_unix_ms, *role)
+    if context.calls.cluster_version() < 2:  # A node of version 1 refuses a reply with more fields.
+        return KeyState("value", version, expires_unix_ms, *role)
+    size_bytes = body_bytes(record) if is_head(record) else len(record) - record_value_at(record)
+    return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)
