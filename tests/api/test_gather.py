@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from waiting import NEVER_S
 
 from zephyr.api.admin import gather
+from zephyr.api.admin.copies import Copies
 from zephyr.api.http import openapi
 from zephyr.config import Settings, format_address
 from zephyr.gossip.certificate import Stub
@@ -213,7 +214,7 @@ async def test_many_pages_cost_the_peers_no_more_than_one():
             assert peer.asked == ["/debug/views", "/info"]
             patch.setattr(gather, "KEPT_S", 0.0)
             patch.setattr(gather, "KEPT_PER_PEER_S", 0.0)
-            served.api.pages.gatherer._fresh_until_s = 0.0
+            served.api.pages.gatherer._states._fresh_until_s = 0.0
             await gathered(served)
             await gathered(served)
             assert peer.asked == ["/debug/views", "/info"] * 3
@@ -239,9 +240,9 @@ async def test_a_cancelled_request_does_not_cancel_the_answer_for_the_others():
     peer = Waiting(answered(VIEWS), answered({}))
     gatherer = gather.Gatherer("n1")
     async with listening(peer):
-        view = a_node(a_row("n2", peer.address)).view
-        own = gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS)
-        asking = [asyncio.create_task(gatherer.cluster(view, lambda: {"views": own, "info": {}})) for _ in range(2)]
+        node = a_node(a_row("n2", peer.address))
+        own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
+        asking = [asyncio.create_task(gatherer.cluster(node.view, own.copy, Copies(lambda: node))) for _ in range(2)]
         async with asyncio.timeout(DEADLINE_S):
             while not peer.tasks:  # noqa: ASYNC110  # it has no event for that
                 await asyncio.sleep(0.005)
@@ -259,8 +260,8 @@ async def test_a_node_that_stops_waits_for_no_peer():
     async with listening(peer), serving(real_node=a_node(a_row("n2", peer.address))) as served:
         client = await served.connect()
         client.send(b"GET /debug/cluster HTTP/1.1\r\nHost: h\r\n\r\n")
-        await until(lambda: served.api.pages.gatherer._running is not None, "the peers are being asked")
-        running = served.api.pages.gatherer._running
+        await until(lambda: served.api.pages.gatherer._states.running is not None, "the peers are being asked")
+        running = served.api.pages.gatherer._states.running
         await asyncio.wait_for(served.api.close(), DEADLINE_S)
         assert running.done()
 
@@ -357,7 +358,7 @@ async def test_a_redirect_leads_nowhere_and_no_cookie_is_kept():
         assert target.asked == []
         async with serving(real_node=a_node(a_row("n2", peer.address))) as served:
             await gathered(served)
-            served.api.pages.gatherer._fresh_until_s = 0.0
+            served.api.pages.gatherer._states._fresh_until_s = 0.0
             await gathered(served)
     assert len(peer.headers) == 4
     assert not any("cookie" in head.lower() for head in peer.headers)
@@ -410,7 +411,7 @@ ANYTHING = st.recursive(
 
 @given(ANYTHING)
 def test_the_result_has_its_schema_and_is_json_for_any_answer_of_a_peer(value):
-    for schema in (openapi.VIEWS, openapi.INFO, openapi.CERTIFICATE):
+    for schema in (openapi.VIEWS, openapi.INFO, openapi.HISTORY, openapi.CERTIFICATE):
         taken = gather._taken(value, schema)
         assert taken.keys() == schema["properties"].keys()
         strict(json.dumps(taken, allow_nan=False).encode())

@@ -63,6 +63,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "tombstone_bytes": store.tombstone_bytes,
         "ghosts": store.ghosts,
         "slots_pending": repair.pending_slots,
+        "slots_pending_first": node.rebalancing.pending_first,
         "copies_left_out": repair.left_out,
         "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
         "hints": {**repair.hints, "pending": repair.hints_pending},
@@ -221,6 +222,8 @@ def explain_page(explanation: Explanation) -> dict[str, Any]:
                 "version": replica.version.hex() or None,
                 "expires_unix_ms": replica.expires_unix_ms or None,
                 "hinted": list(replica.hinted),
+                "type": replica.value_type or None,
+                "size_bytes": replica.size_bytes if replica.value_type else None,
             }
             for replica in explanation.replicas
         ],

@@ -3,7 +3,8 @@
 A browser can therefore show the whole cluster with requests to a single node.
 
 The node asks all members for `/debug/views` and `/info` at the same time. This module chooses the members to ask,
-limits the time and the size of their answers, and selects the parts to pass on.
+limits the time and the size of their answers, and selects the parts to pass on. Their histories are much longer, and
+have a round of their own.
 
 It uses the peer links, and HTTP only for members whose release cannot serve pages there.
 
@@ -22,17 +23,18 @@ import asyncio
 import json
 import os
 import re
-from collections.abc import Callable
-from typing import Any, NamedTuple, TypeAlias
+from collections.abc import Callable, Coroutine
+from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
 import aiohttp
 from yarl import URL
 
+from zephyr.api.admin.copies import LACKING, LACKING_PATH, Copies
 from zephyr.api.admin.debug import without_key_names
 from zephyr.api.admin.health import doubts
 from zephyr.api.admin.peer_pages import PeerPages
-from zephyr.api.http.openapi import CERTIFICATE, INFO, VIEWS
+from zephyr.api.http.openapi import CERTIFICATE, HISTORY, INFO, VIEWS
 from zephyr.config import format_address, parse_address
 from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
@@ -41,7 +43,7 @@ from zephyr.system.clock import monotonic_s
 PEERS_MAX = 64
 """Limit of members to ask. A longer table would be unreadable, and each answer grows with the number of members."""
 ANSWER_MAX_S = 1.0
-"""Deadline for both answers of one member. A healthy node needs milliseconds, and a person waits for all of them."""
+"""Deadline for all answers of one member. A healthy node needs milliseconds, and a person waits for all of them."""
 ANSWER_BYTES_MAX = 512 * 1024
 """Limit of the size of one answer. It is three times the answer of a node in a full ring of 200 members."""
 KEPT_S, KEPT_PER_PEER_S = 0.5, 0.03
@@ -55,6 +57,7 @@ NUMBER_MAX = 2**53
 """Larger integers are not exact in a browser."""
 
 Document: TypeAlias = dict[str, Any]
+_Answer = TypeVar("_Answer")
 
 
 class Gathered(NamedTuple):
@@ -63,10 +66,36 @@ class Gathered(NamedTuple):
     document: bytes
     """All answers in one JSON document."""
     nodes: list[Document]
-    """The same answers by id, without the members about which another node has no doubts. All would take MBs."""
+    """The same answers by id, without the members about which another node has no doubts. All would take MBs.
+    Each has the slots that it is `lacking`, if it told them."""
     not_asked: list[NodeId]
     without_keys: bytes
     """`document` without the names of keys."""
+
+
+class _Rounds(Generic[_Answer]):
+    """One question to all members. Callers during a round, or shortly after it, share its answer."""
+
+    def __init__(self) -> None:
+        self.running: asyncio.Task[_Answer] | None = None
+        self._fresh_until_s = 0.0
+        """Monotonic second until which the last answer is reused."""
+
+    async def answer(self, ask: Callable[[], Coroutine[Any, Any, _Answer]], peers: int) -> _Answer:
+        if self.running is None or (self.running.done() and monotonic_s() >= self._fresh_until_s):
+            self.running = asyncio.create_task(self._run(ask, peers))
+        return await asyncio.shield(self.running)  # The first caller may be cancelled while others still wait.
+
+    async def close(self) -> None:
+        if self.running is not None:
+            self.running.cancel()
+            await asyncio.gather(self.running, return_exceptions=True)
+
+    async def _run(self, ask: Callable[[], Coroutine[Any, Any, _Answer]], peers: int) -> _Answer:
+        try:
+            return await ask()
+        finally:
+            self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * peers)
 
 
 class Gatherer:
@@ -76,20 +105,28 @@ class Gatherer:
         self.links: PeerPages | None = None
         self._node_id = node_id
         self._session: aiohttp.ClientSession | None = None
-        self._running: asyncio.Task[Gathered] | None = None
-        self._fresh_until_s = 0.0
-        """Monotonic second until which the last answer is reused."""
+        self._states = _Rounds[Gathered]()
+        self._histories = _Rounds[bytes]()
 
-    async def cluster(self, view: ClusterView, own: Callable[[], Document]) -> Gathered:
+    async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: Copies) -> Gathered:
         """Return the answers of all members of the view.
 
         `own` returns the `views` and the `info` of this node. It is called when the others are asked, so that all data
         is from one moment. The call takes slightly more than `ANSWER_MAX_S` at most. A member without an answer by then
         has a reason instead.
         """
-        if self._running is None or (self._running.done() and monotonic_s() >= self._fresh_until_s):
-            self._running = asyncio.create_task(self._ask_all(view, own))
-        return await asyncio.shield(self._running)  # The first caller may be cancelled while others still wait.
+        asked, left_out = _chosen(view, self._node_id)
+        return await self._states.answer(lambda: self._ask_all(view, asked, left_out, own, copies), len(asked))
+
+    async def history(self, view: ClusterView, own: Callable[[], Document]) -> bytes:
+        """Return the last minutes of all members as JSON, without those that are silent or keep no history."""
+        asked = [row.member for row in _chosen(view, self._node_id)[0]]
+
+        async def ask_all() -> bytes:
+            texts = [json.dumps(own()), *await asyncio.gather(*map(self._ask_history, asked))]
+            return f'{{"nodes": [{", ".join(filter(None, texts))}]}}\n'.encode()
+
+        return await self._histories.answer(ask_all, len(asked))
 
     async def certificate(self, view: ClusterView, accuser: NodeId, node_id: NodeId) -> Document | None:
         """Return the accuser's report on a member's death, or None if it is not available now."""
@@ -107,33 +144,53 @@ class Gatherer:
 
     async def close(self) -> None:
         """Cancel open requests, and close the session."""
-        if self._running is not None:
-            self._running.cancel()
-            await asyncio.gather(self._running, return_exceptions=True)
+        await self._states.close()
+        await self._histories.close()
         if self._session is not None:
             await self._session.close()
 
-    async def _ask_all(self, view: ClusterView, own: Callable[[], Document]) -> Gathered:
+    async def _ask_all(
+        self,
+        view: ClusterView,
+        asked: list[MemberView],
+        left_out: list[NodeId],
+        own: Callable[[], Document],
+        copies: Copies,
+    ) -> Gathered:
         began_s = monotonic_s()
-        asked, left_out = _chosen(view, self._node_id)
         mine = {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+        said = await asyncio.gather(*(self._ask(row) for row in asked))
+        # Each part became JSON when it arrived. With many members, all at once would block the loop.
+        said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
+        nodes, *variants = zip(*said, strict=True)
+        rest = {
+            "node": self._node_id,
+            "now_unix_ms": mine["views"]["now_unix_ms"],
+            "slots_by_copies": await copies.count(nodes),
+            "took_ms": _ms_since(began_s),
+            "not_asked": left_out,
+        }
+        document, without_keys = (
+            f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode() for texts in variants
+        )
+        return Gathered(document, list(nodes), left_out, without_keys)
+
+    async def _ask_history(self, member: Member) -> str:
+        """Return the history of one member as JSON, or nothing."""
+        if not self._is_linked(member):  # A release without pages for peers keeps none.
+            return ""
         try:
-            said = await asyncio.gather(*(self._ask(row) for row in asked))
-            # Each part became JSON when it arrived. With many members, all at once would block the loop.
-            said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
-            now_unix_ms, took_ms = mine["views"]["now_unix_ms"], _ms_since(began_s)
-            rest = {"node": self._node_id, "now_unix_ms": now_unix_ms, "took_ms": took_ms, "not_asked": left_out}
-            nodes, *variants = zip(*said, strict=True)
-            document, without_keys = (
-                f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode() for texts in variants
-            )
-            return Gathered(document, list(nodes), left_out, without_keys)
-        finally:
-            self._fresh_until_s = monotonic_s() + max(KEPT_S, KEPT_PER_PEER_S * len(asked))
+            async with asyncio.timeout(ANSWER_MAX_S):
+                return json.dumps({**await self._get(member, "/debug/history", HISTORY), "id": member.id})
+        except (_NoAnswerError, TimeoutError):
+            return ""
+
+    def _is_linked(self, member: Member) -> bool:
+        return self.links is not None and self.links.reaches(member)
 
     async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
         """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
-        began_s, member = monotonic_s(), row.member
+        began_s, member, lacking = monotonic_s(), row.member, None
         said = _silence(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
             said["reason"] = VERDICT_RESTARTING
@@ -145,6 +202,8 @@ class Gatherer:
                     raise _NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
                 said |= {"answered": True, "views": views}
                 said["info"] = await self._get(member, "/info", INFO)
+                if said["info"]["slots_pending"] and self._is_linked(member):
+                    lacking = await self._get(member, LACKING_PATH, LACKING)
         except (TimeoutError, _NoAnswerError) as error:
             if not said["answered"]:
                 said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
@@ -153,6 +212,7 @@ class Gatherer:
         if said["answered"]:
             doubted = doubts(said)
             views["members"] = [item for item in views["members"] if item["id"] in doubted]
+            said["lacking"] = lacking
         return said, *texts
 
     async def _get(self, member: Member, path: str, schema: Document) -> Document:

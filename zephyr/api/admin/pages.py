@@ -21,9 +21,11 @@ from zephyr.api import errors
 from zephyr.api.access import Access, Role, audit
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
+from zephyr.api.admin.copies import Copies, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
+from zephyr.api.admin.history import History
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.admission import Caller
 from zephyr.api.backend import Backend, ask
@@ -96,6 +98,8 @@ class Pages:
         self._started = self.now()
         self._openapi_document: dict[str, Any] = {}
         self.gatherer = Gatherer(self.settings.id)
+        self.history = History(self.metrics.requests)
+        self._copies = Copies(self.served_node)
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
         # The connection has already checked the size of the headers.
@@ -114,6 +118,7 @@ class Pages:
                 web.get("/metrics", self._show_metrics),
                 *(web.get(path.decode(), self._asset) for path in assets()),
                 web.get("/debug/cluster", self._cluster),
+                web.get("/debug/history", self._history),
                 web.get("/cluster/health", self._health),
                 web.get("/cluster/plan", self._plan),
                 web.get("/debug/cluster/certificate/{id:[^/]*}", self._cluster_certificate),
@@ -242,8 +247,14 @@ class Pages:
         return self._json(health_page(self.settings.id, gathered.nodes, gathered.not_asked))
 
     async def _gathered(self) -> Gathered:
-        node = self.served_node()
-        return await self.gatherer.cluster(node.view, lambda: {"views": self._own_views(), "info": self._own_info()})
+        def own() -> dict[str, Any]:
+            return {"views": self._own_views(), "info": self._own_info()}
+
+        return await self.gatherer.cluster(self.served_node().view, own, self._copies)
+
+    async def _history(self, _request: web.Request) -> web.Response:
+        document = await self.gatherer.history(self.served_node().view, self._own_history)
+        return self._page(document, b"application/json")
 
     async def _cluster_certificate(self, request: web.Request) -> web.Response:
         """Answer with the accuser's own report if it is available, otherwise like `_certificate`."""
@@ -263,13 +274,20 @@ class Pages:
                 return self._own_info()
             case ["", "debug", "views"]:
                 return self._own_views()
+            case ["", "debug", "history"]:
+                return self._own_history()
+            case ["", "debug", "lacking"]:
+                return lacking_page(self.served_node())
             case ["", "debug", "certificate", node_id] if held := self.served_node().death_certificate(node_id):
                 return debug.certificate_page(held, self.settings.scheme)
         return None
 
     def _own_info(self) -> dict[str, Any]:
         page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
-        return {**page, "redis_port": self.redis_port, **self.security_status()}
+        return {**page, "redis_port": self.redis_port, "recent": self.history.recent(), **self.security_status()}
+
+    def _own_history(self) -> dict[str, Any]:
+        return {"id": self.settings.id, "steps": list(self.history.steps)}
 
     def _own_views(self) -> dict[str, Any]:
         return debug.views_page(self.served_node(), self.metrics.event_loop_lag_s, self._started, self.now())

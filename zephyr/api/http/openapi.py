@@ -225,6 +225,7 @@ def _pages() -> dict[str, Json]:
             "clusterCertificate", "Why a member was last declared dead, as its accuser reports it", "Certificate",
             errors.UNKNOWN_MEMBER, errors.NO_CERTIFICATE, parameters=("id",),
         ),
+        "/debug/history": page("history", "The load of all nodes in the last minutes", "History"),
         "/debug/views": page("views", "The state of each member by each witness, and the verdict", "Views"),
         "/debug/ring": page(
             "ring", "Each owner's share of the slots, or with `key` the owners of that key", "RingOrKey",
@@ -486,11 +487,18 @@ VIEWS = _object(
     disagreements=int, members=[_MEMBER], upgrade=_UPGRADE,
 )  # fmt: skip
 """The part of `/debug/views` that other nodes pass on. They select it by this schema."""
+_STEP = _object(
+    until_unix_ms=int, seconds=float, requests=int, hits=int, misses=int, evictions=int, bytes=int,
+    durations=dict[str, int],
+)  # fmt: skip
+HISTORY = _object(id=_Id, steps=[_STEP])
+"""One node's part of `/debug/history`."""
 INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
+    slots_pending_first=int, recent=[_STEP],
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
     security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
 )  # fmt: skip
@@ -557,7 +565,8 @@ def _schemas() -> dict[str, Json]:
             replicas=[
                 _object(
                     node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
-                    version=_Version | None, expires_unix_ms=int | None, hinted=list[_Id],
+                    version=_Version | None, expires_unix_ms=int | None, hinted=list[_Id], type=str | None,
+                    size_bytes=int | None,
                     **old_routes.old_replica_fields(bool),
                 )
             ],
@@ -568,7 +577,10 @@ def _schemas() -> dict[str, Json]:
             redis_port=int | None,
         ),
         "Views": _object(VIEWS, members=[member]),
-        "Cluster": _object(node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said]),
+        "Cluster": _object(
+            node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said], slots_by_copies=list[int],
+        ),
+        "History": _object(nodes=[HISTORY]),
         "Health": _object(
             node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],

@@ -15,7 +15,7 @@ _PATHS: Final = {
     ("GET", Role.MONITOR): (
         "/", "/livez", "/info", "/metrics", "/openapi.json", "/cluster/health", "/cluster/plan", "/cluster/upgrade",
         "/debug", "/debug/cluster", "/debug/views", "/debug/ring", "/debug/timeline", "/debug/events",
-        "/debug/certificate/{id}", "/debug/cluster/certificate/{id}",
+        "/debug/certificate/{id}", "/debug/cluster/certificate/{id}", "/debug/history",
     ),
     ("GET", Role.READ): (KEY_ROUTE, "/scan", "/debug/hotkeys", "/cluster/explain/{key}"),
     ("POST", Role.READ): ("/batch",),  # The command layer checks each of its operations.

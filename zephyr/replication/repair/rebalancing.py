@@ -56,6 +56,7 @@ from zephyr.replication.repair.range_pages import serve_ranges
 from zephyr.replication.repair.sources import Source, Sources
 from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, TransferContext
 from zephyr.ring.ring import Ring
+from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing
 
 OLDER_RING_RETRY_S: Final = 0.1
@@ -88,7 +89,7 @@ class Rebalancing:
         """Monotonic second of the last change of the ring or refetch."""
         self._cursor = SLOTS
         """The next slot to examine since the ring changed. Later slots have not been examined either."""
-        self._pending_first = 0
+        self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
         self.holders = Holders(node_id, transfers.store, ring)
         self.census = Census(transfers, self.holders)
@@ -116,6 +117,10 @@ class Rebalancing:
         """Number of slots that are not in sync, among those examined so far."""
         return len(self._sources.pending())
 
+    def lacking(self) -> set[int]:
+        """Return those slots, and the ones with a large collection that is still on its way."""
+        return self._sources.pending() | {key_slot(key) for key in self.missing_bodies()}
+
     @property
     def unsent(self) -> int:
         """Number of slots that the sources still have to send, by source. It shows progress, and costs less."""
@@ -124,7 +129,7 @@ class Rebalancing:
     def seconds_left(self, now: Instant) -> float | None:
         """Estimate the seconds until all slots are in sync, from the pace so far. None without progress yet."""
         pending = self.pending
-        done = self._pending_first - pending
+        done = self.pending_first - pending
         return (now.monotonic_s - self._changed_s) * pending / done if done > 0 else None
 
     @property
@@ -202,7 +207,7 @@ class Rebalancing:
         self._begin_scan(now)
 
     def _begin_scan(self, now: Instant) -> None:
-        self._cursor, self._changed_s, self._pending_first = 0, now.monotonic_s, 0
+        self._cursor, self._changed_s, self.pending_first = 0, now.monotonic_s, 0
         self.transfers.left_out = 0
         self._sources.begin_again()
         self._hand_over.begin_again()
@@ -226,7 +231,7 @@ class Rebalancing:
         self._hand_over.remove(lost)
         self._cursor = slots.stop
         if self._cursor == SLOTS:
-            self._pending_first = self.pending
+            self.pending_first = self.pending
             # Among copies of equal or unknown recency, a node that fills up leaves out the last ones. In a rolling
             # restart, those must not be the same on all owners.
             rank = sum(member.id < self._id for member in self.ring.members)

@@ -1,0 +1,47 @@
+"""The last minutes of a node's load."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from zephyr.api.admin import gather
+from zephyr.api.admin.history import RECENT_STEPS, STEP_S, STEPS_MAX, History, seconds_to_next_step
+from zephyr.api.http import openapi
+from zephyr.protocol.model import Instant
+from zephyr.telemetry.request_counts import GET, PAGE, RequestCounts
+
+
+def at(second: float) -> Instant:
+    return Instant(monotonic_s=second, unix_ms=round(1000 * second))
+
+
+def test_a_step_has_the_growth_of_the_counters_without_admin_requests():
+    counts, store = RequestCounts(), SimpleNamespace(evictions=7, bytes_used=100)
+    history = History(counts)
+    counts.observe(GET, 200, 5.0)
+    history.sample(store, at(10))
+    counts.observe(GET, 200, 0.0009, count=3)
+    counts.observe(PAGE, 200, 0.5)
+    counts.hits, counts.misses, store.evictions = 2, 1, 11
+    history.sample(store, at(13))
+    assert history.recent() == [
+        {"until_unix_ms": 13_000, "seconds": 3, "requests": 3, "hits": 2, "misses": 1, "evictions": 4, "bytes": 100,
+         "durations": {"0.001": 3}}
+    ]  # fmt: skip
+
+
+def test_the_history_is_bounded_and_a_peer_passes_all_of_it_on():
+    history = History(RequestCounts())
+    for number in range(STEPS_MAX + 10):
+        history.sample(SimpleNamespace(evictions=0, bytes_used=number), at(STEP_S * number))
+    page = {"id": "n1", "steps": list(history.steps)}
+    assert [step["bytes"] for step in page["steps"]] == list(range(10, STEPS_MAX + 10))
+    assert history.recent() == page["steps"][-RECENT_STEPS:]
+    assert gather._taken(page, openapi.HISTORY) == page
+
+
+@pytest.mark.parametrize(("second", "next_second"), [(10.0, 12), (10.3, 12), (11.999, 14)])
+def test_steps_of_all_nodes_end_at_the_same_moments(second, next_second):
+    assert second + seconds_to_next_step(at(second)) == pytest.approx(next_second)

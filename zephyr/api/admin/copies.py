@@ -1,0 +1,108 @@
+"""How many live copies each slot has.
+
+A member has a copy of a slot if it is alive, owns the slot, and has fetched it. While the ring changes, the previous
+owners count too, because they keep their slots until the change is settled. A new owner that does not tell what it has
+fetched counts only when the ring record says that all have.
+
+A set of slots is an integer here, with one bit for each slot.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any
+
+from zephyr.config import SLOTS
+from zephyr.node import Node
+from zephyr.protocol.model import MemberView, NodeId
+from zephyr.ring.transition import AnyRing
+
+ALL_SLOTS = (1 << SLOTS) - 1
+PART_SLOTS = 1024
+"""Slots in one slice of work, which takes about 1 ms, and in one text of the page."""
+LACKING_PATH = "/debug/lacking"
+"""The page with the slots that a node has not fetched yet. Only peers can read it."""
+LACKING = {"properties": {"slots": {"items": {"type": "string", "pattern": f"[0-9a-f]{{{PART_SLOTS // 4}}}"}}}}
+"""Its schema: the set as a hexadecimal number, in parts."""
+
+
+def lacking_page(node: Node) -> dict[str, Any]:
+    """Return the slots that this node has not fetched yet. While its state file is checked, it has none for sure."""
+    slots = ALL_SLOTS if node.restore.is_checking else _as_bits(node.rebalancing.lacking())
+    return {"slots": slots.to_bytes(SLOTS // 8).hex(" ", PART_SLOTS // 8).split()}
+
+
+def _as_bits(slots: Iterable[int]) -> int:
+    digits = bytearray(b"0" * SLOTS)
+    for slot in slots:
+        digits[slot] = ord("1")
+    return int(digits[::-1], 2)
+
+
+class Copies:
+    """Counts the copies for one node. It keeps each member's slots until the ring changes."""
+
+    def __init__(self, node: Callable[[], Node]) -> None:
+        self._node = node
+        self._owned: dict[AnyRing, dict[NodeId, int]] = {}
+
+    async def count(self, nodes: Sequence[dict[str, Any]]) -> list[int]:
+        """Return the number of slots with no live copy, with one, and so on up to the replication factor.
+
+        `nodes` are the answers of the members, as in `Gathered.nodes`.
+        """
+        node = self._node()
+        rings, view, record = node.rebalancing.rings, node.view, node.record
+        answers = {said["id"]: said for said in nodes if said["answered"]}
+        answers[node.settings.id] = {**answers[node.settings.id], "lacking": lacking_page(node)}
+        self._owned = {ring: self._owned.get(ring) or await _slots_by_owner(ring) for ring in rings}
+        before, after = self._owned[rings[0]], self._owned[rings[-1]]
+        is_copying = record is not None and record.step == "copy"
+        held = []
+        for row in view.members:
+            node_id = row.member.id
+            if _is_live(row, has_answered=node_id in answers):
+                old, new = before.get(node_id, 0), after.get(node_id, 0)
+                gained = new & ~old if is_copying else 0
+                held.append((old | new) & ~_lacks(answers.get(node_id), gained, view.version))
+        return slots_by_copies(held, rings[-1].replicas)
+
+
+def _is_live(row: MemberView, *, has_answered: bool) -> bool:
+    return not row.is_restarting and (has_answered or row.gossip in ("alive", "suspect"))
+
+
+def _lacks(said: dict[str, Any] | None, gained: int, ring_version: bytes) -> int:
+    """Return the slots that a member may lack. `gained` are those that the present change of the ring gives it."""
+    if said is None or not said["info"]:
+        return gained
+    digest = said["views"]["ring"]["digest"]
+    unknown_to_it = 0 if digest and ring_version.hex().endswith(digest) else gained
+    if not said["info"]["slots_pending"]:
+        return unknown_to_it
+    page = said["lacking"]
+    if page is None or len(page["slots"]) != SLOTS // PART_SLOTS:  # An older release only tells how many.
+        return gained or ALL_SLOTS
+    return unknown_to_it | int("".join(page["slots"]), 16)
+
+
+def slots_by_copies(held: Iterable[int], replicas: int) -> list[int]:
+    """Return how many slots are in none of these sets, in one, and so on. The last number includes all with more."""
+    at_least = [ALL_SLOTS] + [0] * replicas
+    for slots in held:
+        for copies in range(replicas, 0, -1):
+            at_least[copies] |= at_least[copies - 1] & slots
+    return [(these & ~more).bit_count() for these, more in zip(at_least, [*at_least[1:], 0], strict=True)]
+
+
+async def _slots_by_owner(ring: AnyRing) -> dict[NodeId, int]:
+    """Return the slots of each member. This works in slices, because all at once would stall the loop."""
+    owned: defaultdict[NodeId, int] = defaultdict(int)
+    for start in range(0, SLOTS, PART_SLOTS):
+        for slot, owners in enumerate(ring.owners_of_range(range(start, start + PART_SLOTS)), start):
+            for owner in owners:
+                owned[owner] |= 1 << slot
+        await asyncio.sleep(0)
+    return dict(owned)

@@ -1,0 +1,80 @@
+"""The last minutes of a node's load, so that an operator who comes late still sees how the trouble began.
+
+A timer reads the counters that the node keeps anyway, and stores their growth as one *step*. Requests pay nothing.
+Steps end at multiples of `STEP_S` on the wall clock, so those of different nodes can be added. A restarted node begins
+with an empty history.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, deque
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from zephyr.protocol.model import Instant
+from zephyr.store.store import Store
+from zephyr.telemetry.request_counts import RequestCounts
+
+STEP_S = 2
+STEPS_MAX = 150
+"""Five minutes, in about 100 kB."""
+RECENT_STEPS = 3
+"""Steps in `/info`. A reader that looks every few seconds misses none, and needs the whole history only once."""
+
+
+class _Reading(NamedTuple):
+    """The counters at one moment."""
+
+    monotonic_s: float
+    hits: int
+    misses: int
+    evictions: int
+    durations: Counter[str]
+
+
+class History:
+    """The steps of one process, the oldest first, as JSON objects."""
+
+    def __init__(self, counts: RequestCounts) -> None:
+        self.steps: deque[dict[str, Any]] = deque(maxlen=STEPS_MAX)
+        self._counts = counts
+        self._last: _Reading | None = None
+
+    def recent(self) -> list[dict[str, Any]]:
+        """Return the last few steps."""
+        return list(self.steps)[-RECENT_STEPS:]
+
+    async def run(self, store: Store, now: Callable[[], Instant]) -> None:
+        """Sample until cancelled."""
+        while True:
+            moment = now()
+            self.sample(store, moment)
+            await asyncio.sleep(seconds_to_next_step(moment))
+
+    def sample(self, store: Store, now: Instant) -> None:
+        """End a step, and begin the next. A step lasts longer than `STEP_S` if the event loop was blocked."""
+        counts, last = self._counts, self._last
+        reading = _Reading(now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration()))
+        self._last = reading
+        if last is None:
+            return
+        durations = reading.durations - last.durations  # Empty buckets drop out.
+        self.steps.append(
+            {
+                "until_unix_ms": now.unix_ms,
+                "seconds": round(reading.monotonic_s - last.monotonic_s, 3),
+                "requests": durations.total(),
+                "hits": reading.hits - last.hits,
+                "misses": reading.misses - last.misses,
+                "evictions": reading.evictions - last.evictions,
+                "bytes": store.bytes_used,
+                "durations": dict(durations),
+            }
+        )
+
+
+def seconds_to_next_step(now: Instant) -> float:
+    """Return the time until the next multiple of `STEP_S`. A timer that fires early must not cause a tiny step."""
+    left_s = STEP_S - now.unix_ms / 1000 % STEP_S
+    return left_s if left_s >= STEP_S / 2 else left_s + STEP_S
