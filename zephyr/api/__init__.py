@@ -1,1 +1,1 @@
-"""The API for clients: HTTP, the meaning of its requests, and the debug pages."""
+"""The client side of a node: `http`, `resp` and `admin`, on one listener, connection and command layer."""

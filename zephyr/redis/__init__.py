@@ -1,1 +1,1 @@
-"""What Redis commands do to one key. The package is pure, and knows neither RESP nor replication."""
+"""What Redis commands and Lua scripts do to one key, and the requests that carry them to its owners."""

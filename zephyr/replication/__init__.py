@@ -1,1 +1,1 @@
-"""One machine per read or write, and the table of those in flight."""
+"""Quorum reads, writes and scans, and the repair of replicas. Start with `zephyr.replication.coordinator`."""

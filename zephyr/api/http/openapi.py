@@ -1,8 +1,7 @@
 """The OpenAPI 3.1 document of the HTTP API, at `/openapi.json`.
 
-The document describes the modules `contract`, `batch`, `scan`, `debug` and `http`. It takes every problem and limit
-from the module that defines it. Later releases may add names to the objects of pages, so the schemas allow unknown
-names. The module is pure.
+It describes the routes of this package and of `zephyr.api.admin`, and takes every problem and limit from the module
+that defines it. Later releases may add fields to responses, so the schemas allow unknown names. The module is pure.
 """
 
 from __future__ import annotations
