@@ -12,15 +12,17 @@ LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in ROL
 ALLOWED = {
     Role.NONE: "auth hello quit reset",
     Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
-    "multi exec discard unwatch sentinel unsubscribe punsubscribe sunsubscribe pubsub|help",
+    "multi exec discard unwatch sentinel unsubscribe punsubscribe sunsubscribe pubsub|help "
+    "acl latency memory|help object|help",
     Role.READ: "subscribe psubscribe ssubscribe pubsub "
     "get mget strlen getrange exists touch type ttl pttl expiretime pexpiretime hget hmget hexists hstrlen "
     "hrandfield scard sismember smismember srandmember sscan smembers sunion sinter sdiff llen lindex lrange lpos "
     "zcard zscore zmscore zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex "
     "zrevrangebylex zcount zlexcount randomkey "
-    "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump",
+    "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump memory object",
 }
 """Everything else needs `write`."""
+ONLY_ADMIN = {"monitor", "client|kill"}
 
 
 @pytest.fixture
@@ -40,7 +42,8 @@ async def test_every_command_needs_its_role(locked, role, before):
             words = [*spec.name.split("|"), *["0"] * 4][: abs(spec.arity)]
             *_, reply = await redis("RESET", f"AUTH the-secret-of-{role}", before, words)
             is_denied = isinstance(reply, str) and ("NOPERM" if role else "NOAUTH Authentication required") in reply
-            assert is_denied == (role < Role.WRITE and allowed.isdisjoint((top.name, spec.name))), (words, reply)
+            is_above = role < Role.WRITE and allowed.isdisjoint((top.name, spec.name))
+            assert is_denied == (is_above or spec.name in ONLY_ADMIN), (words, reply)
     assert role >= Role.READ or not locked.asked
 
 

@@ -17,6 +17,12 @@ async def test_a_command_that_only_redis_has_differs_from_a_typing_mistake():
             assert "keeps job queues out, because a cache evicts" in await redis(command)
 
 
+async def test_a_missing_subcommand_says_what_to_use_instead(redis):
+    assert await redis("OBJECT FREK k") == "-ERR unknown subcommand 'FREK'. Try OBJECT HELP."
+    for command, advice in (("OBJECT FREQ k", "zephyr top"), ("config set a b", "flags"), ("SYNC", "zephyr copy")):
+        assert advice in await redis(command)
+
+
 def test_no_client_is_told_to_repeat_what_waits_for_an_upgrade():
     for detail, code in (("no replica answers", "TRYAGAIN"), (needs_version(2, "DEL"), "ERR")):
         reply = error_reply(refusal_of(Outcome(Failure.UNAVAILABLE, detail)), may_repeat=True)

@@ -5,5 +5,5 @@
     window       decides which commands on keys wait for which
 
 `zephyr.redis` defines what a command does to one key. The other commands are here: `handshake`, `info`, `many_keys`,
-`mass_deletion`, `transactions`, `databases`, `scripts` and `cluster`.
+`mass_deletion`, `transactions`, `databases`, `scripts`, `cluster`, `clients`, `monitor` and `objects`.
 """

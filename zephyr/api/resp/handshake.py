@@ -6,13 +6,10 @@ import re
 from typing import Final
 
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp.encoding import verbatim
 from zephyr.api.resp.info import REDIS_VERSION
 from zephyr.api.resp.session import Session
-from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
 from zephyr.redis.replies import OK, CommandError, one_line
-from zephyr.system.clock import monotonic_s
 
 LABEL_BYTES_MAX: Final = 256
 """Limit of a client's name, and of its library's name and version."""
@@ -110,45 +107,3 @@ def _label(text: bytes, subject: str) -> str:
     if not _LABEL.fullmatch(text):
         raise CommandError(f"ERR {subject} cannot contain spaces, newlines or special characters.")
     return text.decode()
-
-
-def client_info(session: Session) -> object:
-    """CLIENT INFO."""
-    return verbatim(_described(session))
-
-
-def client_list(session: Session, *options: bytes) -> object:
-    """CLIENT LIST [TYPE type | ID id [id ...]], for the clients of this node."""
-    sessions = [*session.api.sessions.values()]
-    match [option.lower() for option in options]:
-        case []:
-            pass
-        case [b"type", b"normal" | b"pubsub" as kind]:
-            sessions = [other for other in sessions if bool(other.subscription_count) == (kind == b"pubsub")]
-        case [b"type", b"master" | b"replica" | b"slave"]:
-            sessions = []
-        case [b"id", *texts] if texts:
-            ids = {integer(text, "ERR Invalid client ID") for text in texts}
-            sessions = [other for other in sessions if other.id in ids]
-        case _:
-            raise CommandError(SYNTAX_ERROR)
-    return verbatim("".join(map(_described, sessions)))
-
-
-def _described(session: Session) -> str:
-    transaction, token = session.transaction, session.caller.token
-    fields = {
-        "id": session.id,
-        "addr": session.caller.address,
-        **session.labels,
-        "age": int(monotonic_s() - session.opened_s),
-        "flags": ("P" if session.subscription_count else "") + ("" if transaction is None else "x") or "N",
-        "db": session.database,
-        "sub": len(session.subscriptions[CHANNEL]),
-        "psub": len(session.subscriptions[PATTERN]),
-        "ssub": len(session.subscriptions[SHARD_CHANNEL]),
-        "multi": -1 if transaction is None else len(transaction.commands),
-        "user": "default" if token is session.commands.access.anonymous else token.name,
-        "resp": session.protocol,
-    }
-    return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"

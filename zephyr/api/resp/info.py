@@ -43,6 +43,8 @@ def config_get(session: Session, *patterns: bytes) -> object:
         b"cluster-enabled": "yes" if session.is_cluster else "no",
         b"cluster-require-full-coverage": "no",
         b"databases": DATABASES,
+        b"latency-monitor-threshold": 0,
+        b"latency-tracking": "no",
         b"maxclients": settings.connections_max,
         b"maxmemory": settings.memory,
         b"maxmemory-policy": EVICTION_POLICY,

@@ -1,4 +1,4 @@
-"""The messages that wait for subscribers to read them."""
+"""The messages that wait for subscribers and monitors to read them."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BEHIND_S: Final = 1.0
 
 
 class Backlogs:
-    """The queues of all subscribers. One alone never exceeds the limit, and all together not for long.
+    """The queues of all subscribers, or monitors. One alone never exceeds the limit, and all together not for long.
 
     Their sum overstates the memory, because subscribers share a message. So a burst ends only those that fall behind.
     """
@@ -53,6 +53,15 @@ class Pushes:
         self._taken_bytes = 0
         self._backlogs = backlogs
         self._on_overflow: Callable[[], None] | None = on_overflow
+
+    def draw_on(self, backlogs: Backlogs) -> None:
+        """Count against this limit from now on."""
+        if backlogs is not self._backlogs:
+            size_bytes, since_s = self.size_bytes, self._backlogs.since_s.get(self, 0.0)
+            self._count(-size_bytes)
+            self._backlogs = backlogs
+            backlogs.since_s[self] = since_s
+            self._count(size_bytes)
 
     def add(self, data: bytes) -> None:
         """Queue a message, unless the queue is closed."""

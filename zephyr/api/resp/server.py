@@ -8,7 +8,7 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp import subscriptions
@@ -25,6 +25,10 @@ from zephyr.protocol.operations import Fields, ReportSlotMap
 from zephyr.system.addresses import open_listener
 from zephyr.system.clock import monotonic_s
 
+IDS_PER_PROCESS: Final = 10**10
+"""Where processes share a port, a client's ID begins with its process's own port. Otherwise a CLIENT KILL that reaches
+another process would end a stranger with the same ID."""
+
 
 class RedisApi(Shared):
     """Adds the Redis ports to a listener, which drains and closes them together with the others."""
@@ -40,6 +44,7 @@ class RedisApi(Shared):
         self.bound_address = format_address(*own.getsockname()[:2])
         self.listen(own)
         if shared:
+            self.id_base = own.getsockname()[1] * IDS_PER_PROCESS
             bound = await open_listener(replace(settings, redis=shared), "redis", is_shared=True)
             self.listen(bound)
         if settings.redis_cluster_port:

@@ -6,6 +6,7 @@ import asyncio
 import secrets
 from collections import defaultdict
 from collections.abc import Callable
+from typing import Final
 
 from zephyr.api.admission import Caller
 from zephyr.api.batch import Batch
@@ -24,6 +25,9 @@ from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, m
 from zephyr.protocol.model import Address
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
+
+MONITOR_BYTES_MAX: Final = 8 << 20
+"""Limit of the lines that the monitors of a node have not read."""
 
 
 class Shared:
@@ -46,11 +50,15 @@ class Shared:
         self.masters: Masters | None = None
         self.sessions: dict[int, Session] = {}
         self.session_count = 0
+        self.id_base = 0
+        """Client IDs count up from here."""
         self.calls: defaultdict[str, int] = defaultdict(int)
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
         self.backlogs = Backlogs(memory_shares(settings).responses)
+        self.monitor_backlogs = Backlogs(MONITOR_BYTES_MAX)
+        """Apart from those of subscribers, so that a slow monitor takes none of their room."""
         self.delivered_count = 0
         self.commands.metrics.sources.append(self._metrics)
 
@@ -62,7 +70,7 @@ class Shared:
     def new_session(self, caller: Caller) -> Session:
         """Return the state of a new connection."""
         self.session_count += 1
-        return Session(self, caller, self.session_count)
+        return Session(self, caller, self.id_base + self.session_count)
 
     def _metrics(self) -> dict[str, Value]:
         node = self.commands.node
@@ -89,6 +97,9 @@ class Session:
         self.caller = caller
         self.id = client_id
         self.opened_s = monotonic_s()
+        self.active_s = self.opened_s
+        self.last_command = "NULL"
+        self.local_address = ""
         self.labels = dict.fromkeys(("name", "lib-name", "lib-ver"), "")
         """Fields of CLIENT INFO."""
         self.has_quit = False
@@ -99,6 +110,8 @@ class Session:
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], None] = no_connection
         """Sends an encoded message between two whole replies."""
+        self.abort: Callable[[str], None] = no_connection
+        """Ends the connection for this cause at once."""
         self.leave: Callable[[str], None] = no_connection
         """Ends the connection for this cause, after the messages and the commands in progress."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
@@ -114,7 +127,7 @@ class Session:
         self.database = 0
         self.transaction: Transaction | None = None
         self.watch: Watch | None = None
-        self.unsubscribe_all()
+        self.stop_listening()
         self.labels["name"] = ""
         self.caller.token = self.commands.access.anonymous
 
@@ -127,6 +140,11 @@ class Session:
     def is_cluster(self) -> bool:
         """Whether this connection's port acts as a primary of a Redis Cluster."""
         return self.is_cluster_port or self.commands.settings.cluster_listener == "redis"
+
+    @property
+    def is_monitor(self) -> bool:
+        """Whether the client gets a line for each request of the node."""
+        return self.caller in self.commands.monitors.watchers
 
     @property
     def is_only_subscriber(self) -> bool:
@@ -145,8 +163,9 @@ class Session:
             if self.subscriptions[kind].pop(name):
                 self.commands.served_node().hub.subscribers.remove(self.id, kind, name)
 
-    def unsubscribe_all(self) -> None:
-        """End all subscriptions."""
+    def stop_listening(self) -> None:
+        """End all subscriptions, and MONITOR."""
+        self.commands.monitors.watchers.pop(self.caller, None)
         for kind, held in enumerate(self.subscriptions):
             for name in [*held]:
                 self.unsubscribe(kind, name)
