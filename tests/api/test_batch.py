@@ -404,6 +404,19 @@ def test_the_escapes_of_a_text_count_towards_the_size_of_an_answer(monkeypatch):
     assert [row["status"] for row in rows] == [201, 200, 413]
 
 
+def test_a_word_that_is_valid_base64_is_stored_as_before_but_with_a_warning():
+    rows = Store().carry_out(read([{"op": "put", "key": "a", "value": "Anna"}, {**get("a"), "as": "text"}, get("a")]))
+    assert [(row["status"], row["value"]) for row in rows] == [(201, None), (200, "Anna"), (200, "Anna")]
+    assert "use the field text" in rows[0]["warning"]
+    assert "not UTF-8" in rows[1]["warning"]
+    assert "warning" not in rows[2]
+
+
+@pytest.mark.parametrize("value", [b"Anna", b"Ann", b"\xff", bytes(3), b""])
+def test_what_an_encoder_wrote_usually_has_no_warning(value):
+    assert "warning" not in Store().carry_out(read([put("a", value)]))[0]
+
+
 @given(st.binary(min_size=1, max_size=40), st.binary(max_size=100))
 def test_every_key_and_value_goes_in_and_comes_out(key, value):
     store = Store()

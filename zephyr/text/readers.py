@@ -309,9 +309,15 @@ def parse_base64(text: str, *, may_be_plain: bool = False) -> bytes:
     data = binascii.a2b_base64(standard, strict_mode=True)
     if binascii.b2a_base64(data, newline=False) != standard:
         raise ValueError("no encoder writes this")
-    if may_be_plain and _looks_plain(text.strip()) and not _is_printable(data):
+    if may_be_plain and is_plain_by_mistake(text.strip(), data):
         raise UnclearError("send standard base64 with padding")
     return data
+
+
+def is_plain_by_mistake(text: str, data: bytes) -> bool:
+    """Return whether base64 reads like a word, number or slug, and the data that it decodes to is no text."""
+    is_encoded = text.endswith("=") or "+" in text  # This spares most values of a batch the slower tests.
+    return not is_encoded and _looks_plain(text) and not _is_printable(data)
 
 
 def _looks_plain(text: str) -> bool:

@@ -52,6 +52,8 @@ million nested lists would block the loop for 0.1 s, and take a hundred times th
 BATCH_TOO_LARGE: Final = Problem("batch-too-large", 413, "The batch is too large")
 BAD_OPERATION: Final = Problem("bad-operation", 400, "The operation cannot be read")
 
+_STORED_AS_BINARY: Final = "value looks like plain text, but was decoded as base64; use the field text for plain text"
+_NO_TEXT: Final = "the stored bytes are not UTF-8, so value holds them in base64"
 _SYNONYMS: Final = {"set": "put", "del": "delete"}
 
 
@@ -86,6 +88,8 @@ class JsonBatch:
         """Until the response, only malformed operations have their rows."""
         self._text_places: set[int] = set()
         """Places of the gets that ask for text."""
+        self._warnings: dict[int, str] = {}
+        """By place. Only the row of a success shows its warning."""
         self._values_bytes = 0
 
     # --- the request --------------------------------------------------------------------------------
@@ -104,10 +108,17 @@ class JsonBatch:
                 request = self._request(item)
                 if "as" in item and _word("as", item["as"], FORMS) == "text":
                     self._text_places.add(place)
+                if type(request) is WriteRequest and "value" in item:
+                    self._check_meaning(place, item["value"], request.value or b"")
                 self.batch.add(request)
             except RefusedError as refused:
                 problem = refused.problem if refused.problem is errors.VALUE_TOO_LARGE else BAD_OPERATION
                 self._rows[place] = _row(_shown_key(item), errors.problem_members(problem, refused.detail))
+
+    def _check_meaning(self, place: int, text: str, value: bytes) -> None:
+        """Standard base64 is never refused, but `Anna` is more likely a name than three bytes."""
+        if readers.is_plain_by_mistake(text, value):
+            self._warnings[place] = _STORED_AS_BINARY
 
     def _request(self, item: Any) -> ReadRequest | WriteRequest:
         """Read one operation. Raises `RefusedError`."""
@@ -148,6 +159,8 @@ class JsonBatch:
         if isinstance(result, RefusedError):
             return _row(key_text(key_name(request.key)), errors.problem_members(result.problem, result.detail))
         members = self._result(place, request, result)
+        if place in self._warnings and members["status"] < 300:
+            members["warning"] = self._warnings[place]
         if result.hinted:  # These have the names of the headers for `/kv/`.
             members["hinted"] = list(result.hinted)
         if result.is_unconfirmed:
@@ -182,6 +195,8 @@ class JsonBatch:
         }
         if text is not None:
             found["text"] = msgspec.Raw(text)
+        elif is_text_wanted:
+            self._warnings[place] = _NO_TEXT
         if kept:
             found["content_encoding"] = kept.partition(b"\r\n")[0].decode()
         return found

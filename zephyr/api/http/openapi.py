@@ -540,7 +540,10 @@ def _batch_operation() -> Json:
 def _schemas() -> dict[str, Json]:
     problem = _object(type=_ProblemType, title=str, status=int, detail=str, retryable=_Retryable)
     row = _object(key=str | None, status=int, value=bytes | None, etag=_Tag | None)
-    more = _object(text=str, content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"])
+    more = _object(
+        text=str, content_type=str, content_encoding=str, hinted=list[_Id], authority=Literal["unconfirmed"],
+        warning=str,
+    )  # fmt: skip
     row["properties"] = problem["properties"] | more["properties"] | row["properties"]
     row["description"] = "An error also has the members of a problem."
     key_owners = _object(key=_Key, slot=_Slot, owners=list[_Id])
