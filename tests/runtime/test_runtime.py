@@ -1,6 +1,7 @@
 """The runtime: its one timer fires when something is due, and at no other time. Its log never disturbs it."""
 
 import asyncio
+import itertools
 import json
 import socket
 import subprocess
@@ -15,7 +16,7 @@ import uvloop
 from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings
-from zephyr.protocol.events import LoopLagged, TimerFired
+from zephyr.protocol.events import LoopLagged, LoopWorked, TimerFired
 from zephyr.runtime.runtime import Runtime
 from zephyr.system.clock import monotonic_s
 
@@ -88,6 +89,19 @@ async def test_a_timer_that_was_due_while_the_machine_slept_fires_when_it_wakes(
     slept_s = 3600.0
     await asyncio.wait_for(runtime.node.heard.wait(), WAIT_MAX_S)
     meter.cancel()
+
+
+async def test_the_core_hears_when_the_share_of_work_changes(runtime, monkeypatch):
+    seconds, cpu_s = itertools.count(), iter([0, 0.01, 1, 1.9, 2, 2.91, 3, 3.02])
+    monkeypatch.setattr("zephyr.runtime.runtime.WORK_PERIOD_S", 0)
+    monkeypatch.setattr("zephyr.runtime.runtime.monotonic_s", lambda: next(seconds))
+    monkeypatch.setattr("zephyr.runtime.runtime.time", SimpleNamespace(thread_time=lambda: next(cpu_s, 0)))
+    heard = asyncio.Queue()
+    runtime.driver = SimpleNamespace(dispatch=heard.put_nowait)
+    meter = asyncio.create_task(runtime._measure_work())
+    events = [await asyncio.wait_for(heard.get(), WAIT_MAX_S) for _ in range(2)]
+    meter.cancel()
+    assert events == [LoopWorked(0.9), LoopWorked(0.0)]
 
 
 @pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop])

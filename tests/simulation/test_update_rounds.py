@@ -4,6 +4,7 @@ import pytest
 from test_replication import IDS, Cluster
 
 from zephyr.chaos.sim.update_client import UpdateClient
+from zephyr.protocol.events import LoopWorked
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication import writes
 from zephyr.replication.promises import Promises
@@ -196,10 +197,46 @@ def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s):
     assert scene.unfit() == []
 
 
+def passed_over(scene):
+    return [entry.detail for node_id in IDS for entry in scene.node(node_id).timeline if entry.kind == "owner-unfit"]
+
+
+def test_an_owner_that_is_late_because_it_is_busy_is_not_passed_over():
+    scene = Scene()
+    scene.node(scene.first).handle(LoopWorked(0.9), scene.simulation.instant())
+    count_during_stalls(scene, 30, 0.18, 0.2)
+    assert passed_over(scene) == []
+    scene.node(scene.first).handle(LoopWorked(0.1), scene.simulation.instant())
+    count_during_stalls(scene, 30, 0.18, 0.2)
+    assert scene.unfit() == [scene.first]
+
+
+@pytest.mark.parametrize("turn_s", [0.08, 0.2])
+def test_no_owner_is_passed_over_when_a_load_slows_all_nodes(turn_s):
+    scene, results = Scene(), []
+    simulation, rng = scene.simulation, scene.simulation.rng
+
+    def turn(node_id):
+        stall_s = rng.expovariate(2 / turn_s) % turn_s + turn_s / 2
+        simulation.pause(node_id, stall_s)
+        simulation.at(simulation.now_s + stall_s + 0.0001, lambda: turn(node_id))
+
+    for node_id in IDS:
+        turn(node_id)
+    for _ in range(100):
+        for node_id in IDS * 3:
+            request = UpdateRequest(b"%d" % rng.randrange(20), "increment", step=1, timeout_s=10)
+            results.append(scene.begin(node_id, request))
+        scene.wait(0.08)
+    scene.wait(4)
+    assert passed_over(scene) == []
+    assert {scene.ended(result).failure for result in results} == {None}
+
+
 def test_an_owner_is_not_passed_over_for_rare_stalls():
     scene = Scene()
     count_during_stalls(scene, 4, 0.3, 2)
-    assert not [entry for entry in scene.node(scene.outsider).timeline if entry.kind == "owner-unfit"]
+    assert passed_over(scene) == []
 
 
 def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
@@ -251,6 +288,12 @@ MUTANTS = {
     ),
     "no owner is doubted": (Fitness, "doubt", lambda *_: None, SILENT_OWNER),
     "one good probe is enough": (fitness, "PASSES_MIN", 1, SILENT_OWNER),
+    "load explains no delay": (
+        fitness, "LATE_LOADED_ROUND_TRIPS", 1, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.08),
+    ),
+    "load extends no deadline": (
+        fitness, "PROBE_LOADED_S", PROBE_S, lambda: test_no_owner_is_passed_over_when_a_load_slows_all_nodes(0.2),
+    ),
     "owners forward back": (Update, "choose_owner", forward_back, SILENT_OWNER),
 }  # fmt: skip
 

@@ -277,6 +277,12 @@ class LoopLagged(Struct, frozen=True):
     lag_s: float
 
 
+class LoopWorked(Struct, frozen=True):
+    """The event loop has used the CPU for this share of the last half second. It holds until the next such event."""
+
+    share: float
+
+
 EtcdEvent: TypeAlias = (
     EtcdSnapshotRead
     | EtcdKeysChecked
@@ -291,7 +297,7 @@ EtcdEvent: TypeAlias = (
 PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
 OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested | StopRequested
-ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSaved
+ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSaved | LoopWorked
 Event: TypeAlias = ShellEvent | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
 
 # --- effects: etcd ----------------------------------------------------------------------------------

@@ -12,8 +12,9 @@ More probes are sent in the same time. While coordinators disagree, two nodes co
 must end soon after the fault.
 
 An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
-distance and this node's own load explain. One stall is no reason to pass it over, because two nodes then compete for
-its keys.
+distance and the latency of the other peers explain. One stall is no reason to pass it over, because two nodes then
+compete for its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that
+is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival.
 """
 
 from __future__ import annotations
@@ -23,7 +24,8 @@ from functools import partial
 from math import inf
 from typing import Final
 
-from zephyr.protocol.events import Note, PeerAnswered
+from zephyr.protocol.events import Effect, LoopWorked, Note, PeerAnswered
+from zephyr.protocol.keys import Key, key_name
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
 from zephyr.protocol.operations import Refusal, UpdateOutcome, reply_of
 from zephyr.replication.jobs import Context
@@ -34,11 +36,19 @@ SLOW_S: Final = 0.25
 """An owner that has not answered for this long may be silent."""
 DOUBT_S: Final = 0.06
 """A forwarded update without an answer raises a doubt after this time. A probe is late if it takes this much longer
-than `LATE_ROUND_TRIPS`."""
+than `LATE_ROUND_TRIPS` to the farthest peer."""
 LATE_ROUND_TRIPS: Final = 4
+LATE_LOADED_ROUND_TRIPS: Final = 16
+"""Nor is a probe late within this many calls to a usual peer. It waits for more turns of saturated event loops than a
+call does, and often takes five to ten times as long."""
 LATE_MAX: Final = 3
+BUSY_SHARE: Final = 0.25
+"""A node that works for this share of the time is busy. Under a container's usual CPU period of 100 ms, it then never
+waits much longer than `DOUBT_S`."""
 PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
+PROBE_LOADED_S: Final = 2.0
+"""The most to which a load on all peers extends it."""
 PROBE_BYTES: Final = 16 << 10
 """More than a jumbo frame."""
 PROBE_KEYS_MAX: Final = 4096
@@ -47,6 +57,9 @@ PASSES_MIN: Final = 3
 PASSES_MAX: Final = 24
 RELAPSE_S: Final = 60.0
 """An owner that is unfit again within this time has relapsed."""
+_KEY_PREFIX: Final = b"\0zephyr-probe-"
+_BUSY: Final = "the owner is busy"
+"""The detail in the outcome of a probe."""
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 _PASSED: Final = ("", Failure.PRECONDITION.value)
 
@@ -55,6 +68,7 @@ _PASSED: Final = ("", Failure.PRECONDITION.value)
 class _Probe:
     sent_s: float
     ends_s: float
+    wait_s: float
     has_verdict: bool = False
 
 
@@ -68,11 +82,12 @@ class _History:
 
 
 class Fitness:
-    """This node's opinion of the other owners."""
+    """This node's opinion of the other owners, and its answers to their probes."""
 
     def __init__(self, context: Context) -> None:
         self.unfit = context.routes.unfit
         """The owners that are passed over."""
+        self._is_busy = False
         self._context = context
         self._probes: dict[NodeId, _Probe] = {}
         self._histories: dict[NodeId, _History] = {}
@@ -80,6 +95,18 @@ class Fitness:
         """Doubted owner -> by how many its late probes lead."""
         self._sent_count = 0
         self._news: list[TimelineEntry] = []
+
+    def on_worked(self, event: LoopWorked, _now: Instant) -> list[Effect]:
+        """Note whether this node is busy."""
+        self._is_busy = event.share >= BUSY_SHARE
+        return []
+
+    def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
+        """Return the answer to a peer's single update. If that is a probe, say whether this node is busy."""
+        [outcome] = outcomes
+        if self._is_busy and outcome.failure in _PASSED and key_name(key).startswith(_KEY_PREFIX):
+            outcome.detail = _BUSY
+        return outcome
 
     def doubt(self, node_id: NodeId, now: Instant) -> None:
         """Probe an owner, unless that has just been done."""
@@ -93,18 +120,26 @@ class Fitness:
             return
         self._sent_count += 1
         uneven_s = DOUBT_S * (self._sent_count % 5) if node_id in self._late else 0.0  # Or all could meet a burst.
-        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + PROBE_S + uneven_s)
-        message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), PROBE_S)
+        wait_s = self._wait_s(node_id) + uneven_s
+        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s)
+        message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
         context.requests.emit(call)
         context.requests.wake_by(probe.ends_s)
 
+    def _loaded_s(self, node_id: NodeId) -> float:
+        """Return how long a probe of an owner may take because the other peers are slow too."""
+        return LATE_LOADED_ROUND_TRIPS * self._context.routes.latencies.usual_s(without=node_id)
+
+    def _wait_s(self, node_id: NodeId) -> float:
+        return min(max(PROBE_S, self._loaded_s(node_id)), PROBE_LOADED_S)
+
     def _key_of(self, node_id: NodeId) -> bytes | None:
         if node_id in self._context.routes.unreachable or node_id not in self._context.replica.member_ids():
             return None
         for number in range(PROBE_KEYS_MAX):
-            key = b"\0zephyr-probe-%d" % number
+            key = b"%b%d" % (_KEY_PREFIX, number)
             if self._context.placements.of(key_slot(key)).reachable[:1] == (node_id,):
                 return key
         return None
@@ -120,7 +155,8 @@ class Fitness:
             self._failed(node_id, reply.detail, now)
             return
         took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
-        if took_s > DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.usual_s(node_id):
+        distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
+        if took_s > max(distant_s, self._loaded_s(node_id)) and reply.detail != _BUSY:
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
                 self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
@@ -158,9 +194,11 @@ class Fitness:
     def poll(self, now: Instant) -> None:
         """End overdue probes, probe unfit and late owners again, and add the verdicts to the timeline."""
         for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
-            if not self._probes.pop(node_id).has_verdict:
-                self._failed(node_id, f"no answer within {PROBE_S} s", now)
-            if node_id in self.unfit or node_id in self._late:
+            probe = self._probes.pop(node_id)
+            # If the load has grown since, the probe had too little time, and is repeated.
+            if not probe.has_verdict and probe.wait_s >= self._wait_s(node_id):
+                self._failed(node_id, f"no answer within {probe.wait_s:.2f} s", now)
+            if not probe.has_verdict or node_id in self.unfit or node_id in self._late:
                 self.doubt(node_id, now)
         while self._news:
             self._context.requests.emit(Note(self._news.pop(0)))
