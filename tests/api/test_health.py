@@ -50,6 +50,22 @@ def page(**changes: Any) -> dict[str, Any]:
     return health_page("n1", [said("n1"), said("n2"), said("n3", **changes)], [])
 
 
+def test_many_recent_errors_get_a_notice_that_names_them_as_far_as_the_role_allows():
+    def trouble(command, recent, *, is_public=True):
+        return {"command": command, "reason": "unknown-command", "recent": recent, "count": 999, "is_public": is_public}
+
+    nodes = [said("n1", troubles=[trouble("LPOP", 15), trouble("XADD", 0)]), said("n2", troubles=[trouble("LPOP", 14)])]
+    assert health_page("n1", nodes, [])["notices"] == []
+    nodes.append(said("n3", troubles=[trouble("ALICE", 1, is_public=False)]))
+    document = health_page("n1", nodes, [], sees_keys=True)
+    notice = (
+        "30 requests were refused or failed in the last 60 s (LPOP, unknown-command: 29; ALICE, unknown-command: 1); "
+        "see zephyr top"
+    )
+    assert (document["healthy"], document["notices"]) == (True, [notice])
+    assert health_page("n1", nodes, [])["notices"] == [notice.replace("ALICE", "(unknown)")]
+
+
 def test_a_cluster_in_one_ring_with_all_copies_is_well():
     document = page()
     assert (document["healthy"], document["problems"], document["copies_missing"]) == (True, [], 0)

@@ -11,7 +11,8 @@ ROLES = (Role.MONITOR, Role.READ, Role.WRITE)
 LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in ROLES]
 ALLOWED = {
     Role.NONE: "auth hello quit reset",
-    Role.MONITOR: "ping echo select time info role client config command cluster readonly readwrite asking script|help "
+    Role.MONITOR: "slowlog|len slowlog|help "
+    "ping echo select time info role client config command cluster readonly readwrite asking script|help "
     "multi exec discard unwatch sentinel unsubscribe punsubscribe sunsubscribe pubsub|help "
     "acl latency memory|help object|help",
     Role.READ: "subscribe psubscribe ssubscribe pubsub "
@@ -19,10 +20,10 @@ ALLOWED = {
     "hrandfield scard sismember smismember srandmember sscan smembers sunion sinter sdiff llen lindex lrange lpos "
     "zcard zscore zmscore zrank zrevrank zrandmember zscan zrange zrevrange zrangebyscore zrevrangebyscore zrangebylex "
     "zrevrangebylex zcount zlexcount randomkey "
-    "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump memory object",
+    "hlen hgetall hkeys hvals hscan scan keys dbsize watch dump memory object slowlog|get",
 }
 """Everything else needs `write`."""
-ONLY_ADMIN = {"monitor", "client|kill"}
+ONLY_ADMIN = {"monitor", "client|kill", "config|resetstat", "slowlog|reset"}
 
 
 @pytest.fixture

@@ -18,6 +18,6 @@ async def test_each_command_of_a_pipeline_is_counted_with_its_own_status():
         redis = await served.connect()
         await redis("HSET h f 1")
         await redis("GET a", "GET b", "GET h", "GET c", "SET a 1", "SET b 1", "GET a")
-        assert served.api.calls == {"hset": 1, "get": 5, "set": 2}
+        assert served.api.statistics.totals() == {"hset": 1, "get": 5, "set": 2}
         reads = dict(served.api.commands.counts.statuses())["get"]
         assert (reads[200], reads[400]) == (4, 1)

@@ -62,7 +62,7 @@ async def test_the_messages_of_a_connection_keep_their_order_whatever_sends_them
     served.release()
     assert (await redis.read(len(commands)))[7:] == [["$-1", 1, "$-1"], *[1] * 694]
     assert await texts_so_far(listener) == [b"%d" % number for number in range(700)]
-    assert served.api.calls["publish"] == 696
+    assert served.api.statistics.totals()["publish"] == 696
 
 
 async def test_a_script_that_runs_twice_for_lack_of_room_publishes_once(served, redis, listener):

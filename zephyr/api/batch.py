@@ -14,6 +14,7 @@ from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.limits import TIMEOUT_S_MAX, request_bytes
+from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request
 from zephyr.store.record import record_value
@@ -66,6 +67,14 @@ class Batch:
         """Return whether an operation did not reach enough owners."""
         unserved = (Failure.UNAVAILABLE, Failure.UNKNOWN)
         return any(type(result) is Outcome and result.failure in unserved for result in self.results)
+
+    def largest_key(self) -> Key | None:
+        """Return the key with the largest value that was read or written."""
+        sizes = [
+            self._value_sizes.get(place, 0) if isinstance(request, ReadRequest) else request_bytes(request)
+            for place, request in enumerate(self.requests)
+        ]
+        return self.requests[sizes.index(max(sizes))].key if sizes else None
 
     def left_s(self, elapsed_s: float) -> float:
         """Return the time that the whole batch has left."""

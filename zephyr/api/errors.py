@@ -129,6 +129,11 @@ def method_not_allowed(allowed: tuple[str, ...]) -> RefusedError:
     return RefusedError(METHOD_NOT_ALLOWED, f"allowed here: {text}", f"Allow: {text}\r\n".encode())
 
 
+def is_trouble(problem: Problem) -> bool:
+    """Return whether a problem counts as an error. A miss and an unmet condition answer what the client has asked."""
+    return problem is not NOT_FOUND and problem is not PRECONDITION_FAILED
+
+
 def problem_members(problem: Problem, detail: str) -> dict[str, Any]:
     """Return the members of a problem document (RFC 9457), and `retryable`."""
     return {

@@ -50,7 +50,7 @@ class HttpApi:
         """The address for clients. After `bind`, it contains the actual port if the setting has port 0."""
         self.pages = Pages(
             settings, backend=backend, answers=self._router.responses, dispatch=dispatch, now=now, metrics=metrics,
-            limits=self._limits, access=self.commands.access,
+            limits=self._limits, access=self.commands.access, slow_log=self.commands.slow_log,
         )  # fmt: skip
 
     async def bind(self, shared: Address = "") -> None:

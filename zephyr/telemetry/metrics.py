@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import product
 from typing import Any, NamedTuple, TypeAlias, get_args
 
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -39,8 +40,12 @@ from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, Reque
 FAILED_CODES = frozenset({500, 503, 504})
 """Statuses that are shown before they occur. Prometheus ignores the first value of a new series, and would miss the
 first failures of an incident."""
+FAILED_REASONS = tuple(product(("http", "redis"), ("unavailable", "outcome-unknown")))
+"""The same for the reasons of errors."""
 CODES_MAX = 32
 """Limit of different statuses in this program's answers."""
+REASONS_MAX = 64
+"""Limit of different reasons in the errors of one protocol."""
 LAG_SAMPLES_MAX = 100
 """Limit of stored samples of the event loop's lag. They cover ten seconds, and a scrape shows the highest one."""
 TEXT_FORMAT = "text/plain; version=0.0.4; charset=utf-8"
@@ -88,6 +93,11 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Request latency, from headers received to response.", "op",
             series_max=len(OPERATIONS) * (len(DURATION_BOUNDS_S) + 3),
         ),
+        "zephyr_request_errors": _counter(
+            "Refused and failed requests, without misses and unmet conditions. `/debug` names the commands.",
+            "protocol", "reason", series_max=2 * REASONS_MAX,
+        ),
+        "zephyr_slow_requests": _counter("Entries added to the slow log."),
         "zephyr_hits": _counter("Cache hits."),
         "zephyr_misses": _counter("Cache misses."),
         "zephyr_connections": _gauge("Open client connections."),
@@ -120,7 +130,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
     "Redis clients": {
         "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
         "zephyr_redis_commands": _counter(
-            "Redis commands, by name; `unknown` also counts those with a wrong arity or size.", "command",
+            "Redis commands, by name; `unknown` counts those that do not exist or are too large.", "command",
             series_max=256,
         ),
         "zephyr_redis_split_commands": _counter(
@@ -389,6 +399,7 @@ def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
         },
     )
     yield "zephyr_request_duration_seconds", {name: (buckets, sum_s) for name, buckets, sum_s in counts.durations()}
+    yield "zephyr_request_errors", dict.fromkeys(FAILED_REASONS, 0) | counts.troubles.by_reason()
     yield "zephyr_hits", counts.hits
     yield "zephyr_misses", counts.misses
 

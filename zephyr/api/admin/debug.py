@@ -16,6 +16,7 @@ from urllib.parse import quote
 import msgspec
 
 from zephyr import __version__
+from zephyr.api.admin.experience import without_clients_text
 from zephyr.api.http.targets import key_text
 from zephyr.compat import routes as old_routes
 from zephyr.gossip.certificate import Certificate, Stub
@@ -72,6 +73,8 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "shed": dict(counts.shed),
         "hits": counts.hits,
         "misses": counts.misses,
+        "evictions": store.evictions,
+        "expired": store.expired,
         "durations": counts.by_duration(),
         "hot_keys": {_hot_key_text(key): round(share, 3) for key, share in store.hot_keys[:HOT_KEYS]},
     }
@@ -79,7 +82,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
 
 def without_key_names(info: dict[str, Any]) -> dict[str, Any]:
     """Return `/info` as the role `monitor` sees it."""
-    return {**info, "hot_keys": {}}
+    return {**info, "hot_keys": {}, **without_clients_text(info)}
 
 
 def _hot_key_text(key: Key) -> str:

@@ -7,22 +7,30 @@ the data that it must still copy is unknown. The module is pure.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Any, TypeAlias
 
+from zephyr.api.admin.experience import without_clients_text
 from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
 from zephyr.ring.record import NewerRecordError
 from zephyr.telemetry.metrics import VERDICT_AGREED
+from zephyr.telemetry.troubles import RECENT_S
 
 NO_ETCD = "unconfirmed"
 """Verdict on every live member while a node cannot reach etcd. One sentence about etcd replaces them all."""
+MANY_ERRORS = 30
+"""So many recent errors in the cluster get a notice. Libraries cause a few, when they probe for commands."""
+TROUBLES_NAMED_MAX = 3
 
 Said: TypeAlias = dict[str, Any]
 """One node's entry in `/debug/cluster`."""
 
 
-def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[NodeId]) -> dict[str, Any]:
+def health_page(
+    node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[NodeId], *, sees_keys: bool = False
+) -> dict[str, Any]:
     """Return the summary of all entries, as seen by the node `node_id`. The others may lack members without doubts."""
     own = next(node for node in nodes if node["id"] == node_id)
     ring = own["views"]["ring"]
@@ -36,7 +44,13 @@ def health_page(node_id: NodeId, nodes: Sequence[Said], not_asked: Sequence[Node
         "node": node_id,
         "healthy": not problems,
         "problems": problems,
-        "notices": [*_notices(own), *_of_keyrings(answered), *_of_client_security(answered), *_of_memory(answered)],
+        "notices": [
+            *_notices(own),
+            *_of_keyrings(answered),
+            *_of_client_security(answered),
+            *_of_memory(answered),
+            *_of_errors(answered, sees_keys=sees_keys),
+        ],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
         "copies_missing": sum(copying.values()),
         "copies_left_out": sum(_info(node).get("copies_left_out") or 0 for node in answered),
@@ -74,6 +88,17 @@ def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
             yield f"{node['id']} had no memory for {left_out} copies in the last rebalancing"
         if withheld_mib := (_info(node).get("bytes_withheld") or 0) >> 20:
             yield f"{node['id']} is near its memory limit, and has shrunk its store by {withheld_mib} MiB"
+
+
+def _of_errors(answered: Iterable[Said], *, sees_keys: bool) -> Iterable[str]:
+    """Yield the most frequent of many recent errors. They may be an application's own fault, and so are no problem."""
+    counts: Counter[str] = Counter()
+    for node in answered:
+        for row in (_info(node) if sees_keys else without_clients_text(_info(node))).get("troubles", ()):
+            counts[f"{row['command']}, {row['reason']}"] += row["recent"] or 0
+    if counts.total() >= MANY_ERRORS:
+        named = "; ".join(f"{name}: {count}" for name, count in (+counts).most_common(TROUBLES_NAMED_MAX))
+        yield f"{counts.total()} requests were refused or failed in the last {RECENT_S} s ({named}); see zephyr top"
 
 
 def _notices(own: Said) -> Iterable[str]:

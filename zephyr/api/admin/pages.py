@@ -23,6 +23,7 @@ from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.copies import Copies, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, Follower
+from zephyr.api.admin.experience import experience
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import History
@@ -31,6 +32,7 @@ from zephyr.api.admission import Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
+from zephyr.api.http.accounts import OTHER_PATH, count_problems
 from zephyr.api.http.headers import parse_event_id
 from zephyr.api.http.limits import HttpLimits
 from zephyr.api.http.page import Page
@@ -59,6 +61,7 @@ from zephyr.ring.plan import Plan, newcomers
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Metrics
 from zephyr.telemetry.request_counts import OTHER, PAGE
+from zephyr.telemetry.slow_log import SlowLog
 from zephyr.text.readers import parse_boolean, split_list
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
@@ -85,6 +88,7 @@ class Pages:
     metrics: Metrics
     limits: HttpLimits
     access: Access
+    slow_log: SlowLog
     node: Node | None = None
     """None while the node is starting."""
     is_draining: bool = False
@@ -182,10 +186,12 @@ class Pages:
             response = await handler(request)
         except web.HTTPMethodNotAllowed as error:
             allowed = tuple(method for method in KV_METHODS if method in error.allowed_methods)
-            response = _written(self.answers.refusal(errors.method_not_allowed(allowed)))
+            response = self._misdirected(request, errors.method_not_allowed(allowed))
         except web.HTTPNotFound:
             hint = "; keys are at /kv/KEY, and a flush is DELETE /kv/?prefix=TEXT" if request.path == "/kv" else ""
-            response = _written(self.answers.problem(errors.UNKNOWN_PAGE, f"there is no page at this path{hint}"))
+            response = self._misdirected(
+                request, RefusedError(errors.UNKNOWN_PAGE, f"there is no page at this path{hint}")
+            )
         except RefusedError as refused:
             response = _written(self.answers.refusal(refused))
         except ConnectionError:
@@ -195,6 +201,13 @@ class Pages:
             response = _written(self.answers.problem(errors.INTERNAL_ERROR, "the node's log says more"))
         self.metrics.requests.observe(OTHER if resource is None else PAGE, response.status, monotonic_s() - began_s)
         return response
+
+    def _misdirected(self, request: web.Request, refused: RefusedError) -> web.Response:
+        """Refuse a wrong path or method. Unlike the errors of pages, that may be an application's trouble."""
+        response = self.answers.refusal(refused)
+        address = _caller(request).address
+        count_problems(self.metrics.requests.troubles, address, f"{request.method} {OTHER_PATH}", response)
+        return _written(response)
 
     def _authorize(self, request: web.Request, route: str) -> None:
         """Check the role of the route that will run, so that no spelling of a path gets around it."""
@@ -242,9 +255,11 @@ class Pages:
         gathered = await self._gathered()
         return self._page(gathered.document if _sees_keys(request) else gathered.without_keys, b"application/json")
 
-    async def _health(self, _request: web.Request) -> web.Response:
+    async def _health(self, request: web.Request) -> web.Response:
         gathered = await self._gathered()
-        return self._json(health_page(self.settings.id, gathered.nodes, gathered.not_asked))
+        return self._json(
+            health_page(self.settings.id, gathered.nodes, gathered.not_asked, sees_keys=_sees_keys(request))
+        )
 
     async def _gathered(self) -> Gathered:
         def own() -> dict[str, Any]:
@@ -284,6 +299,7 @@ class Pages:
 
     def _own_info(self) -> dict[str, Any]:
         page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+        page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
         return {**page, "redis_port": self.redis_port, "recent": self.history.recent(), **self.security_status()}
 
     def _own_history(self) -> dict[str, Any]:

@@ -91,6 +91,7 @@ class JsonBatch:
         self._warnings: dict[int, str] = {}
         """By place. Only the row of a success shows its warning."""
         self._values_bytes = 0
+        self._problems: list[tuple[Problem, str]] = []
 
     # --- the request --------------------------------------------------------------------------------
 
@@ -113,7 +114,7 @@ class JsonBatch:
                 self.batch.add(request)
             except RefusedError as refused:
                 problem = refused.problem if refused.problem is errors.VALUE_TOO_LARGE else BAD_OPERATION
-                self._rows[place] = _row(_shown_key(item), errors.problem_members(problem, refused.detail))
+                self._rows[place] = _row(_shown_key(item), self._problem(problem, refused.detail))
 
     def _check_meaning(self, place: int, text: str, value: bytes) -> None:
         """Standard base64 is never refused, but `Anna` is more likely a name than three bytes."""
@@ -153,11 +154,19 @@ class JsonBatch:
         rows = [row or self._result_row(place, *next(results)) for place, row in enumerate(self._rows)] or [b""]
         rows[0] = b"[" + rows[0]  # The brackets go in before the join, which saves a copy of the whole.
         rows[-1] += b"]\n"
-        return responses.page(b",\n".join(rows), b"application/json")
+        response = responses.page(b",\n".join(rows), b"application/json")
+        response.problems = self._problems or None
+        return response
+
+    def _problem(self, problem: Problem, detail: str) -> dict[str, Any]:
+        """Return the members of a row with an error, and note it for the counts."""
+        if errors.is_trouble(problem):
+            self._problems.append((problem, detail))
+        return errors.problem_members(problem, detail)
 
     def _result_row(self, place: int, request: Request, result: Result) -> bytes:
         if isinstance(result, RefusedError):
-            return _row(key_text(key_name(request.key)), errors.problem_members(result.problem, result.detail))
+            return _row(key_text(key_name(request.key)), self._problem(result.problem, result.detail))
         members = self._result(place, request, result)
         if place in self._warnings and members["status"] < 300:
             members["warning"] = self._warnings[place]
@@ -171,21 +180,21 @@ class JsonBatch:
         """Return the status of an operation, and the other members of its row that depend on the status."""
         if outcome.failure is not None:
             problem = errors.FAILURES[outcome.failure]
-            return errors.problem_members(problem, outcome.detail or problem.title)
+            return self._problem(problem, outcome.detail or problem.title)
         if isinstance(request, WriteRequest):
             if request.value is None:
                 return {"status": 204}
             return {"status": 204 if outcome.existed else 201, "etag": entity_tag(outcome.version).decode()}
         if outcome.record is None:
-            return errors.problem_members(errors.NOT_FOUND, "no value is stored under this key")
+            return self._problem(errors.NOT_FOUND, "no value is stored under this key")
         if record_type(outcome.record):
-            return errors.problem_members(errors.WRONG_TYPE, errors.NO_STRING)
+            return self._problem(errors.WRONG_TYPE, errors.NO_STRING)
         value = record_value(outcome.record)
         is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
         text = _json_text(value) if is_text_wanted else None
         self._values_bytes += len(value if text is None else text)  # Escapes can make a text six times as long.
         if self._values_bytes > VALUES_BYTES_MAX:
-            return errors.problem_members(TOO_LARGE.problem, TOO_LARGE.detail)
+            return self._problem(TOO_LARGE.problem, TOO_LARGE.detail)
         content_type, _, kept = record_content_type(outcome.record).partition(b"\r\nContent-Encoding: ")
         found: dict[str, Any] = {
             "status": 200,

@@ -492,12 +492,19 @@ _STEP = _object(
 )  # fmt: skip
 HISTORY = _object(id=_Id, steps=[_STEP])
 """One node's part of `/debug/history`."""
+_SENT = _object(protocol=str, command=str, client=str, client_name=str, count=int, age_s=float)
+_TROUBLE = _object(_SENT, reason=str, recent=int, detail=str, is_public=bool)
+_SLOW = _object(
+    _SENT, key=str | None, database=int, took_s=float, wait_s=float, run_s=float, reply_s=float, request_bytes=int,
+    reply_bytes=int, is_large=bool,
+)  # fmt: skip
 INFO = _object(
     id=_Id, version=str, uptime_s=float, epoch=int, zone=str, weight=float, replicas=int, ready=bool, items=int,
     bytes=int, bytes_max=int, tombstones=int, slots_pending=int, copied_in_s=float | None, requests_in_flight=int,
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
-    slots_pending_first=int, recent=[_STEP],
+    slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
+    troubles=[_TROUBLE], slow=[_SLOW],
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
     security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
 )  # fmt: skip

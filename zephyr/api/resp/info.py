@@ -1,4 +1,4 @@
-"""INFO, CONFIG GET and TIME. Figures describe this node; those that it does not measure are left out."""
+"""INFO, CONFIG and TIME. Figures describe this node; those that it does not measure are left out."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.posts import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
-from zephyr.redis.replies import CommandError
+from zephyr.redis.replies import OK, CommandError
 from zephyr.system.heap import resident_bytes
 
 REDIS_VERSION: Final = "7.0.15"
@@ -52,22 +52,31 @@ def config_get(session: Session, *patterns: bytes) -> object:
         b"port": session.port,
         b"proto-max-bulk-len": settings.value_max,
         b"save": "",
+        b"slowlog-log-slower-than": round(settings.slowlog_threshold * 1e6),
+        b"slowlog-max-len": settings.slowlog_length,
         b"timeout": 0,
     }
     tests = [glob(pattern.lower()) for pattern in patterns]
     return {name: str(value).encode() for name, value in values.items() if any(test(name) for test in tests)}
 
 
+def config_resetstat(session: Session) -> object:
+    """CONFIG RESETSTAT. It resets what INFO shows. Metrics and `/info` count on."""
+    store = session.commands.served_node().status(session.commands.now()).store
+    session.api.statistics.reset(_counters(session, store))
+    return OK
+
+
 def info(session: Session, *names: bytes) -> object:
     """INFO [section ...]."""
-    wanted = {name.lower() for name in names}
-    is_all = not wanted or not wanted.isdisjoint((b"all", b"default", b"everything"))
+    wanted = {name.lower() for name in names} or {b"default"}
+    is_all = not wanted.isdisjoint((b"all", b"everything"))
     store = session.commands.served_node().status(session.commands.now()).store
     sections = [
         f"# {title}\r\n"
         + "".join(f"{name}:{value}\r\n" for name, value in read(session, store).items() if value is not None)
         for title, read in _SECTIONS.items()
-        if is_all or title.lower().encode() in wanted
+        if is_all or title.lower().encode() in wanted or (b"default" in wanted and title != "Commandstats")
     ]
     return verbatim("\r\n".join(sections))
 
@@ -116,18 +125,42 @@ def _persistence(session: Session, _store: StoreStatus) -> Fields:
     return {"loading": int(is_loading), "aof_enabled": 0}
 
 
-def _stats(session: Session, store: StoreStatus) -> Fields:
-    names = session.commands.served_node().hub.subscribers.by_name
+def _counters(session: Session, store: StoreStatus) -> dict[str, int]:
     return {
         "total_connections_received": session.api.session_count,
-        "total_commands_processed": sum(session.api.calls.values()),
+        "total_commands_processed": sum(session.api.statistics.totals().values()),
         "expired_keys": store.expired,
         "evicted_keys": store.evictions,
         "keyspace_hits": session.commands.counts.hits,
         "keyspace_misses": session.commands.counts.misses,
+    }
+
+
+def _stats(session: Session, store: StoreStatus) -> Fields:
+    names, statistics = session.commands.served_node().hub.subscribers.by_name, session.api.statistics
+    return {
+        **{name: count - statistics.at_reset.get(name, 0) for name, count in _counters(session, store).items()},
+        "total_error_replies": sum(statistics.errors.values()),
         "pubsub_channels": len(names[CHANNEL]),
         "pubsub_patterns": len(names[PATTERN]),
     }
+
+
+def _commandstats(session: Session, _store: StoreStatus) -> Fields:
+    """A command's time includes its waits, which overlap with those of others."""
+    fields: Fields = {}
+    for name, counts in sorted(session.api.statistics.commands.items()):
+        if counts.replies and name != "unknown":
+            calls, took_us = max(0, counts.replies - counts.rejected), round(counts.took_s * 1e6)
+            fields[f"cmdstat_{name}"] = (
+                f"calls={calls},usec={took_us},usec_per_call={took_us / calls if calls else 0.0:.2f},"
+                f"rejected_calls={counts.rejected},failed_calls={counts.failed}"
+            )
+    return fields
+
+
+def _errorstats(session: Session, _store: StoreStatus) -> Fields:
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(session.api.statistics.errors.items())}
 
 
 def _keyspace(_session: Session, store: StoreStatus) -> Fields:
@@ -146,6 +179,8 @@ _SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Stats": _stats,
     "Replication": lambda *_: {"role": "master", "connected_slaves": 0},
     "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},
+    "Commandstats": _commandstats,
+    "Errorstats": _errorstats,
     "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
     "Keyspace": _keyspace,
 }

@@ -205,6 +205,8 @@ class Blocks:
         share.is_discarded = type(outcome.replies) is Error
         replies = replies_for(request, share.block, outcome, commands.now().unix_ms, self._value_max)
         size_bytes = reply_bytes(replies)
+        if size_bytes > self._session.largest_bytes:
+            self._session.largest_key, self._session.largest_bytes = share.key, size_bytes
         if not self.keeps(size_bytes):
             return [self.too_large()] * len(replies)
         if is_read and size_bytes - len(outcome.record or b"") > TINY_BYTES:

@@ -18,6 +18,7 @@ from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.many_keys import Partial
 from zephyr.api.resp.parser import Parsed
 from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
 from zephyr.protocol.limits import BATCH_BYTES_MAX
 from zephyr.protocol.model import Failure, Outcome, PublishRequest
 from zephyr.protocol.posts import UNKNOWN_POSTS, Post
@@ -46,16 +47,18 @@ def take_posts(words: list[bytes], queue: deque[Parsed], value_max: int) -> list
     return posts
 
 
-async def publish(session: Session, name: str, posts: list[Post]) -> object:
+async def publish(session: Session, spec: Spec, posts: list[Post]) -> object:
     """Return the replies to a row of PUBLISH commands. The pipeline counts only the first."""
-    session.api.calls[name] += len(posts) - 1
+    session.api.statistics.of(spec.name).replies += len(posts) - 1
     try:
         outcome = await session.commands.ask(session.caller, Role.WRITE, PublishRequest(posts))
         data, status = b"".join([encode(count, 2) for count in succeeded(outcome).replies]), 200
     except RefusedError as refused:
         if len(posts) == 1:
             raise
-        data, status = encode(error_reply(refused), 2) * len(posts), status_of(refused)
+        error = error_reply(refused)
+        session.api.statistics.count_error(session.sender(), spec, error, len(posts))
+        data, status = encode(error, 2) * len(posts), status_of(refused)
     return Partial(Encoded(data, data), status)
 
 

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.slot_map import Shard, SlotMap
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.topology import HOLD_S, Topology
 from zephyr.config import SLOTS
 from zephyr.redis.replies import CommandError
@@ -48,7 +48,7 @@ class Redirects:
 
     def check(self, session: Session, spec: Spec, words: list[bytes]) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
-        topology, names = session.api.topology, _names(spec, words)
+        topology, names = session.api.topology, spec.key_names(words)
         if topology is None or not names or session.caller.token.role < spec.role:
             return
         moved, slot = self._moved, key_slot(names[0])
@@ -96,11 +96,3 @@ def _may_move(session: Session, spec: Spec, names: list[bytes], slot: int) -> bo
     if session.transaction is not None or session.watch is not None or spec.name == "watch":
         return False
     return len(names) == 1 or all(key_slot(name) == slot for name in names)
-
-
-def _names(spec: Spec, words: list[bytes]) -> list[bytes]:
-    """Return the keys of a command. A script has at most one, and any node serves a shard channel."""
-    if spec.kind is Kind.SCRIPT:
-        return [] if words[2] == b"0" else words[3:4]
-    first, last, step = spec.keys
-    return words[first : last + 1 or None : step] if first and "pubsub" not in spec.flags else []

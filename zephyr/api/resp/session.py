@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections import defaultdict
 from collections.abc import Callable
 from typing import Final
 
@@ -18,6 +17,7 @@ from zephyr.api.resp.pushes import Backlogs
 from zephyr.api.resp.queued import Transaction, Watch
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.topology import Topology
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
@@ -25,6 +25,7 @@ from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, m
 from zephyr.protocol.model import Address
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
+from zephyr.telemetry.troubles import Sender
 
 MONITOR_BYTES_MAX: Final = 8 << 20
 """Limit of the lines that the monitors of a node have not read."""
@@ -52,7 +53,7 @@ class Shared:
         self.session_count = 0
         self.id_base = 0
         """Client IDs count up from here."""
-        self.calls: defaultdict[str, int] = defaultdict(int)
+        self.statistics = Statistics(self.commands.counts.troubles)
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
@@ -78,7 +79,7 @@ class Shared:
             "zephyr_redis_subscriptions": 0 if node is None else node.hub.subscribers.count,
             "zephyr_redis_delivered_messages": self.delivered_count,
             "zephyr_redis_waiting_message_bytes": self.backlogs.size_bytes,
-            "zephyr_redis_commands": dict(self.calls),
+            "zephyr_redis_commands": self.statistics.totals(),
             "zephyr_redis_split_commands": dict(self.splits),
             "zephyr_redis_connections": len(self.sessions),
         }
@@ -119,6 +120,9 @@ class Session:
         self.subscription_count = 0
         self.burst = 0
         """Grows each time the connection has answered all commands that it has received."""
+        self.largest_key: Key | None = None
+        """Of the keys of the current barrier, the one with the largest replies. The slow log names it."""
+        self.largest_bytes = 0
         self.reset()
 
     def reset(self) -> None:
@@ -169,6 +173,10 @@ class Session:
         for kind, held in enumerate(self.subscriptions):
             for name in [*held]:
                 self.unsubscribe(kind, name)
+
+    def sender(self) -> Sender:
+        """Return the client as errors and the slow log name it."""
+        return Sender("redis", self.caller.address, self.labels["name"])
 
     def key(self, name: bytes) -> Key:
         """Return the key with this name in the selected database."""

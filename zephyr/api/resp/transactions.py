@@ -156,12 +156,20 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
         await execution.run()
         replies = await execution.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
-        replies = [execution.failed(error)] * len(part)
+        replies = _counted(session, part, [execution.failed(error)] * len(part))
     data = b"".join([head, *[encode(reply, session.protocol) for reply in replies]])
     status = max(status, execution.status)
     if parts:
         return Unfinished(data, partial(_run_part, session, parts, b"", status))
     return Partial(Encoded(data, data), status)
+
+
+def _counted(session: Session, commands: list[Queued], replies: list[object]) -> list[object]:
+    """Count the errors among the replies of these commands."""
+    for place, reply in enumerate(replies):
+        if type(reply) is Error:
+            session.api.statistics.count_error(session.sender(), commands[place].spec, reply)
+    return replies
 
 
 def _shapes_blocks(spec: Spec) -> bool:
@@ -199,7 +207,7 @@ class _Execution:
         for place, (spec, words, _) in enumerate(self._commands):
             if not is_due(spec):
                 continue
-            self._session.api.calls[spec.name] += 1
+            self._session.api.statistics.of(spec.name).replies += 1
             try:
                 reply = await self._add(spec, words)
             except (CommandError, RefusedError) as error:
@@ -209,15 +217,21 @@ class _Execution:
             else:
                 if _may_write(spec) and spec.kind is Kind.TASK:
                     self.announcement.fates.add("ran")
-            if type(reply) is Publishing:
-                if reply.reply is not RECEIVERS and not self._blocks.keeps(reply_bytes(reply)):
-                    self.announcement.fates.add("unknown")
-                    reply = self._blocks.too_large()
-            elif type(reply) is not Pending:
-                data = encode(reply, self._session.protocol)
-                reply = Encoded(data, data) if self._blocks.keeps(len(data)) else self._blocks.too_large()
-            self._replies[place] = reply
+            self._replies[place] = self._kept(reply)
             await self._share_the_loop()
+
+    def _kept(self, reply: object) -> object:
+        """Return what to keep of a reply, within the limit of all replies. An error stays one, to be counted."""
+        if type(reply) is Publishing:
+            if reply.reply is not RECEIVERS and not self._blocks.keeps(reply_bytes(reply)):
+                self.announcement.fates.add("unknown")
+                return self._blocks.too_large()
+        elif type(reply) is not Pending:
+            data = encode(reply, self._session.protocol)
+            if not self._blocks.keeps(len(data)):
+                return self._blocks.too_large()
+            return reply if type(reply) is Error else Encoded(data, data)
+        return reply
 
     async def _add(self, spec: Spec, words: list[bytes]) -> object:
         session = self._session
@@ -293,7 +307,7 @@ class _Execution:
                 await self._share_the_loop()
         if self._may_publish:
             await self.announcement.send(self._replies)
-        return self._replies
+        return _counted(self._session, self._commands, self._replies)
 
     def _fate_of(self, share: Share) -> Fate:
         if isinstance(share.result, Exception):

@@ -53,6 +53,10 @@ class Call:
         self.is_brief_update = type(request) is UpdateRequest and has_brief_replies(request.commands)
         """Whether it is an update whose reply needs no room."""
         self.began: Instant
+        self.queued_s = 0.0
+        """Its wait at the gate, before it began."""
+        self.started: Instant | None = None
+        """None unless it had to wait for its turn."""
         self.ended: Instant | None = None
         """None unless it is a read that had to wait."""
         self.input_at = window.input_at
@@ -86,6 +90,8 @@ class SlidingWindow:
         """Limit of the requests in flight whose replies can be large."""
         self.input_at = 0
         """Position in the client's data from which the commands that are parsed now can stem."""
+        self.queued_s = 0.0
+        """The wait at the gate of the commands that enter now."""
         self._input_end = 0
         self._commands = commands
         self._caller = caller
@@ -132,7 +138,7 @@ class SlidingWindow:
 
     def add(self, call: Call, now: Instant) -> None:
         """Append a call, and start it unless its key is in use."""
-        call.began = now
+        call.began, call.queued_s = now, self.queued_s
         self.calls.append(call)
         if call.outcome is not None:
             return
@@ -150,7 +156,7 @@ class SlidingWindow:
         if call.outcome is not None or not self.is_busy():
             self.add(call, now)
             return
-        call.began, call.is_cleared = now, False
+        call.began, call.queued_s, call.is_cleared = now, self.queued_s, False
         self._uncleared += 1
         self.calls.append(call)
         self._order.add(call.request.key, call)
@@ -163,7 +169,7 @@ class SlidingWindow:
             if is_first or self._may_start():
                 self.add(call, now)
             else:
-                call.began = now
+                call.began, call.queued_s = now, self.queued_s
                 self.calls.append(call)
                 self._order.add(call.request.key, call)
 
@@ -223,7 +229,8 @@ class SlidingWindow:
                     request = ReadRequest(request.key, None, None, None, seed, block, request.protocol)
             else:
                 request = UpdateRequest(request.key, "commands", commands=[item.words for item in [call, *sharing]])
-        outcome = self._submit(call, request, self._commands.now())
+        now = call.started = self._commands.now()
+        outcome = self._submit(call, request, now)
         if outcome is not None:
             self._end(call, outcome)
 
@@ -269,7 +276,7 @@ class SlidingWindow:
                     self._order.lines[first.request.key][:0] = others[index:]  # They read again.
                     return
             call.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
-            call.ended = first.ended
+            call.started, call.ended = first.started, first.ended
 
     def _share_replies(self, first: Call, others: list[Call], replies: list[Reply] | None) -> None:
         """Hand out the replies that an owner of a large collection has made. The calls that have none read again."""

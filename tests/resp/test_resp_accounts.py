@@ -1,0 +1,223 @@
+"""Errors and slow requests of both protocols, as INFO, SLOWLOG, `/info` and the metrics show them."""
+
+import asyncio
+import json
+
+import aiohttp
+import pytest
+from api.http_served import until
+from resp_wire import serving
+from waiting import NEVER_S
+
+from zephyr.api.resp.statistics import CODES_MAX
+from zephyr.config import Settings
+from zephyr.protocol.model import Failure
+from zephyr.protocol.tokens import Role, TokenLine
+
+LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in Role if role]
+VALUE_MAX = Settings().value_max
+HUGE = bytes(300_000)
+
+
+async def http(served, method, path, role="admin", **options):
+    url, headers = f"http://{served.http.bound_address}{path}", {"Authorization": f"Bearer the-secret-of-{role}"}
+    async with aiohttp.request(method, url, headers=headers | options.pop("headers", {}), **options) as response:
+        return await response.read()
+
+
+async def info(served, role="admin"):
+    return json.loads(await http(served, "GET", "/info", role))
+
+
+async def troubles(served, role="admin"):
+    return {(row["command"], row["reason"]): row["count"] for row in (await info(served, role))["troubles"]}
+
+
+async def section(redis, name):
+    return dict(line.split(":") for line in (await redis(f"INFO {name}")).decode().splitlines()[1:])
+
+
+@pytest.mark.parametrize(
+    ("command", "name", "reason"),
+    [
+        ("lpop a", "LPOP", "unknown-command"),
+        ("config set a b", "CONFIG SET", "unknown-command"),
+        ([b"\x1b[2J\xff"], "(unreadable)", "unknown-command"),
+        ("GET", "GET", "wrong-arity"),
+        ("CLIENT SETNAME", "CLIENT SETNAME", "wrong-arity"),
+        ("GET hash", "GET", "wrong-type"),
+        ("SET a b c", "SET", "bad-argument"),
+        ("SELECT 99", "SELECT", "bad-argument"),
+        (["SET", "a", bytes(VALUE_MAX + 1)], "SET", "too-large"),
+        ("RENAMENX a b", "RENAMENX", "across-keys"),
+        ("GET away", "GET", "unavailable"),
+        ("MGET a away", "MGET", "unavailable"),
+        ("SET unsure 1", "SET", "outcome-unknown"),
+        ("SET busy 1", "SET", "overloaded"),
+        (["EVAL", "error('no')", 1, "a"], "EVAL", "script-error"),
+    ],
+    ids=lambda value: str(value)[:20],
+)
+@pytest.mark.parametrize("is_queued", [False, True], ids=["alone", "in-multi"])
+async def test_an_error_is_counted_once_by_command_and_reason(command, name, reason, is_queued):
+    async with serving() as served:
+        served.failing = {b"away": Failure.UNAVAILABLE, b"unsure": Failure.UNKNOWN, b"busy": Failure.OVERLOADED}
+        redis = await served.connect()
+        await redis("CLIENT SETNAME shop", "HSET hash f 1")
+        await (redis("MULTI", command, "EXEC") if is_queued else redis(command))
+        rows = [row for row in (await info(served))["troubles"] if row["reason"] != "transaction-aborted"]
+        assert [(row["command"], row["reason"], row["count"], row["recent"]) for row in rows] == [(name, reason, 1, 1)]
+        address = "{}:{}".format(*redis.writer.get_extra_info("sockname"))
+        assert (rows[0]["client"], rows[0]["client_name"]) == (address, "shop")
+        assert f'zephyr_request_errors_total{{protocol="redis",reason="{reason}"}} 1.0' in served.metrics()
+
+
+async def test_data_that_is_no_command_is_counted(served, redis):
+    redis.writer.write(b"*1\r\nx\r\n")
+    await redis.ended()
+    assert await troubles(served) == {("(connection)", "malformed-request"): 1}
+
+
+async def test_what_a_protocol_expects_is_no_trouble(served, redis):
+    await redis("GET a", "SET a 1", "SET a 2 NX", f"EVALSHA {'0' * 40} 0")
+    await http(served, "GET", "/kv/absent")
+    await http(served, "PUT", "/kv/a", data=b"3", headers={"If-None-Match": "*"})
+    await http(served, "GET", "/kv/a", headers={"If-None-Match": "*"})
+    await http(served, "POST", "/batch", json=[{"op": "get", "key": "absent"}])
+    assert (await troubles(served), await section(redis, "errorstats")) == ({}, {"errorstat_NOSCRIPT": "count=1"})
+
+
+async def test_errors_of_http_are_counted_by_route_and_problem(served):
+    served.failing = {b"away": Failure.UNAVAILABLE}
+    await http(served, "GET", "/kv/away")
+    await http(served, "PUT", "/kv/a?ttl=soon", data=b"1")
+    await http(served, "GET", "/cache/a")
+    await http(served, "POST", "/batch", json=[{"op": "get", "key": "away"}, {"op": "get", "key": "away"}, {"op": 1}])
+    assert await troubles(served) == {
+        ("GET /kv", "unavailable"): 1, ("PUT /kv", "bad-parameter"): 1, ("GET (other)", "unknown-page"): 1,
+        ("POST /batch", "unavailable"): 2, ("POST /batch", "bad-operation"): 1,
+    }  # fmt: skip
+
+
+async def test_no_role_sees_a_secret_and_monitor_sees_no_text_of_clients():
+    async with serving(tokens="file", slowlog_threshold=0) as served:
+        served.api.commands.access.load(LINES)
+        redis, secret = await served.connect(), "the-secret-of-write"
+        await redis("GET a", f"AUTH {secret}x", f"HELLO 2 AUTH default {secret}", f"ECHO {secret}", f"AUHT {secret}")
+        await redis(secret, secret[1:], f"CLIENT {secret}", f"CONFIG SET requirepass {secret}", "FLUSHALL 1 2")
+        await redis("alice", "json.get a", "SET alice 1", "EXPIRE alice 1 alice", "CONFIG RESETSTAT")
+        await http(served, "GET", f"/kv/alice?token={secret}", role="nobody")
+        await http(served, "GET", "/kv/alice")
+        everything = f"{await info(served)} {await redis('SLOWLOG GET -1', 'INFO all')} {served.metrics()}".lower()
+        assert "alice" in everything
+        assert "secret-of" not in everything
+        for path in ("/info", "/debug/cluster"):
+            assert b"alice" not in (await http(served, "GET", path, "monitor")).lower()
+        assert {
+            ("GET", "unauthorized"), ("AUTH", "wrong-token"), ("CONFIG RESETSTAT", "forbidden"),
+            ("GET /kv", "unauthorized"), ("JSON.GET", "unknown-command"), ("(unknown)", "unknown-command"),
+        } <= (await troubles(served, "monitor")).keys()  # fmt: skip
+        assert ("ALICE", "unknown-command") in await troubles(served, "read")
+
+
+async def test_info_has_the_statistics_of_commands_and_errors_in_the_format_of_redis(redis):
+    await redis("HSET h f 1", "GET a", "GET h", "GET", "NOSUCH", "CLIENT ID", "MULTI", "GET h", "EXEC")
+    commands = await section(redis, "commandstats")
+    assert [*commands] == [f"cmdstat_{name}" for name in ("client|id", "exec", "get", "hset", "multi")]
+    get = dict(pair.split("=") for pair in commands["cmdstat_get"].split(","))
+    assert [*get] == ["calls", "usec", "usec_per_call", "rejected_calls", "failed_calls"]
+    assert (get["calls"], get["rejected_calls"], get["failed_calls"], int(get["usec"]) > 0) == ("3", "1", "2", True)
+    assert await section(redis, "errorstats") == {"errorstat_ERR": "count=2", "errorstat_WRONGTYPE": "count=2"}
+    default, everything = await redis("INFO", "INFO all")
+    assert b"total_error_replies:4\r\n" in default
+    assert [b"cmdstat_" in default, b"errorstat_" in default, b"cmdstat_" in everything] == [False, True, True]
+
+
+async def test_scripts_cannot_invent_error_codes_without_end(redis):
+    codes = [f"E{first}{second}" for first in "ABCDEFGHIJ" for second in "ABCDEFGHIJ"]
+    await redis(*(["EVAL", "return redis.error_reply(ARGV[1])", 0, f"{code} no"] for code in codes))
+    await redis("HSET h f 1", "GET h")
+    errors = await section(redis, "errorstats")
+    assert (len(errors), errors["errorstat_WRONGTYPE"]) == (CODES_MAX + 2, "count=1")
+
+
+async def test_resetstat_resets_info_and_no_metric(served, redis):
+    await redis("GET a", "GET a", "NOSUCH", "CONFIG RESETSTAT", "GET a")
+    stats = await section(redis, "stats")
+    assert (stats["total_commands_processed"], stats["keyspace_misses"], stats["total_error_replies"]) == (
+        "2",
+        "1",
+        "0",
+    )
+    assert (await section(redis, "commandstats"))["cmdstat_get"].startswith("calls=1,")
+    assert 'zephyr_redis_commands_total{command="get"} 3.0' in served.metrics()
+    assert (await info(served))["errors"] == 1
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [["GET huge"], ["GET a", "GET huge"], ["MGET a huge b"], ["MULTI", "GET a", "GET huge", "GET b", "EXEC"]],
+    ids=str,
+)
+async def test_a_huge_value_enters_the_slow_log_by_its_key_however_fast_it_is(commands):
+    async with serving(slowlog_threshold=NEVER_S) as served:
+        redis = await served.connect()
+        await redis("SELECT 3", ["SET", "huge", HUGE])
+        for _ in range(3):
+            await redis(*commands)
+        rows = {row["command"]: row for row in (await info(served))["slow"]}
+        write, read = rows.pop("SET"), rows.pop(commands[-1].split()[0])
+        assert (read["key"], read["database"], read["count"], read["is_large"], rows) == ("huge", 3, 3, True, {})
+        assert min(write["request_bytes"], read["reply_bytes"]) > len(HUGE)
+
+
+async def test_a_huge_value_of_http_enters_the_slow_log():
+    async with serving(slowlog_threshold=NEVER_S) as served:
+        await http(served, "PUT", "/kv/hu%20ge", data=HUGE)
+        await http(served, "GET", "/kv/hu%20ge")
+        await http(served, "GET", "/kv/small")
+        await http(served, "POST", "/batch", json=[{"op": "get", "key": "small"}, {"op": "get", "key": "hu%20ge"}])
+        rows = {row["command"]: (row["key"], row["reply_bytes"] >= len(HUGE)) for row in (await info(served))["slow"]}
+        assert rows == {"PUT /kv": ("hu%20ge", False), "GET /kv": ("hu%20ge", True), "POST /batch": ("hu%20ge", True)}
+        assert (await (await served.connect())("SLOWLOG GET 2"))[1][3] == [b"HTTP", b"GET", b"/kv", b"hu ge"]
+
+
+async def test_an_entry_tells_waiting_for_the_key_from_running_and_from_waiting_for_earlier_replies():
+    async with serving(slowlog_threshold=0.02) as served:
+        redis, served.holding = await served.connect(), {b"a", b"b"}
+        redis.send("SET a 1", "APPEND a 2", "GET b")
+        await until(lambda: len(served.held()) == 2, "both keys are asked for")
+        served.release_one(b"b")
+        before_s = served.api.commands.now().monotonic_s
+        await asyncio.sleep(0.03)
+        held_s = served.api.commands.now().monotonic_s - before_s - 1e-5
+        served.release()
+        await redis.read(3)
+        rows = {row["command"]: row for row in (await info(served))["slow"]}
+        assert min(rows["SET"]["run_s"], rows["APPEND"]["wait_s"]) >= held_s
+        assert (rows["SET"]["wait_s"], rows["GET"]["reply_s"] > 0) == (0, True)
+        assert rows["GET"]["took_s"] == pytest.approx(rows["GET"]["run_s"] + rows["GET"]["reply_s"], abs=1e-5)
+
+
+async def test_slow_requests_do_not_hide_a_large_one():
+    async with serving(slowlog_threshold=0) as served:
+        redis = await served.connect()
+        await redis(["SET", "huge", HUGE])
+        for number in range(20):
+            await redis(f"GET {number}")
+            served.api.commands.slow_log.entries[-1].run_s = NEVER_S
+        assert [row["command"] for row in (await info(served))["slow"]] == ["GET"] * 8 + ["SET"]
+
+
+async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
+    async with serving(slowlog_threshold=0, slowlog_length=3) as served:
+        redis = await served.connect()
+        for command in ("CLIENT SETNAME shop", "GET a", ["SET", "a", "x" * 130], ["SADD", "s", *range(40)]):
+            await redis(command)
+        sadd, set_, _ = await redis("SLOWLOG GET")
+        assert sadd[3] == [b"SADD", b"s", *(b"%d" % number for number in range(29)), b"... (11 more arguments)"]
+        assert (set_[0], set_[3], set_[5]) == (2, [b"SET", b"a", b"x" * 128 + b"... (2 more bytes)"], b"shop")
+        assert abs(set_[1] - int((await redis("TIME"))[0])) < NEVER_S
+        assert await redis("SLOWLOG LEN", "SLOWLOG RESET", "SLOWLOG LEN", "SLOWLOG GET 0") == [3, "+OK", 1, []]
+        assert await redis("SLOWLOG GET -2") == "-ERR count should be greater than or equal to -1"
+        assert await redis("CONFIG GET slowlog-*") == [b"slowlog-log-slower-than", b"0", b"slowlog-max-len", b"3"]

@@ -1,0 +1,90 @@
+"""The names under which error replies are counted. An error can come from a peer or a script, so its text decides."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from zephyr.api import errors
+from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
+from zephyr.redis.missing import why_missing
+
+UNKNOWN_COMMAND: Final = "unknown-command"
+ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
+"""Errors that client libraries handle by themselves, as a part of the protocol. They are no trouble."""
+REJECTIONS: Final = frozenset(
+    (UNKNOWN_COMMAND, "wrong-arity", "unauthorized", "forbidden", "overloaded", "not-ready", "deadline-passed", "moved")
+)
+"""Reasons for which a command has not begun to run."""
+UNREADABLE: Final = "(unreadable)"
+
+_BY_CODE: Final = {
+    "NOAUTH": "unauthorized", "WRONGPASS": "wrong-token", "NOPERM": "forbidden", "WRONGTYPE": "wrong-type",
+    "EXECABORT": "transaction-aborted", "CLUSTERDOWN": "unavailable", "IDONTKNOW": "not-ready", "MOVED": "moved",
+    "NOSCRIPT": "no-script",
+}  # fmt: skip
+OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"))
+"""A script can return others."""
+_PROBLEMS: Final = (
+    *errors.FAILURES.values(), *errors.FLUSH_FAILURES.values(), errors.NOT_READY, errors.DEADLINE_PASSED,
+    errors.VALUE_TOO_LARGE, errors.KEY_TOO_LONG, errors.TOO_MANY_BODIES, errors.TOO_MANY_CONNECTIONS,
+    errors.TOO_SLOW, errors.TLS_REQUIRED,
+)  # fmt: skip
+_BY_BEGINNING: Final = {
+    **{problem.name.replace("-", " ") + ":": problem.name for problem in _PROBLEMS},
+    "outcome unknown: the node failed": errors.INTERNAL_ERROR.name,
+    "unknown command ": UNKNOWN_COMMAND,
+    "unknown subcommand '": UNKNOWN_COMMAND,
+    "Protocol error": errors.MALFORMED.name,
+    "wrong number of arguments": "wrong-arity",
+    "this command lets one key": "across-keys",
+    "a script can use only one key": "across-keys",
+}
+_BEGINNING: Final = re.compile("|".join(sorted(_BY_BEGINNING, reverse=True)))  # The longer of two alike comes first.
+_TOO_LARGE: Final = re.compile(r"(?:larger than|longer than|exceeds?|has at most|may change) \d+ bytes")
+_CODE: Final = re.compile(r"[A-Z]{2,15}(?= |$)")
+_TEXT_CHARACTERS_MAX: Final = 200
+"""Only this much of an error is searched."""
+
+_NAME: Final = re.compile(rb"[a-z][a-z0-9._-]*")
+_OF_A_MODULE: Final = re.compile(rb"(?:json|ft|ts|bf|cf)\.[a-z]+")
+_WORDS_OF_REDIS: Final = frozenset(
+    b"acl bitfield_ro debug fcall fcall_ro function geohash georadius_ro georadiusbymember geosearchstore hexpire "
+    b"hgetdel hgetex hpersist hpexpire hsetex httl lcs migrate module move shutdown sort sort_ro substr swapdb "
+    b"caching countkeysinslot docs doctor freq getkeysandflags getkeysinslot history idletime kill links "
+    b"maint_notifications no-evict no-touch pause purge refcount replicas reply reset rewrite set stats tracking "
+    b"unblock unpause".split()
+)
+"""Commands and subcommands that applications send, beyond those of `zephyr.redis.missing`."""
+
+
+def code_of(text: str) -> str:
+    """Return the first word of an error, or ERR if a script has put something else there."""
+    found = _CODE.match(text)
+    return "ERR" if found is None else found.group()
+
+
+def reason_of(text: str, *, is_script: bool) -> str:
+    """Return the reason of an error. Where HTTP has the same one, it is the name of that problem."""
+    code, _, rest = text[:_TEXT_CHARACTERS_MAX].partition(" ")
+    if code in _BY_CODE:
+        return _BY_CODE[code]
+    if (found := _BEGINNING.match(rest)) is not None:
+        return _BY_BEGINNING[found.group()]
+    if _TOO_LARGE.search(rest):
+        return "too-large"
+    return "script-error" if is_script else "bad-argument"
+
+
+def unknown_name(word: bytes) -> tuple[str, bool]:
+    """Return how to show the name of an unknown command or subcommand, and whether every role may see that.
+
+    A word that Redis does not know may be a key or a value that is out of place. One that could be a token, even a
+    mistyped one, is not kept at all.
+    """
+    name = word[: 2 * SECRET_CHARACTERS_MIN].lower()
+    if name in _WORDS_OF_REDIS or why_missing(name):
+        return name.decode().upper(), True
+    if len(name) < SECRET_CHARACTERS_MIN - 1 and _NAME.fullmatch(name):
+        return name.decode().upper(), _OF_A_MODULE.fullmatch(name) is not None
+    return UNREADABLE, True
