@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import random
-import selectors
 import signal
 import socket
 import threading
@@ -18,6 +16,7 @@ from bench.compare import Side, compare
 from bench.filled import REPLICAS, Filled, cluster, progress
 from bench.load import ROUND_S, Resp, Sent
 from bench.redis_client import Client
+from bench.resp_setups import encoded, in_lockstep
 from bench.rows import Measured, NotMeasurableError, row
 from bench.servers import RESPONSE_MAX_S, Nodes, Server
 
@@ -79,25 +78,8 @@ class OnMembers(Resp):
 
     def send(self, servers: Sequence[Server]) -> Sent:
         """Send one round."""
-        completed = failed = 0
-        with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
-            for server in servers:
-                client = stack.enter_context(socket.create_connection(("127.0.0.1", server.redis_port), RESPONSE_MAX_S))
-                commands = itertools.cycle([*map(_encoded, self._commands(random.Random()))])
-                selector.register(client, selectors.EVENT_READ, (client, commands))
-                client.sendall(next(commands))
-            began_s = time.monotonic()
-            while (seconds := time.monotonic() - began_s) < ROUND_S:
-                for key, _ in selector.select(ROUND_S):
-                    client, commands = key.data
-                    is_error = client.recv(1 << 16).startswith(b"-")  # On loopback, the reply arrives in one piece.
-                    completed, failed = completed + (not is_error), failed + is_error
-                    client.sendall(next(commands))
-        return Sent(completed, failed, seconds)
-
-
-def _encoded(words: list[bytes]) -> bytes:
-    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
+        commands = [itertools.cycle([*map(encoded, self._commands(random.Random()))]) for _ in servers]
+        return in_lockstep([*zip([("127.0.0.1", server.redis_port) for server in servers], commands, strict=True)])
 
 
 for _command in _FILLED_BY:
@@ -134,7 +116,7 @@ def _slowest_ping_ms(servers: Sequence[Server], work: Callable[[], object]) -> f
 def _drain(server: Server, *words: bytes) -> None:
     """Read a long reply without parsing it, which would keep the threads of this process from their PINGs."""
     with socket.create_connection(("127.0.0.1", server.redis_port), RESPONSE_MAX_S) as client:
-        client.sendall(_encoded([*words]) + _encoded([b"QUIT"]))
+        client.sendall(encoded(words) + encoded([b"QUIT"]))
         size_bytes = sum(map(len, iter(lambda: client.recv(1 << 20), b"")))
     if size_bytes < 100 * LIFE:
         raise NotMeasurableError(f"the reply to {words[0].decode()} has only {size_bytes} bytes")

@@ -48,30 +48,40 @@ def _relayed_ports(nodes: DistantNodes) -> list[tuple[int, int]]:
     return pairs
 
 
+def encoded(words: Sequence[bytes]) -> bytes:
+    """Return a command as a client sends it."""
+    return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
+
+
+def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) -> Sent:
+    """Send one round, with one command under way on each (address, commands). All replies must be short."""
+    completed = failed = 0
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        for address, commands in connections:
+            client = stack.enter_context(socket.create_connection(address, RESPONSE_MAX_S))
+            selector.register(client, selectors.EVENT_READ, (client, commands))
+            client.sendall(next(commands))
+        began_s = time.monotonic()
+        while (seconds := time.monotonic() - began_s) < ROUND_S:
+            for key, _ in selector.select(ROUND_S):
+                client, commands = key.data
+                if client.recv(1 << 16).startswith(b"-"):  # On loopback, a short reply arrives in one piece.
+                    failed += 1
+                else:
+                    completed += 1
+                client.sendall(next(commands))
+        for key in selector.get_map().values():
+            completed += not key.data[0].recv(1 << 16).startswith(b"-")
+    return Sent(completed, failed, seconds)
+
+
 class ClusterResp(Resp):
     """Each key goes to its primary. redis-benchmark's `--cluster` is no use here: it puts a hash tag into every key."""
 
     def send(self, servers: Sequence[Server]) -> Sent:
-        """Send one round. Each connection has one command under way."""
-        completed = failed = 0
-        with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
-            for address, commands in self._commands_by_primary(servers[0]).items():
-                for _ in range(CLUSTER_CONNECTIONS // len(servers)):
-                    client = stack.enter_context(socket.create_connection(address, RESPONSE_MAX_S))
-                    selector.register(client, selectors.EVENT_READ, (client, commands))
-                    client.sendall(next(commands))
-            began_s = time.monotonic()
-            while (seconds := time.monotonic() - began_s) < ROUND_S:
-                for key, _ in selector.select(ROUND_S):
-                    client, commands = key.data
-                    if client.recv(1 << 16).startswith(b"-"):  # On loopback, such a short reply arrives in one piece.
-                        failed += 1
-                    else:
-                        completed += 1
-                    client.sendall(next(commands))
-            for key in selector.get_map().values():
-                completed += not key.data[0].recv(1 << 16).startswith(b"-")
-        return Sent(completed, failed, seconds)
+        """Send one round."""
+        primaries = self._commands_by_primary(servers[0]).items()
+        return in_lockstep([*primaries] * (CLUSTER_CONNECTIONS // len(servers)))
 
     def prepare(self, servers: Sequence[Server]) -> None:
         """Write the keys through the standalone ports."""
@@ -85,7 +95,5 @@ class ClusterResp(Resp):
         commands: dict[tuple[str, int], list[bytes]] = {}
         for number in range(self.data.keys):
             key = b"%b:%012d" % (b"counter" if self.command == "INCR" else b"key", number)  # As redis-benchmark's.
-            words = [self.command.encode(), key, *value]
-            encoded = b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
-            commands.setdefault(primaries[key_slot(key)], []).append(encoded)
+            commands.setdefault(primaries[key_slot(key)], []).append(encoded([self.command.encode(), key, *value]))
         return {address: itertools.cycle(items) for address, items in commands.items()}
