@@ -167,6 +167,8 @@ def served_names(address: str) -> Iterator[str]:
     batch = [{"op": "put", "key": "k", "value": "dg=="}, {"op": "get", "key": "missing"}]
     batch += [{"op": "get", "key": "k"}, {"op": "get", "key": "k", "as": "text"}]
     yield from field_names("POST /batch ", json.loads(fetch(address, "POST /batch?timeout=60", json.dumps(batch))[1]))
+    fetch(address, "PUT /kv/large?timeout=60", "x" * 300_000)  # `/info` then has a slow request and an error.
+    fetch(address, "GET /kv/large?timeout=never")
     for request in ENDPOINTS:
         status, text = fetch(address, request)
         if status < 400 or "missing" in request:
