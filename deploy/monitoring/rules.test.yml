@@ -47,6 +47,19 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="ZephyrSlow",cluster="bad"}', value: 1}]
 
+  - name: ZephyrRequestsRefused
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_request_errors_total{cluster="bad",reason="unknown-command"}', values: 0+120x60}
+      - {series: 'zephyr_request_errors_total{cluster="good",reason="unknown-command"}', values: 0+30x60}
+      - {series: 'zephyr_request_errors_total{cluster="good",reason="overloaded"}', values: 0x25 9000x35}
+      - {series: 'zephyr_request_errors_total{cluster="good",reason="unavailable"}', values: 0+120x60}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 30m
+        exp_samples: [{labels: '{alertname="ZephyrRequestsRefused",cluster="bad"}', value: 1}]
+
   - name: ZephyrCopiesMissing
     interval: 1m
     input_series:

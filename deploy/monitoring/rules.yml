@@ -94,6 +94,18 @@ groups:
           summary: Too many requests are slow
           description: "{{ $value | humanizePercentage }} of the requests take longer than 100 ms."
           runbook_url: docs/runbook.md#zephyrslow
+      # An absolute rate, because all requests of one small application are a tiny share of a busy cluster's.
+      # The reasons that are left out have a 5xx status, and so belong to ZephyrErrors.
+      - alert: ZephyrRequestsRefused
+        expr: |
+          sum by (cluster, protocol, reason) (rate(zephyr_request_errors_total{
+            reason!~"unavailable|outcome-unknown|not-ready|deadline-passed|clock-skew|internal-error"}[5m])) > 1
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: An application's requests keep being refused
+          description: "{{ $value | humanize }} {{ $labels.protocol }} requests per second end with {{ $labels.reason }}."
+          runbook_url: docs/runbook.md#zephyrrequestsrefused
       - alert: ZephyrNobodyAnswers
         expr: absent(zephyr_build_info)
         for: 2m

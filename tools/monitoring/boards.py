@@ -40,6 +40,12 @@ CLUSTER = Board(
         Panel("Requests by status",
               "HTTP statuses. 503 means that nothing was applied, and 504 that the outcome is unknown.",
               "reqps", {"{{code}}": f"sum by (code) (rate(zephyr_requests_total{{{CLIENTS}}}[{RATE}]))"}, "areas"),
+        Panel("Errors by reason",
+              "Refused and failed requests, without misses. /debug and `zephyr top` name their commands and clients.",
+              "reqps", {"{{protocol}} {{reason}}":
+                        f"sum by (protocol, reason) (rate(zephyr_request_errors_total[{RATE}]))"}, "areas"),
+        Panel("Slow requests", "Entries added to the slow log. /debug and `zephyr top` name their keys.", "cps",
+              {"{{instance}}": f"rate(zephyr_slow_requests_total[{RATE}])"}),
         Panel("How long reads take", "Time within which half of the reads are answered, and 99 of 100.", "s",
               {"p50": _quantile(0.5, "get|head"), "p99": _quantile(0.99, "get|head")}),
         Panel("How long writes take", "Time within which half of the changes are answered, and 99 of 100.", "s",
