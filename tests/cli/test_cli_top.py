@@ -7,6 +7,8 @@ import select
 from lone_process import python
 from waiting import WAIT_MAX_S, block_until
 
+from zephyr.cli import main
+
 
 def test_the_screen_follows_the_cluster_until_q_is_pressed(node):
     for reason in ("first look", "later look"):
@@ -31,3 +33,17 @@ def test_the_screen_follows_the_cluster_until_q_is_pressed(node):
         user.write(b"q")
         block_until(lambda: text() and top.poll() is not None, "it quits")
         assert top.wait(WAIT_MAX_S) == 0
+
+
+def test_in_a_pipe_stdout_has_one_table_and_show_chooses_it(node, capsys):
+    error = {"protocol": "redis", "command": "LPOP", "reason": "unknown-command", "count": 9, "recent": 2, "age_s": 1}
+    said = {"id": "n1", "reason": "", "views": None, "info": {"troubles": [{**error, "detail": "no\x1b[2J"}]}}
+    for _ in range(4):
+        node.will_answer(200, {"node": "n1", "now_unix_ms": 0, "nodes": [said], "not_asked": []})
+    assert main(["top", "--interval", "1ms"]) == 0
+    printed = capsys.readouterr()
+    assert ([line.split("\t")[0] for line in printed.out.splitlines()], "LPOP" in printed.err) == (["node", "n1"], True)
+    assert main(["top", "--show", "errors"]) == 0
+    assert capsys.readouterr().out.splitlines()[1] == "redis\tLPOP\tunknown-command\t2\t9\t1\tn1\t\t\tno\\x1b[2J"
+    assert main(["top", "--show", "slow", "-o", "json"]) == 0
+    assert capsys.readouterr().out == "[]\n"

@@ -121,3 +121,40 @@ def test_the_summary_names_a_recent_death_after_its_row_has_gone(since_s, words)
     survivor["views"]["members"] = [{"id": "n4", "gossip": {"state": "dead", "since_s": since_s}}]
     table.take(answer(0, survivor), None)
     assert table.summary.startswith(words)
+
+
+def troubled(node_id, *, recent=5, age_s=1.0, key="big%1B%5B2J%E2%80%AE", took_s=0.002):
+    said, sent = node(node_id), {"protocol": "redis", "client": f"10.0.0.7:{recent}", "client_name": "shop"}
+    said["info"]["troubles"] = [
+        {**sent, "command": "LPOP", "reason": "unknown-command", "count": 100, "recent": recent, "age_s": age_s},
+        {**sent, "command": "GET", "reason": "wrong-type", "count": 9999, "recent": 0, "age_s": 5000.0},
+    ]
+    large = {"command": "HGETALL", "key": key, "database": 2, "reply_bytes": 3 << 20, "is_large": True}
+    said["info"]["slow"] = [
+        {**sent, "command": "PUT /kv", "key": None, "count": 1, "age_s": 9.0, "took_s": 1.5, "wait_s": 1.4},
+        {**sent, **large, "count": 4, "age_s": age_s, "took_s": took_s, "run_s": took_s},
+    ]
+    return said
+
+
+def test_errors_and_slow_requests_are_summed_over_the_nodes_and_large_ones_come_first():
+    table = Table()
+    table.take(answer(0, troubled("n1", age_s=8.0, took_s=0.004), troubled("n2", recent=7), node("old"), SILENT), None)
+    assert [" ".join(line.split()) for line, _ in table.lines(24)][-5:] == [
+        "Errors/min Ago Command Reason Last client",
+        "12 1 s LPOP unknown-command 10.0.0.7:7 shop",
+        "Slow Ago Mostly Size Times Request",
+        "4.0 ms 1 s run 3 MiB 8 HGETALL big%1B%5B2J%E2%80%AE (database 2)",
+        "1.5 s 9 s wait 0 B 2 PUT /kv",
+    ]
+
+
+@pytest.mark.parametrize("is_terminal", [False, True])
+def test_many_nodes_leave_room_for_both_lists_and_their_text_stays_text(monkeypatch, is_terminal):
+    monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)
+    nodes, table = [troubled(f"n{number}", key=f"%0A%1B%E2%80%AE{number}" * 50) for number in range(50)], Table()
+    nodes[0]["info"]["troubles"][0] |= {"command": "\x1b[2J\n\u202e", "client": None}
+    table.take(answer(0, *nodes), None)
+    lines = [line for line, _ in table.lines(24)]
+    assert (len(lines), max(map(len, lines)), all(map(str.isprintable, lines))) == (23, 80, True)
+    assert all(word in "".join(lines) for word in ("LPOP", "HGETALL", "\\x1b[2J", "n0 "))

@@ -1,4 +1,4 @@
-"""`zephyr top`: a live table of all nodes, which keys sort and filter.
+"""`zephyr top`: a live table of all nodes, which keys sort and filter, and of their errors and slow requests.
 
 The command asks one node for the state of all nodes (`/debug/cluster`). It computes requests per second and the 99th
 percentile of durations from the difference between two answers. `Table` decides what to show, without any terminal.
@@ -12,20 +12,25 @@ import select
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, duration_s
 from zephyr.cli.keys import reprinted
+from zephyr.cli.options import Word
 from zephyr.cli.output import CommandError, print_json, print_table, printable, ring_summary
+from zephyr.cli.top_clients import Errors, Slow, error_lines, errors_of, slow_lines, slow_of
+from zephyr.cli.top_figures import number, percent, seconds
 from zephyr.text.redact import redact
 
 DATA_OPERATIONS = ("get", "head", "put", "delete", "incr", "patch", "batch", "scan")
 """Operations that count as requests. Pages do not count, because this command asks for them itself."""
 QUANTILE = 0.99
 HOT_KEYS = 3
+LIST_LINES_MIN = 4
+"""Lines that the errors keep, and the slow requests, however many nodes there are."""
 DEATH_SHOWN_S = 600.0
 """The summary names a dead member for this long. Its row goes as soon as it is out of the ring."""
 KEY_WAIT_S = 0.1
@@ -60,34 +65,16 @@ class Column(NamedTuple):
     is_largest_first: bool = True
 
 
-def _number(value: float) -> str:
-    """Write a number in at most five characters."""
-    if value < 10_000:
-        return f"{value:.0f}"
-    scale, unit = next(item for item in ((1e9, "G"), (1e6, "M"), (1e3, "k")) if value >= item[0])
-    return f"{value / scale:.3g}{unit}"
-
-
-def _seconds(value: float) -> str:
-    if value >= 1:
-        return f"{value:.1f} s"
-    return f"{value * 1000:.0f} ms" if value >= 0.01 else f"{value * 1000:.1f} ms"
-
-
-def _share(value: float) -> str:
-    return f"{value * 100:.0f} %"
-
-
 COLUMNS: dict[str, Column] = {
     "node": Column("n", "Node", ID_WIDTH, str, is_largest_first=False),
-    "requests_s": Column("r", "Req/s", 6, _number),
-    "p99_s": Column("p", "P99", 7, _seconds),
-    "hit_ratio": Column("h", "Hits", 5, _share),
-    "memory_ratio": Column("m", "Memory", 6, _share),
-    "entries": Column("e", "Entries", 7, _number),
-    "copies_missing": Column("c", "Copying", 7, _number),
+    "requests_s": Column("r", "Req/s", 6, number),
+    "p99_s": Column("p", "P99", 7, seconds),
+    "hit_ratio": Column("h", "Hits", 5, percent),
+    "memory_ratio": Column("m", "Memory", 6, percent),
+    "entries": Column("e", "Entries", 7, number),
+    "copies_missing": Column("c", "Copying", 7, number),
     "ring": Column("s", "Source", 6, str, is_largest_first=False),
-    "lag_s": Column("l", "Lag", 7, _seconds),
+    "lag_s": Column("l", "Lag", 7, seconds),
 }
 """Columns by field. All together are 73 characters wide, of 80."""
 _BY_KEY = {column.key: field for field, column in COLUMNS.items()}
@@ -168,6 +155,8 @@ class Table:
         self.summary = "asking ..."
         self.hot_keys = ""
         """The hottest keys. Each has its share of the work of its hottest owner."""
+        self.errors: list[Errors] = []
+        self.slow: list[Slow] = []
         self.is_paused = False
         self._sorted_by = "node"
         self._is_reversed = False
@@ -193,9 +182,9 @@ class Table:
 
     def take(self, now: Mapping[str, Any], before: Mapping[str, Any] | None) -> None:
         """Replace the contents by a new answer."""
-        self.rows = rows_of(now, before)
+        self.rows, self.errors, self.slow = rows_of(now, before), errors_of(now), slow_of(now)
         self.hot_keys = ", ".join(
-            f"{_hot_key_text(key)} ({_share(share)} at {node})" for share, key, node in hot_keys_of(now)
+            f"{_hot_key_text(key)} ({percent(share)} at {node})" for share, key, node in hot_keys_of(now)
         )
         answered = [row for row in self.rows if not row.silence]
         requests_s = sum(row.requests_s or 0 for row in answered)
@@ -207,7 +196,7 @@ class Table:
         died = f", {dead[0] if len(dead) == 1 else len(dead)} died" if dead else ""
         self.summary = (
             f"{len(answered)} of {len(self.rows)} nodes answer{not_asked}{died}; {ring}"
-            f"{_number(requests_s)} req/s, {_number(missing)} slots to copy"
+            f"{number(requests_s)} req/s, {number(missing)} slots to copy"
         )
 
     def shown(self) -> list[Row]:
@@ -224,7 +213,9 @@ class Table:
         state = f"filter: {self._filter}{'_' if self._is_typing else ''}" if self._filter or self._is_typing else HELP
         yield ("paused; " * self.is_paused + state)[:width], "dim"
         yield " ".join(_heading(field, column, self._sorted_by) for field, column in COLUMNS.items()), "reverse"
-        rows, room = self.shown(), max(1, height - 5)
+        rows = self.shown()
+        lists = self.lists(max(height - 5 - len(rows), min(2 * LIST_LINES_MIN, height // 3)))
+        room = max(1, height - 5 - len(lists))
         for row in rows[:room]:
             if row.silence:
                 style = "yellow" if row.silence == "restarting" else "red"
@@ -235,6 +226,13 @@ class Table:
             yield f"and {len(rows) - room} more", "dim"
         if self.hot_keys:
             yield f"Hot keys: {self.hot_keys}"[:width], ""
+        yield from ((line[:width], style) for line, style in lists)
+
+    def lists(self, room: int) -> list[tuple[str, str]]:
+        """Return the lines of errors and of slow requests. Each list has half of the room, or what the other leaves."""
+        errors, slow = error_lines(self.errors), slow_lines(self.slow)
+        errors = errors[: max(room // 2, room - len(slow))]
+        return [(printable(" ".join(line.splitlines())), style) for line, style in errors + slow[: room - len(errors)]]
 
 
 def _heading(field: str, column: Column, sorted_by: str) -> str:
@@ -254,9 +252,13 @@ def _cells(row: Row) -> Iterator[str]:
     "--interval", "interval_s", callback=duration_s, default="2s", show_default=True, metavar="DURATION",
     help="Refresh interval.",
 )  # fmt: skip
+@click.option(
+    "--show", type=Word(["nodes", "errors", "slow"]),
+    help="Print this table once: the nodes, refused and failed requests, or slow and large ones.",
+)  # fmt: skip
 @client_options
-def top(interval_s: float, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show live request rates, latency, hits, memory and rebalancing per node. In a pipe, print once."""
+def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, output: str) -> None:
+    """Show live request rates, latency, hits and memory per node, errors and slow requests. In a pipe, print once."""
     context = click.get_current_context()
 
     def look() -> dict[str, Any]:
@@ -265,16 +267,27 @@ def top(interval_s: float, urls: list[str], timeout_s: float, output: str) -> No
         return document_of(response, "node", "nodes", "now_unix_ms", "not_asked")
 
     first = look()
-    if output == "table" and sys.stdin.isatty() and sys.stdout.isatty():
+    if show == "errors":
+        _print(Errors._fields, errors_of(first), output)
+    elif show == "slow":
+        _print(Slow._fields, slow_of(first), output)
+    elif show is None and output == "table" and sys.stdin.isatty() and sys.stdout.isatty():
         _show_live(first, look, interval_s)
-        return
-    time.sleep(interval_s)
-    table = Table()
-    table.take(look(), first)
-    if output == "json":
-        print_json([row._asdict() for row in table.shown()])
     else:
-        print_table(Row._fields, table.shown())
+        time.sleep(interval_s)
+        table = Table()
+        table.take(look(), first)
+        _print(Row._fields, table.shown(), output)
+        if show is None and output == "table":  # Programs expect one table on stdout.
+            for line, _ in table.lists(2 * LIST_LINES_MIN):
+                click.echo(line, err=True)
+
+
+def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str) -> None:
+    if output == "json":
+        print_json([dict(zip(fields, row, strict=True)) for row in rows])
+    else:
+        print_table(fields, rows)
 
 
 def _show_live(first: dict[str, Any], look: Callable[[], dict[str, Any]], interval_s: float) -> None:

@@ -1,0 +1,115 @@
+"""What clients experience, for `zephyr top`: the errors and the slow requests of all nodes in `/debug/cluster`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any, NamedTuple
+
+from zephyr.cli.keys import reprinted
+from zephyr.cli.top_figures import number, seconds, size
+
+ERROR_SHOWN_S = 600.0
+"""The screen keeps an error for this long after it last occurred."""
+
+
+class Errors(NamedTuple):
+    """The requests of one command that ended for one reason. The node, client and detail are those of the last."""
+
+    protocol: str
+    command: str
+    reason: str
+    recent: int
+    total: int
+    age_s: float
+    node: str
+    client: str
+    client_name: str
+    detail: str
+
+
+class Slow(NamedTuple):
+    """The slowest request of one command and key."""
+
+    protocol: str
+    command: str
+    key: str
+    database: int
+    times: int
+    age_s: float
+    took_s: float
+    wait_s: float
+    run_s: float
+    reply_s: float
+    request_bytes: int
+    reply_bytes: int
+    is_large: bool
+    node: str
+    client: str
+    client_name: str
+
+
+def _rows(now: Mapping[str, Any], field: str, shape: type[Errors | Slow]) -> Iterator[dict[str, Any]]:
+    """Yield the rows of all nodes. An older node has none, and any value of a peer may be null."""
+    for said in now["nodes"]:
+        for row in (said["info"] or {}).get(field, ()):
+            known = {**row, "node": said["id"], "total": row["count"], "times": row["count"]}
+            texts = {"protocol", "command", "reason", "key", "node", "client", "client_name", "detail"}
+            empty = {name: "" if name in texts else 0 for name in shape._fields}
+            yield {name: nothing if known.get(name) is None else known[name] for name, nothing in empty.items()}
+
+
+def errors_of(now: Mapping[str, Any]) -> list[Errors]:
+    """Return the errors of the cluster, the most frequent recent ones first."""
+    found: dict[tuple[str, ...], Errors] = {}
+    for row in (Errors(**fields) for fields in _rows(now, "troubles", Errors)):
+        other = found.get(row[:3], row._replace(recent=0, total=0))
+        last = min(row, other, key=lambda item: item.age_s)
+        found[row[:3]] = last._replace(recent=row.recent + other.recent, total=row.total + other.total)
+    return sorted(found.values(), key=lambda row: (-row.recent, row.age_s))
+
+
+def slow_of(now: Mapping[str, Any]) -> list[Slow]:
+    """Return the slow requests of the cluster. Large ones come first, because they may be why others are slow."""
+    found: dict[tuple[object, ...], Slow] = {}
+    for row in (Slow(**fields) for fields in _rows(now, "slow", Slow)):
+        other = found.get(row[:4], row._replace(times=0))
+        worst = max(row, other, key=_weight)
+        found[row[:4]] = worst._replace(times=row.times + other.times, age_s=min(row.age_s, other.age_s))
+    return sorted(found.values(), key=_weight, reverse=True)
+
+
+def _weight(row: Slow) -> tuple[bool, float]:
+    return row.is_large, row.took_s
+
+
+def error_lines(errors: list[Errors]) -> list[tuple[str, str]]:
+    """Return a heading and the lines of the latest errors, each with its style. Without any, return nothing."""
+    lines = [
+        (
+            f"{number(row.recent):>10} {_ago(row.age_s):>5} {row.command:<16} {row.reason:<19} "
+            f"{row.client} {row.client_name}".rstrip(),
+            "red" if row.recent else "dim",
+        )
+        for row in errors
+        if row.age_s < ERROR_SHOWN_S
+    ]
+    return [(f"Errors/min   Ago {'Command':<16} {'Reason':<19} Last client", "reverse"), *lines] if lines else []
+
+
+def slow_lines(slow: list[Slow]) -> list[tuple[str, str]]:
+    """Return the same for slow requests."""
+    lines = []
+    for row in slow:
+        parts_s = {"wait": row.wait_s, "run": row.run_s, "reply": row.reply_s}
+        database = f" (database {row.database})" if row.database else ""
+        text = (
+            f"{seconds(row.took_s):>10} {_ago(row.age_s):>5} {max(parts_s, key=parts_s.__getitem__):<6} "
+            f"{size(row.request_bytes + row.reply_bytes):>8} {number(row.times):>5} "
+            f"{row.command} {reprinted(row.key) if row.key else ''}{database}"
+        )
+        lines.append((text.rstrip(), "yellow" if row.is_large else ""))
+    return [("      Slow   Ago Mostly     Size Times Request", "reverse"), *lines] if lines else []
+
+
+def _ago(age_s: float) -> str:
+    return f"{age_s:.0f} s"
