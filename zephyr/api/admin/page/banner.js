@@ -1,7 +1,7 @@
 /** The verdict in words, and below it the ring, its witnesses, the state of etcd, and the nodes that answered. */
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { fact, quiet } from "./parts.js";
+import { SIGNS, fact, quiet } from "./parts.js";
 import {
   authorityWords,
   duration,
@@ -19,7 +19,6 @@ const ETCD_STATES = {
   unreachable: "cannot be reached",
   off: "none is configured",
 };
-const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?" };
 
 export function banner(said, known) {
   return html`<section class="banner ${said.level}" aria-label="Verdict">

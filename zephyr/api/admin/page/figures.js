@@ -1,60 +1,134 @@
-/** The load and the data of each node. */
+/** The load and the data of the cluster and of each node, over the last minutes. */
 
-import { html } from "./vendor/lit-html.js";
-import { head, named, quiet } from "./parts.js";
-import { count, duration, observers, size } from "./words.js";
+import { html, nothing } from "./vendor/lit-html.js";
+import { chart } from "./charts.js";
+import { STEP_S, hitRatio, numberAt, p99S, present, total } from "./history.js";
+import { head, keyName, named, quiet } from "./parts.js";
+import { count, duration, latency, observers, perSecond, share, size } from "./words.js";
 
-/** Requests that are no operations of clients on keys. */
-const NO_OPERATIONS = new Set(["page", "other"]);
-const BAR_PX = 60;
 const HOT_KEYS_MAX = 5;
-/** A rate is taken over at least this long, so that it does not jump. */
-const RATE_S_MIN = 2.5;
+/** The last bound of the nodes' histogram. */
+const LATENCY_S_MAX = 10;
 
-/** Node -> what it had answered at earlier looks, newest last, within the stretch that a rate needs. */
-const seen = new Map();
+/** The columns: the value of a point, its text, and the top of its chart where the values do not decide that. */
+const MEASURES = [
+  { name: "requests", of: (point) => point.requests, text: perSecond },
+  { name: "hit ratio", of: hitRatio, text: share, top: () => 1 },
+  {
+    name: "p99",
+    of: p99S,
+    text: (seconds) => (seconds > LATENCY_S_MAX ? `> ${LATENCY_S_MAX} s` : latency(seconds)),
+  },
+  { name: "memory", of: (point) => point.bytes, text: size, top: (limitBytes) => limitBytes },
+  { name: "evictions", of: (point) => point.evictions, text: perSecond },
+];
 
 export function figures(known) {
   const { link } = known;
-  const nodes = observers(link.views, link.gathered);
-  const rows = nodes.map((node) => ({
+  const stretch = link.history.stretch(link.gathered?.now_unix_ms ?? link.nowUnixMs);
+  const rows = observers(link.views, link.gathered).map((node) => ({
     node,
     info: node.info,
-    perSecond: node.answered && node.info ? rate(node.id, node.info) : null,
+    now: present(node.info),
+    series: link.history.series(stretch, node.id),
   }));
   const answering = rows.filter((row) => row.info);
-  const sum = (take) => answering.reduce((total, row) => total + (take(row) ?? 0), 0);
+  const sum = (name) => answering.reduce((found, row) => found + (row.info[name] ?? 0), 0);
+  const cluster = {
+    info: { bytes: sum("bytes"), bytes_max: sum("bytes_max") },
+    now: total(rows.map((row) => row.now)),
+    series: link.history.series(stretch),
+  };
+  const marks = deaths(link.events.values(), stretch);
+  // The nodes share one scale in each column, so that they can be compared.
+  const peaks = MEASURES.map((measure) => Math.max(...rows.map((row) => peak(measure, row))));
   return html`<section class="panel figures">
-    <h2 id="figures-title">Load and data of each node</h2>
+    <div class="panel-head">
+      <h2 id="figures-title">Load of the cluster and of each node</h2>
+      ${quiet(`the last ${duration(STEP_S * (stretch.last - stretch.first))}${marks.length ? "; a red line is a death" : ""}`)}
+    </div>
+    <dl class="cards">${MEASURES.map((measure) => card(measure, cluster, marks))}</dl>
     <div class="scroll" tabindex="0" role="group" aria-labelledby="figures-title">
       <table>
         <thead>
           <tr>
-            ${head("node")}${head("operations", "number")}${head("items", "number")}${head("memory")}
-            ${head("to fetch", "number wide")}${head("loop lag", "number wide")}${head("up for", "number wide")}
+            ${head("node")}${MEASURES.map(({ name }) => head(name, "measure"))}${head("items", "number")}
+            ${head("loop lag", "number")}${head("up for", "number")}
           </tr>
         </thead>
         <tbody>
-          ${rows.map((row) => nodeRow(row, known))}
+          ${rows.map((row) => nodeRow(row, peaks, known))}
         </tbody>
-        <tfoot>
-          <tr>
-            <th scope="row">total</th>
-            <td class="number">${perSecond(sum((row) => row.perSecond))}</td>
-            <td class="number">${count(sum((row) => row.info.items))}</td>
-            <td>${size(sum((row) => row.info.bytes))}</td>
-            <td class="number wide">${count(sum((row) => row.info.slots_pending))}</td>
-            <td class="wide"></td>
-            <td class="wide"></td>
-          </tr>
-        </tfoot>
       </table>
     </div>
     <p class="quiet">
-      Items and memory count each copy. Operations are the requests of clients to this node, in the last seconds.
+      Requests, hit ratio and p99 are counted at the node that the client asked. Memory, evictions and the
+      ${count(sum("items"))} items count each copy.
     </p>
     ${shed(answering)} ${hotKeys(answering)}
   </section>`;
+}
+
+/** The places of deaths in the charts. */
+function deaths(events, { first, last }) {
+  const numbers = [...events].filter(({ kind }) => kind === "member-dead").map((entry) => numberAt(entry.at_unix_ms));
+  return numbers.filter((number) => number >= first && number <= last).map((number) => number - first);
+}
+
+function values(measure, { series }) {
+  return series.map((point) => point && measure.of(point));
+}
+
+function peak(measure, row) {
+  return Math.max(0, ...values(measure, row).map((value) => (value === Infinity ? LATENCY_S_MAX : value)));
+}
+
+/** The present value. Every release tells its memory, but an older one nothing else. */
+function valueNow(measure, { info, now }) {
+  const value = measure.name === "memory" ? info.bytes : now && measure.of(now);
+  return value === null || value === undefined ? "–" : measure.text(value);
+}
+
+function card(measure, cluster, marks) {
+  const highest = peak(measure, cluster);
+  const top = measure.top?.(cluster.info.bytes_max) ?? highest;
+  const scale = measure.name === "memory" ? `of ${size(top)}` : measure.top || !top ? "" : `peak ${measure.text(top)}`;
+  const label = `${measure.name} of the cluster, at most ${measure.text(highest)}`;
+  return html`<div>
+    <dt>${measure.name}</dt>
+    <dd>
+      <p><b>${valueNow(measure, cluster)}</b> ${quiet(scale)}</p>
+      ${chart(values(measure, cluster), { top: Math.max(top, highest), label, kind: "of-all", marks })}
+    </dd>
+  </div>`;
+}
+
+function nodeRow(row, peaks, known) {
+  const { node, info } = row;
+  const name = html`<th scope="row">${named(node.id, known)}</th>`;
+  if (!info) {
+    const reason = node.answered ? "no figures" : `did not answer: ${node.reason}`;
+    return html`<tr class="silent">
+      ${name}
+      <td colspan=${MEASURES.length + 3}><span class="reason">${reason}</span></td>
+    </tr>`;
+  }
+  const cell = (measure, column) => {
+    const top = measure.top?.(info.bytes_max) ?? peaks[column];
+    const label = `at most ${measure.text(peak(measure, row))}`;
+    const limit = measure.name === "memory" ? `of ${size(info.bytes_max)}` : nothing;
+    return html`<td class="measure">
+      <span title=${limit}>${valueNow(measure, row)}</span>
+      ${chart(values(measure, row), { top, label, kind: known.colourOf(node.id) })}
+    </td>`;
+  };
+  const lagS = node.views.gossip?.event_loop_lag_s;
+  return html`<tr>
+    ${name}${MEASURES.map(cell)}
+    <td class="number">${count(info.items)}</td>
+    <td class="number">${latency(lagS)}</td>
+    <td class="number">${duration(info.uptime_s)}</td>
+  </tr>`;
 }
 
 function shed(answering) {
@@ -70,61 +144,12 @@ function shed(answering) {
 function hotKeys(answering) {
   const found = new Map();
   for (const { node, info } of answering) {
-    for (const [key, share] of Object.entries(info.hot_keys ?? {})) {
-      if (share > (found.get(key)?.share ?? 0)) found.set(key, { key, share, node: node.id });
+    for (const [key, part] of Object.entries(info.hot_keys ?? {})) {
+      if (part > (found.get(key)?.part ?? 0)) found.set(key, { key, part, node: node.id });
     }
   }
-  const hottest = [...found.values()].sort((one, other) => other.share - one.share).slice(0, HOT_KEYS_MAX);
+  const hottest = [...found.values()].sort((one, other) => other.part - one.part).slice(0, HOT_KEYS_MAX);
   if (!hottest.length) return "";
-  const told = hottest.map(({ key, share, node }) => `${key} (${Math.round(100 * share)} % at ${node})`);
-  return html`<p class="hot-keys">Used most: ${told.join(", ")}.</p>`;
-}
-
-function nodeRow({ node, info, perSecond: rateNow }, known) {
-  const name = html`<th scope="row">${named(node.id, known)}</th>`;
-  if (!info) {
-    const reason = node.answered ? "no figures" : `did not answer: ${node.reason}`;
-    return html`<tr class="silent">
-      ${name}
-      <td colspan="6"><span class="reason">${reason}</span></td>
-    </tr>`;
-  }
-  const lagS = node.views.gossip?.event_loop_lag_s;
-  return html`<tr>
-    ${name}
-    <td class="number">${perSecond(rateNow)}</td>
-    <td class="number">${count(info.items)}</td>
-    <td>${memory(info)}</td>
-    <td class="number wide">${info.slots_pending ? count(info.slots_pending) : "–"}</td>
-    <td class="number wide">${Number.isFinite(lagS) ? `${(1000 * lagS).toFixed(1)} ms` : "?"}</td>
-    <td class="number wide">${duration(info.uptime_s)}</td>
-  </tr>`;
-}
-
-function perSecond(value) {
-  return value === null ? quiet("…") : `${value < 9.95 && value > 0 ? value.toFixed(1) : count(value)}/s`;
-}
-
-function memory(info) {
-  const share = Math.min(1, (info.bytes ?? 0) / (info.bytes_max || 1));
-  const usedPx = share > 0 ? Math.max(2, BAR_PX * share).toFixed(1) : 0;
-  return html`<span class="memory">
-    <svg class="bar" viewBox="0 0 ${BAR_PX} 6" width=${BAR_PX} height="6" aria-hidden="true">
-      <rect class="bar-all" width=${BAR_PX} height="6" rx="3"></rect>
-      <rect class="bar-used" width=${usedPx} height="6" rx="3"></rect>
-    </svg>
-    <span>${size(info.bytes)} <span class="quiet wide">of ${size(info.bytes_max)}</span></span>
-  </span>`;
-}
-
-/** Operations a second since an earlier look, by the node's own clock; null at the first look of a life. */
-function rate(id, info) {
-  const operations = Object.entries(info.requests ?? {}).filter(([name]) => !NO_OPERATIONS.has(name));
-  const total = operations.reduce((sum, [, number]) => sum + number, 0);
-  let looks = (seen.get(id) ?? []).filter((look) => look.epoch === info.epoch);
-  if (looks.at(-1)?.uptimeS !== info.uptime_s) looks.push({ uptimeS: info.uptime_s, total, epoch: info.epoch });
-  while (looks.length > 2 && looks.at(-1).uptimeS - looks[1].uptimeS >= RATE_S_MIN) looks = looks.slice(1);
-  seen.set(id, looks);
-  const [first, last] = [looks[0], looks.at(-1)];
-  return last.uptimeS > first.uptimeS ? (last.total - first.total) / (last.uptimeS - first.uptimeS) : null;
+  const told = ({ key, part, node }, index) => html`${index ? ", " : ""}${keyName(key)} (${share(part)} at ${node})`;
+  return html`<p class="hot-keys">Used most: ${hottest.map(told)}.</p>`;
 }

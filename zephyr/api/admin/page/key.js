@@ -1,8 +1,8 @@
-/** The owners of a key, and the content of each of its replicas. */
+/** The type, the size and the owners of a key, and the content of each of its replicas. */
 
 import { html, nothing } from "./vendor/lit-html.js";
-import { named, quiet } from "./parts.js";
-import { clock } from "./words.js";
+import { keyName, named, quiet } from "./parts.js";
+import { clock, readableKey, size } from "./words.js";
 
 const STATES = {
   value: "has a value",
@@ -12,6 +12,7 @@ const STATES = {
   unreachable: "cannot be asked",
 };
 
+const TYPES = { zset: "sorted set", unknown: "value of a later release" };
 const DATABASES = [...Array(16).keys()];
 
 const HOW = html`<p class="quiet">
@@ -21,6 +22,7 @@ const HOW = html`<p class="quiet">
 export class KeyOwners {
   #link;
   #changed;
+  /** Percent-encoded, since a key may be any bytes. */
   #key = null;
   #database = "0";
   #owners = null;
@@ -38,10 +40,10 @@ export class KeyOwners {
     const ask = (event) => {
       event.preventDefault();
       const form = new FormData(event.target);
-      void this.#ask(form.get("key"), form.get("database"));
+      void this.#ask(encodeURIComponent(form.get("key")), form.get("database"));
     };
     return html`<section class="panel key">
-      <h2>Owners of a key</h2>
+      <h2>Look up a key</h2>
       <form @submit=${ask} autocomplete="off" spellcheck="false">
         <label for="key" class="spoken-only">Key</label>
         <input id="key" name="key" type="text" required maxlength="1024" autocapitalize="off" placeholder="a key" />
@@ -54,6 +56,15 @@ export class KeyOwners {
     </section>`;
   }
 
+  /** Look up a key that another panel names. */
+  choose(encoded, database) {
+    const { form } = document.getElementById("key");
+    form.elements.key.value = readableKey(encoded);
+    form.elements.database.value = database;
+    form.elements.key.focus();
+    void this.#ask(encoded, String(database));
+  }
+
   async #ask(key, database) {
     const digest = this.#link.views.ring.digest;
     if (key !== this.#key || database !== this.#database) this.#explanation = null;
@@ -61,7 +72,7 @@ export class KeyOwners {
     this.#database = database;
     this.#digest = digest;
     try {
-      this.#owners = await this.#link.get(`/debug/ring?key=${encodeURIComponent(key)}`);
+      this.#owners = await this.#link.get(`/debug/ring?key=${key}`);
       this.#trouble = "";
       const query = database === "0" ? "" : `?database=${database}`;
       if (this.#owners.explain) this.#explanation = await this.#link.get(this.#owners.explain + query);
@@ -79,6 +90,8 @@ export class KeyOwners {
     const replicas = new Map((this.#explanation?.replicas ?? []).map((replica) => [replica.node, replica]));
     const others = [...replicas.keys()].filter((id) => !owners.includes(id));
     const newest = [...replicas.values()].reduce((found, { version }) => (version > found ? version : found), "");
+    const value = [...replicas.values()].find(({ version, type }) => version === newest && type);
+    const what = value ? html`a <b>${TYPES[value.type] ?? value.type}</b> of <b>${size(value.size_bytes)}</b> ` : "";
     const refusal = this.#explanation?.refusal;
     const holder = (id) => html`<li>${named(id, known)}${held(replicas.get(id), newest)}</li>`;
     const besides = html`<p class="quiet">and besides</p>
@@ -86,7 +99,7 @@ export class KeyOwners {
         ${others.map(holder)}
       </ul>`;
     return html`<p>
-        <code class="asked">${this.#key}</code> is in slot
+        <b>${keyName(this.#key)}</b> is ${what}in slot
         <b>${slot}</b>, which ${owners.length ? "belongs to" : "nobody owns"}
       </p>
       <ol class="owners">

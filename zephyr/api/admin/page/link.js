@@ -5,6 +5,8 @@
  * open, since a browser has but six connections to one host. Knows nothing of how any of it is shown.
  */
 
+import { History } from "./history.js";
+
 /** From one look at the cluster to the next. */
 const LOOK_MS = 1000;
 /** While things happen: as often as the node asks the others. */
@@ -27,6 +29,7 @@ export class Link {
   views = null;
   gathered = null;
   ring = null;
+  history = new History();
   /** Events by their number, in order. */
   events = new Map();
   /** Earlier events that the node no longer keeps. */
@@ -108,6 +111,7 @@ export class Link {
     if (this.#lostSinceMs !== null) return;
     try {
       this.gathered = await this.get("/debug/cluster");
+      await this.history.follow(this.gathered, () => this.get("/debug/history"));
     } catch {
       // The look tells what is wrong.
     }

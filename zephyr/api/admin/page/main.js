@@ -6,22 +6,24 @@
 
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { banner } from "./banner.js";
+import { causes, findCauses } from "./causes.js";
 import { Certificates } from "./certificate.js";
 import { figures } from "./figures.js";
 import { KeyOwners } from "./key.js";
 import { Link } from "./link.js";
 import { matrix } from "./matrix.js";
 import { quiet } from "./parts.js";
+import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
 import { Timeline } from "./timeline.js";
-import { verdict } from "./words.js";
+import { isDown, isRestarting, verdict } from "./words.js";
 
 /** Ages and the timeline move although nothing happens. */
 const TICK_MS = 1000;
 /** Members for whom the matrix has room beside the ring. */
 const BESIDE_MEMBERS_MAX = 8;
 /** Colours of members; beyond so many they are used again, and the names tell. */
-const COLOURS = 12;
+const COLOURS = 10;
 const TITLE_SIGNS = { calm: "", watch: "! ", alarm: "!! ", lost: "? " };
 
 const root = document.getElementById("page");
@@ -33,11 +35,14 @@ const keyOwners = new KeyOwners(link, draw);
 const certificates = new Certificates(link, draw);
 const chosen = { isPaused: false, areGoneShown: false };
 const colours = new Map();
+let down = new Map();
 let isDrawAsked = false;
 
-/** A member keeps its colour as long as the page is open. */
+/** A member keeps its colour as long as the page is open. Those that do not run have two colours of their own. */
 function colourOf(id) {
   if (!colours.has(id)) colours.set(id, colours.size % COLOURS);
+  const row = down.get(id);
+  if (row) return row.gossip.state === "dead" && !isRestarting(row) ? "member-dead" : "member-stopped";
   return `member-${colours.get(id)}`;
 }
 
@@ -61,31 +66,37 @@ function draw() {
 }
 
 function drawAll() {
-  const said = verdict(link.views, link.gathered, link);
+  down = new Map(link.views.members.filter(isDown).map((row) => [row.id, row]));
   link.views.members.forEach((row) => colourOf(row.id)); // In their order, whoever is drawn first.
-  const known = { link, colourOf, chosen, draw, openCertificate: (id) => certificates.open(id) };
-  render(page(said, known), root);
+  const openCertificate = (id) => certificates.open(id);
+  const askKey = (encoded, database) => keyOwners.choose(encoded, database);
+  const known = { link, colourOf, chosen, draw, openCertificate, askKey };
+  const found = findCauses(known);
+  const isSuffering = found.some(({ level }) => level !== "past");
+  const said = verdict(link.views, link.gathered, link, isSuffering);
+  render(page(said, found, known), root);
   render(header(), root.querySelector(".top-holder"));
   certificates.draw();
   timeline.observe(root.querySelector(".timeline-picture"));
-  document.title = `${TITLE_SIGNS[said.level]}${link.views.cluster} · ${link.views.node} · ZephyrCache`;
+  const level = said.level === "calm" && isSuffering ? "watch" : said.level;
+  document.title = `${TITLE_SIGNS[level]}${link.views.cluster} · ${link.views.node} · ZephyrCache`;
   if (spoken.textContent !== said.spoken) spoken.textContent = said.spoken;
 }
 
-function page(said, known) {
+function page(said, found, known) {
   return html`<div class="top-holder"></div>
     <main id="main">
-      ${banner(said, known)}
+      ${banner(said, known)} ${causes(found)}
       <div class="columns ${link.views.members.length > BESIDE_MEMBERS_MAX ? "stacked" : ""}">
         ${matrix(known)} ${ring(known)}
       </div>
-      ${timeline.show(known)}
-      <div class="columns figures-first">${figures(known)} ${keyOwners.show(known)}</div>
+      ${figures(known)} ${timeline.show(known)} ${troubles(known)} ${slowest(known)} ${keyOwners.show(known)}
     </main>
     <footer>
       <p>
         The same as JSON: <a href="/debug/views">views</a>, <a href="/debug/cluster">cluster</a>,
-        <a href="/debug/ring">ring</a>, <a href="/debug/timeline">timeline</a>, <a href="/info">info</a>;
+        <a href="/debug/history">history</a>, <a href="/debug/ring">ring</a>,
+        <a href="/debug/timeline">timeline</a>, <a href="/info">info</a>;
         <a href="/metrics">metrics</a> for Prometheus.
       </p>
     </footer>`;

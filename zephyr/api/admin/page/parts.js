@@ -1,10 +1,31 @@
 /** Small pieces that several parts of the page are made of. */
 
 import { html } from "./vendor/lit-html.js";
+import { readableKey, visible } from "./words.js";
+
+/** The sign of each level. */
+export const SIGNS = { calm: "✓", watch: "!", alarm: "!!", lost: "?", past: "i" };
 
 /** A member's name beside its colour. */
 export function named(id, known) {
   return html`<span class="swatch ${known.colourOf(id)}" aria-hidden="true"></span><span class="id">${id}</span>`;
+}
+
+/** Text that a client chose. Its direction cannot affect the sentence around it. */
+export function outside(text) {
+  return html`<bdi class="outside">${visible(text ?? "")}</bdi>`;
+}
+
+/** A key, from its percent-encoded form. */
+export function keyName(encoded) {
+  return outside(readableKey(encoded));
+}
+
+/** A button that opens the death certificate of a member. */
+export function why(member, known) {
+  const open = () => known.openCertificate(member);
+  const more = spoken(` Death certificate of ${member}`);
+  return html`<button type="button" class="plain" @click=${open}>why?${more}</button>`;
 }
 
 /** Words for screen readers, in place of a sign. */

@@ -1,10 +1,10 @@
 /** The ring: the share of each owner in the first copies and in all copies, and the slots that still have to move. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
+import { liveCopies } from "./copies.js";
 import { head, named } from "./parts.js";
-import { count, duration, listed, percent, sortedIds } from "./words.js";
+import { SLOTS, count, listed, percent, sortedIds } from "./words.js";
 
-const SLOTS = 16384;
 const CENTRE = 120;
 /** Radii of the two bands: all copies inside, first copies outside. */
 const BANDS = { replicas: [62, 84], primaries: [88, 116] };
@@ -26,7 +26,6 @@ export function ring(known) {
   const dead = new Set(
     link.views.members.filter((row) => ["dead", "left"].includes(row.gossip.state)).map((row) => row.id),
   );
-  const moving = owners.filter((owner) => infos.get(owner.id)?.slots_pending > 0);
   return html`<section class="panel ring">
     <h2>The ring</h2>
     <div class="ring-body">
@@ -45,10 +44,8 @@ export function ring(known) {
         </table>
       </div>
     </div>
-    <p class="quiet">
-      ${moves(document, moving, infos)} Each of the ${count(SLOTS)} slots has ${howMany(copies, infos)}, and each member
-      has ${count(document.virtual_nodes)} virtual nodes.
-    </p>
+    ${liveCopies(known)}
+    <p class="quiet">${remarks(document, infos)}</p>
   </section>`;
 }
 
@@ -61,29 +58,19 @@ function ownerRow(owner, info, known) {
   </tr>`;
 }
 
-/** "3 copies", or "2 copies instead of 3" while there are fewer owners than copies. */
-function howMany(copies, infos) {
-  const found = Math.round(copies);
-  const wanted = Math.max(found, ...[...infos.values()].map((info) => info.replicas ?? 0));
-  return `${found === 1 ? "one copy" : `${found} copies`}${wanted > found ? ` instead of ${wanted}` : ""}`;
-}
-
 function pending(info) {
   if (!Number.isFinite(info?.slots_pending)) return "?";
   return info.slots_pending ? count(info.slots_pending) : "–";
 }
 
-function moves(document, moving, infos) {
+function remarks(document, infos) {
   const { pending: joining } = document;
-  const who = joining.length ? `${listed(joining)} ${joining.length > 1 ? "are" : "is"} joining. ` : "";
   const leftOut = [...infos.values()].reduce((sum, info) => sum + (info?.copies_left_out ?? 0), 0);
-  const lack = leftOut ? ` The last rebalancing left out ${count(leftOut)} copies for lack of memory.` : "";
-  if (!moving.length) return `${who}No slot has to move.${lack}`;
-  const slots = moving.reduce((sum, owner) => sum + infos.get(owner.id).slots_pending, 0);
-  const fetching = `${listed(moving.map((owner) => owner.id))} still ${moving.length > 1 ? "fetch" : "fetches"}`;
-  const left = Math.max(...moving.map((owner) => infos.get(owner.id).copied_in_s ?? Infinity));
-  const estimate = Number.isFinite(left) ? `, for about ${duration(left)}` : "";
-  return `${who}${fetching} ${count(slots)} slots from the other owners${estimate}.`;
+  return [
+    joining.length ? `${listed(joining)} ${joining.length > 1 ? "are" : "is"} joining.` : "",
+    leftOut ? `The last rebalancing left out ${count(leftOut)} copies for lack of memory.` : "",
+    `Each member has ${count(document.virtual_nodes)} virtual nodes.`,
+  ].join(" ");
 }
 
 function picture(owners, copies, infos, dead, known) {

@@ -6,7 +6,7 @@
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
 import { repeat } from "./vendor/directives/repeat.js";
-import { head, spoken } from "./parts.js";
+import { head, why } from "./parts.js";
 import { clock, duration, eventWords, ringChange, withRingChanges, witnessWord } from "./words.js";
 
 const STRETCHES_S = [30, 120, 600, 3600];
@@ -84,6 +84,7 @@ export class Timeline {
         </div>
       </div>
       <div class="timeline-picture">${this.#widthPx > 0 ? this.#picture(entries, known) : nothing}</div>
+      ${legend(entries.filter((entry) => entry.at_unix_ms >= known.link.nowUnixMs - this.#stretchS * 1000))}
       <div class="scroll events" tabindex="0" role="group" aria-label="Events, the newest first">
         <table>
           <thead>
@@ -145,10 +146,17 @@ function listed(entry, known) {
   </tr>`;
 }
 
-function why(member, known) {
-  const open = () => known.openCertificate(member);
-  const more = spoken(` Death certificate of ${member}`);
-  return html`<button type="button" class="plain" @click=${open}>why?${more}</button>`;
+/** The meaning of each mark in the picture. Those of all kinds would fill more room than the picture. */
+function legend(entries) {
+  const kinds = entries.filter((entry) => ["gossip", "etcd"].includes(entry.source)).map((entry) => entry.kind);
+  const item = ({ letter, words, level }) =>
+    html`<li><span class="mark ${level}" aria-hidden="true">${letter}</span> ${words}</li>`;
+  return html`<ul class="legend" aria-label="Legend">
+    ${[...new Set(kinds)].map(eventWords).map(item)}
+    <li><span class="mark" aria-hidden="true">×2</span> several at once</li>
+    <li><span class="mark ring-line" aria-hidden="true">|</span> change of the ring</li>
+    <li><span class="mark shade" aria-hidden="true">&nbsp;</span> a witness is missing</li>
+  </ul>`;
 }
 
 /** Marks of one lane: each begins at its moment, in the first row where there is room. */

@@ -7,6 +7,8 @@
 
 /** @typedef {"calm"|"watch"|"alarm"|"lost"} Level */
 
+export const SLOTS = 16384;
+
 const byName = new Intl.Collator("en", { numeric: true });
 
 /** Members named before the rest is only counted: a sentence is read, a list of fifty is not. */
@@ -148,6 +150,44 @@ export function percent(share) {
   return Number.isFinite(share) ? `${(100 * share).toFixed(1)} %` : "?";
 }
 
+/** A share in whole percent. Only all is "100 %", and only nothing is "0 %". */
+export function share(part) {
+  if (!Number.isFinite(part)) return "?";
+  return `${part > 0 && part < 1 ? Math.min(99, Math.max(1, Math.round(100 * part))) : Math.round(100 * part)} %`;
+}
+
+export function perSecond(rate) {
+  return `${rate < 9.95 && rate > 0 ? rate.toFixed(1) : count(rate)}/s`;
+}
+
+/** The time of a request: "0.25 ms", "12 ms", "1.5 s". */
+export function latency(seconds) {
+  if (!Number.isFinite(seconds)) return "?";
+  const ms = 1000 * seconds;
+  return ms >= 999.5 ? duration(seconds) : `${ms >= 9.95 ? Math.round(ms) : Number(ms.toFixed(ms < 1 ? 2 : 1))} ms`;
+}
+
+/** Characters that cannot be seen, or that reorder or break the text around them. */
+const UNSEEN = /[\p{C}\p{Zl}\p{Zp}\p{Default_Ignorable_Code_Point}]/gu;
+
+/** A client's text, with an escape in place of each such character. */
+export function visible(text) {
+  return text.replace(UNSEEN, (character) => `\\u{${character.codePointAt(0).toString(16)}}`);
+}
+
+/** A percent-encoded key as its user wrote it. Unseen characters, bytes that are no UTF-8, and `%` stay encoded. */
+export function readableKey(encoded) {
+  const decoded = (bytes) => {
+    try {
+      const text = decodeURIComponent(bytes);
+      return text === "%" || text !== visible(text) ? bytes : text;
+    } catch {
+      return bytes;
+    }
+  };
+  return encoded.replace(/%[C-F][0-9A-F](%[89AB][0-9A-F]){1,3}|%[0-7][0-9A-F]/g, decoded);
+}
+
 /** A moment, as clocks on this machine show it, with milliseconds. */
 export function clock(unixMs) {
   if (!Number.isFinite(unixMs)) return "?";
@@ -162,8 +202,13 @@ export function isGone(row) {
   return ["dead", "left"].includes(row.gossip.state) && !row.in_ring && row.etcd.state !== "registered";
 }
 
+/** Whether a member is known not to run. */
+export function isDown(row) {
+  return ["dead", "left"].includes(row.gossip.state) || isRestarting(row);
+}
+
 /** Whether a member has stopped in good order, and keeps its place in the ring. */
-function isRestarting(row) {
+export function isRestarting(row) {
   return row.verdict === "restarting";
 }
 
@@ -185,10 +230,11 @@ export function observers(views, gathered) {
  * The state of each member comes from the newest view of this node. Nodes are compared by their answers of one moment.
  * Otherwise every change would look like a disagreement, because not all of them are asked again at once.
  *
+ * @param isSuffering whether applications have trouble, so that not all is well even if all members agree
  * @returns {{level: Level, lines: {level: Level, subject: string, text: string}[], more: number, spoken: string}}
  * a line reads as its subject followed by its text
  */
-export function verdict(views, gathered, link) {
+export function verdict(views, gathered, link, isSuffering) {
   const nodes = observers(views, gathered);
   const then = nodes.find((node) => node.id === views.node).views;
   const lines = [
@@ -199,7 +245,7 @@ export function verdict(views, gathered, link) {
     ...differenceLines(then, nodes),
   ];
   lines.sort((one, other) => LEVELS.indexOf(one.level) - LEVELS.indexOf(other.level));
-  if (lines.length === 0) lines.push(calmLine(views, nodes));
+  if (lines.length === 0) lines.push(calmLine(views, nodes, isSuffering));
   const told = lines.slice(0, LINES_MAX);
   return {
     level: told[0].level,
@@ -308,7 +354,7 @@ function knownBy(ids = []) {
 }
 
 function silenceLines(views, nodes) {
-  const down = views.members.filter((row) => ["dead", "left"].includes(row.gossip.state) || isRestarting(row));
+  const down = views.members.filter(isDown);
   // That such a member is silent is no news.
   const silent = nodes.filter((node) => !node.answered && !down.some((row) => row.id === node.id));
   return [...grouped(silent, (node) => node.reason || "no reason is known")].map(([reason, ids]) => {
@@ -356,17 +402,18 @@ function grouped(nodes, keyOf) {
   return found;
 }
 
-function calmLine(views, nodes) {
+function calmLine(views, nodes, isSuffering) {
   const owners = views.ring.owners.length;
   const who = owners === 1 ? "1 member owns all data" : `${owners} members, one ring`;
   const said = nodes.filter((node) => node.answered).length;
   const witness = views.etcd.state === "off" ? "Gossip hears everybody." : "Etcd and gossip agree on every member.";
   const drained = views.ring.drained ?? [];
   const empty = drained.length ? ` ${listed(drained)} ${drained.length === 1 ? "is" : "are"} drained.` : "";
+  const well = isSuffering ? "" : "All is well: ";
   return {
     level: "calm",
     subject: "",
-    text: `All is well: ${who}.${empty} ${witness}${said > 1 ? ` All ${said} nodes report this.` : ""}`,
+    text: `${well}${who}.${empty} ${witness}${said > 1 ? ` All ${said} nodes report this.` : ""}`,
   };
 }
 

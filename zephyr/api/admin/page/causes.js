@@ -1,0 +1,150 @@
+/**
+ * What applications suffer, each cause in plain words: a death, missing copies, a refused command, a huge key, a cache
+ * that thrashes, a slow request. The panels further down have the details.
+ *
+ * A cause has a level, a `title` that names it, and a `text`. One of level "past" is over, but explains the charts.
+ */
+
+import { html, nothing } from "./vendor/lit-html.js";
+import { copiesName, copyGroups, healing } from "./copies.js";
+import { hitRatio, present, total } from "./history.js";
+import { SIGNS, outside, why } from "./parts.js";
+import { clientOf, keyOf, longestPhase, reasonOf, slowOf, troublesOf } from "./requests.js";
+import { GONE_SHOWN_S, SLOTS, count, duration, isRestarting, latency, listed, share, size } from "./words.js";
+
+/** How long a request remains a cause. */
+const RECENT_S = 60;
+/** Causes of one kind; the tables have the others. */
+const ALIKE_MAX = 2;
+/** A request that takes this long is a cause by itself. */
+const SLOW_S = 0.25;
+/** A full cache evicts, and that is normal. It thrashes if the hit ratio is below this as well. */
+const THRASHING_HIT_RATIO = 0.5;
+/** Fewer reads or evictions in a second prove nothing. */
+const RATE_MIN = 5;
+
+export function findCauses(known) {
+  const { gathered } = known.link;
+  const slow = slowOf(gathered).filter((row) => row.age_s < RECENT_S);
+  return [
+    ...deaths(known),
+    ...missingCopies(known.link),
+    ...thrashing(gathered?.nodes ?? []),
+    ...refusals(gathered),
+    ...hugeKeys(slow, known),
+    ...slowRequests(slow, known),
+  ];
+}
+
+export function causes(found) {
+  if (!found.length) return nothing;
+  const line = ({ level, title, text }) =>
+    html`<li class=${level}>
+      <span class="sign" aria-hidden="true">${SIGNS[level]}</span>
+      <p><b>${title}.</b> ${text}</p>
+    </li>`;
+  return html`<section class="panel causes">
+    <h2>What affects applications</h2>
+    <ul>
+      ${found.map(line)}
+    </ul>
+  </section>`;
+}
+
+function deaths(known) {
+  const dead = known.link.views.members
+    .filter((row) => row.gossip.state === "dead" && !isRestarting(row))
+    .filter((row) => row.in_ring || row.gossip.since_s < GONE_SHOWN_S)
+    .sort((one, other) => one.gossip.since_s - other.gossip.since_s);
+  if (!dead.length) return [];
+  const [latest] = dead;
+  const inRing = dead.filter((row) => row.in_ring).map((row) => row.id);
+  const ring = inRing.length ? `Still in the ring: ${listed(inRing)}.` : "The ring no longer has a dead owner.";
+  return [
+    {
+      level: inRing.length ? "alarm" : "past",
+      title: `${listed(dead.map((row) => row.id))} died`,
+      text: html`Gossip declared ${latest.id} dead ${duration(latest.gossip.since_s)} ago (${why(latest.id, known)}).
+      ${ring}`,
+    },
+  ];
+}
+
+function missingCopies(link) {
+  const short = copyGroups(link).filter(({ slots, level }) => slots && level !== "calm");
+  if (!short.length) return [];
+  const told = short.reverse().map(({ copies, slots }, index) => {
+    const part = slots < SLOTS / 100 ? count(slots) : share(slots / SLOTS);
+    return `${part}${index ? "" : " of the slots have"} ${copiesName(copies)}`;
+  });
+  const { done, text } = healing(link);
+  return [
+    {
+      level: short[0].level === "watch" ? "watch" : "alarm",
+      title: told.join(", "),
+      text: done === null ? text : `Healing is at ${share(done)}: ${text}`,
+    },
+  ];
+}
+
+/** Owners evict, but hits are counted where the client asks. So any node's clients may be those that miss. */
+function thrashing(nodes) {
+  const loads = nodes.map(({ id, info }) => ({ id, info, now: present(info) })).filter(({ now }) => now);
+  const evicting = loads.filter(({ now }) => now.evictions >= RATE_MIN);
+  const missing = loads.filter(({ now }) => now.misses >= RATE_MIN && hitRatio(now) < THRASHING_HIT_RATIO);
+  if (!evicting.length || !missing.length) return [];
+  const [ids, sum] = [(some) => listed(some.map(({ id }) => id)), (some) => total(some.map(({ now }) => now))];
+  const limit = size(Math.min(...evicting.map(({ info }) => info.bytes_max)));
+  return [
+    {
+      level: "watch",
+      title: `${ids(evicting)} ${evicting.length > 1 ? "thrash" : "thrashes"}`,
+      text: html`Memory is full at ${limit}, ${count(sum(evicting).evictions)} entries are evicted each second, and only
+      ${share(hitRatio(sum(missing)))} of the reads through ${ids(missing)} hit. Raise <code>--memory</code> or add nodes.`,
+    },
+  ];
+}
+
+function refusals(gathered) {
+  const recent = troublesOf(gathered).filter((row) => row.recent > 0);
+  const others = recent.length - ALIKE_MAX;
+  return recent.slice(0, ALIKE_MAX).map((row, index) => ({
+    level: "watch",
+    title: html`${outside(row.command)} fails: ${reasonOf(row)}`,
+    text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${row.node}.
+    ${others > 0 && index === ALIKE_MAX - 1 ? `The table below has ${others} more.` : ""}`,
+  }));
+}
+
+function hugeKeys(slow, known) {
+  const bytes = (row) => Math.max(row.request_bytes, row.reply_bytes);
+  const largest = slow.filter((row) => row.is_large).sort((one, other) => bytes(other) - bytes(one));
+  // The write of a huge key and its reads are one cause, and the more frequent one tells it.
+  const isOfKey = (row) => (other) => row.key && other.key === row.key && other.database === row.database;
+  const tells = (row) => row === largest.filter(isOfKey(row)).sort((one, other) => other.count - one.count)[0];
+  return largest
+    .filter((row) => !row.key || tells(row))
+    .slice(0, ALIKE_MAX)
+    .map((row) => ({
+      level: "watch",
+      title: row.key ? html`The key ${keyOf(row, known)} is huge` : html`${outside(row.command)} is huge`,
+      text: html`${outside(row.command)} ${row.reply_bytes >= row.request_bytes ? "read" : "wrote"} ${size(bytes(row))}
+      in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from ${clientOf(row)} at ${row.node}.`,
+    }));
+}
+
+function slowRequests(slow, known) {
+  const row = slow.find((each) => each.took_s >= SLOW_S && !each.is_large);
+  if (!row) return [];
+  return [
+    {
+      level: "watch",
+      title: html`${outside(row.command)}${row.key ? html` of ${keyOf(row, known)}` : ""} was slow`,
+      text: `It took ${latency(row.took_s)} at ${row.node}, mostly ${longestPhase(row)}.`,
+    },
+  ];
+}
+
+function times(number) {
+  return number === 1 ? "Once" : `${count(number)} times`;
+}
