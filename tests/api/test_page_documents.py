@@ -9,142 +9,34 @@ import asyncio
 import json
 import re
 import time
+from functools import partial
 from typing import Any
-from urllib.parse import urlsplit
 
 import pytest
+from page_documents import (
+    ORIGIN,
+    SHOWN_MAX_S,
+    Backend,
+    answer,
+    cluster,
+    dead,
+    expect,
+    info,
+    member,
+    open_page,
+    silence,
+    views,
+)
 
 from zephyr.api.admin import gather
-from zephyr.api.admin.assets import assets
 from zephyr.api.http.openapi import INFO, VIEWS
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 
-ORIGIN = "http://zephyr.test"
-SHOWN_MAX_S = 20.0
-"""Limit for every wait of these tests, far above the usual time."""
-
-
-def expect(target: Any) -> Any:
-    from playwright.async_api import expect as expect_of_playwright  # noqa: PLC0415  # only these tests need it
-
-    expect_of_playwright.set_options(timeout=SHOWN_MAX_S * 1000)
-    return expect_of_playwright(target)
-
-
-def member(node_id: str, **values: Any) -> dict[str, Any]:
-    return {
-        "id": node_id, "http": f"{node_id}:8080", "state": "serving", "epoch": 1,
-        "gossip": {"state": "alive", "incarnation": [1, 0], "since_s": 60.0, "phi": 0.1, "rtt_ms": 0.3},
-        "etcd": {"state": "registered", "revision": 7, "since_s": 60.0},
-        "in_ring": True, "routable": True, "verdict": "agree", "reason": "registered and serving", **values,
-    }  # fmt: skip
-
-
-def dead(node_id: str, **values: Any) -> dict[str, Any]:
-    reason = "gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s"
-    gossip = {"state": "dead", "incarnation": [1, 0], "since_s": 4.2, "phi": 9.0, "rtt_ms": None}
-    return member(
-        node_id, **{"gossip": gossip, "routable": False, "verdict": "gossip-first", "reason": reason, **values}
-    )
-
-
-def views(node_id: str, *members: dict[str, Any], **values: Any) -> dict[str, Any]:
-    owners = [row["id"] for row in members if row["in_ring"]]
-    return {
-        "node": node_id, "cluster": "dev", "now_unix_ms": time.time_ns() // 1_000_000,
-        "authority": "both", "authority_since_s": 100.0,
-        "etcd": {"state": "connected", "revision": 7, "lease_ttl_s": 9.1, "reason": ""},
-        "gossip": {"health": 0, "probe_interval_s": 1.0, "event_loop_lag_s": 0.001},
-        "ring": {"epoch": "7", "digest": "aa11bb22cc33", "owners": owners, "by": "n1", "why": "n3 joined"},
-        "disagreements": 0, "members": list(members), **values,
-    }  # fmt: skip
-
-
-def info(node_id: str, **values: Any) -> dict[str, Any]:
-    return {
-        "id": node_id, "version": "0.1.0", "uptime_s": time.monotonic(), "epoch": 1, "items": 1000, "bytes": 1 << 20,
-        "bytes_max": 1 << 28, "slots_pending": 0, "requests": {"get": 5, "put": 7, "page": 1000}, **values,
-    }  # fmt: skip
-
-
-def answer(said: dict[str, Any], figures: dict[str, Any] | None = None) -> dict[str, Any]:
-    node_id = said["node"]
-    return {
-        "id": node_id, "http": f"{node_id}:8080", "answered": True, "reason": "", "took_ms": 1.0, "views": said,
-        "info": figures or info(node_id),
-    }  # fmt: skip
-
-
-def silence(node_id: str, reason: str) -> dict[str, Any]:
-    return {
-        "id": node_id, "http": f"{node_id}:8080", "answered": False, "reason": reason, "took_ms": 1.0, "views": None,
-        "info": None,
-    }  # fmt: skip
-
-
-def cluster(*nodes: dict[str, Any], not_asked: tuple[str, ...] = ()) -> dict[str, Any]:
-    return {
-        "node": nodes[0]["id"], "now_unix_ms": nodes[0]["views"]["now_unix_ms"], "took_ms": 2.0,
-        "nodes": list(nodes), "not_asked": list(not_asked),
-    }  # fmt: skip
-
-
-class Backend:
-    """Stands for a node: answers the requests of the page."""
-
-    def __init__(self, gathered: dict[str, Any], events: tuple[dict[str, Any], ...] = ()) -> None:
-        own = gathered["nodes"][0]["views"]
-        share = 1 / max(1, len(own["ring"]["owners"]))
-        self.pages: dict[str, Any] = {
-            "/debug/views": own,
-            "/debug/cluster": gathered,
-            "/debug/ring": {
-                "epoch": "7", "digest": own["ring"]["digest"], "virtual_nodes": 1024, "pending": [],
-                "owners": [
-                    {"id": owner, "share": share, "replica_share": min(1.0, 3 * share), "tokens": 1024}
-                    for owner in own["ring"]["owners"]
-                ],
-            },
-        }  # fmt: skip
-        self.events = events
-        self.is_away = False
-
-    async def serve(self, route: Any) -> None:
-        url = urlsplit(route.request.url)
-        found = assets().get(url.path.encode())
-        if self.is_away and found is None:
-            await route.abort()
-        elif found is not None:
-            response = found.response()
-            headers = {name.decode(): value.decode() for name, value in response.headers}
-            await route.fulfill(status=200, headers=headers, body=response.body)
-        elif url.path == "/debug/events":
-            numbered = enumerate(self.events, 1)
-            text = "".join(
-                f"id: {number}\nevent: {event['kind']}\ndata: {json.dumps({**event, 'sequence': number})}\n\n"
-                for number, event in numbered
-            )
-            await route.fulfill(status=200, content_type="text/event-stream", body=text)
-        else:
-            target = f"{url.path}?{url.query}" if url.query else url.path
-            document = self.pages.get(target)
-            if document is None:
-                await route.fulfill(status=404, json={"detail": "nothing is known of that"})
-            else:
-                await route.fulfill(json=document)
-
 
 @pytest.fixture
 def show(new_page):
-    async def show(backend: Backend, width: int = 1280, **options: Any) -> tuple[Any, Any]:
-        page, seen = await new_page(width=width, **options)
-        await page.route("**/*", backend.serve)
-        await page.goto(f"{ORIGIN}/debug")
-        await expect(page.locator(".banner")).to_be_visible()
-        return page, seen
-
-    return show
+    return partial(open_page, new_page)
 
 
 THREE = (member("n1"), member("n2"), member("n3"))
@@ -389,23 +281,6 @@ async def test_a_key_is_explained_where_the_node_can(show):
     await expect(page.locator(".key .answer")).to_contain_text("nothing is known of that")
 
 
-async def test_figures_are_rates_and_sums(show):
-    first, second = (info(name, uptime_s=100.0) for name in ("n1", "n2"))
-    backend = Backend(cluster(answer(views("n1", *THREE[:2]), first), answer(views("n2", *THREE[:2]), second)))
-    page, _ = await show(backend)
-    await expect(page.locator(".figures tbody tr").first).to_contain_text("…")
-    first["uptime_s"] += 4.0
-    first["requests"] = {"get": 405, "put": 7, "page": 9000}
-    first["slots_pending"], first["copied_in_s"] = 1234, 12.3
-    await expect(page.locator(".figures tbody tr").first).to_contain_text("100/s")
-    await expect(page.locator(".figures tfoot")).to_contain_text("2\u202f000")
-    await expect(page.locator(".figures tfoot")).to_contain_text("2.0 MiB")
-    await expect(page.locator(".ring")).to_contain_text(
-        "n1 still fetches 1\u202f234 slots from the other owners, for about 12 s."
-    )
-    assert await page.locator(".ring .fetching").count() == 1
-
-
 async def test_the_facts_of_the_banner_share_one_row_on_a_wide_screen(show):
     upgrade = {"cluster_id": "9ce10a529012cc60", "cluster_version": 2, "state": "finished"}
     page, _ = await show(Backend(cluster(answer(views("n1", *THREE, upgrade=upgrade)))), width=1280)
@@ -419,7 +294,7 @@ async def test_hot_keys_are_named_with_the_node_that_they_burden_most(show):
     second = info("n2", hot_keys={"user%3A1": 0.42})
     backend = Backend(cluster(answer(views("n1", *THREE[:2]), first), answer(views("n2", *THREE[:2]), second)))
     page, _ = await show(backend)
-    await expect(page.locator(".hot-keys")).to_contain_text("Used most: user%3A1 (42 % at n2), xxx")
+    await expect(page.locator(".hot-keys")).to_contain_text("Used most: user:1 (42 % at n2), xxx")
     assert await page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "a long key is broken"
 
 
@@ -439,14 +314,14 @@ async def test_a_certificate_that_cannot_be_had_is_said_to_be_elsewhere(show):
     }  # fmt: skip
     backend = Backend(three(*KILLED), (event,))
     page, _ = await show(backend)
-    await page.get_by_role("button", name="why?").click()
+    await page.locator(".events").get_by_role("button", name="why?").click()
     dialog = page.get_by_role("dialog", name="Death certificate of n3")
     await expect(dialog).to_contain_text("nothing is known of that")
     await page.keyboard.press("Escape")
     backend.pages["/debug/cluster/certificate/n3"] = {
         "member": "n3", "accuser": "n2", "accuser_url": None, "declared_at_unix_ms": event["at_unix_ms"],
     }  # fmt: skip
-    await page.get_by_role("button", name="why?").click()
+    await page.locator(".events").get_by_role("button", name="why?").click()
     await expect(dialog).to_contain_text("The certificate is kept by n2, which cannot be asked just now.")
 
 

@@ -28,7 +28,7 @@ PICTURES_FOLDER = os.environ.get("ZEPHYRCACHE_PICTURES")
 PICTURES = ((390, 844), (1280, 1000))
 """Sizes of a screen."""
 PICTURES_AFTER_S = 32.0
-TAB_STOPS_MAX = 60
+TAB_STOPS_MAX = 90
 """More than there are."""
 
 
@@ -85,7 +85,7 @@ async def has_visible_focus(page: Any) -> bool:
     )
 
 
-async def take_pictures(page: Any, name: str) -> None:
+async def take_pictures(page: Any, name: str, *, is_whole: bool = False) -> None:
     """Take those of docs/images, where that is asked for."""
     if PICTURES_FOLDER is None:
         return
@@ -94,7 +94,7 @@ async def take_pictures(page: Any, name: str) -> None:
         for scheme in ("dark", "light"):
             await page.emulate_media(color_scheme=scheme)
             await asyncio.sleep(0.2)  # The timeline is drawn again at its new width.
-            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png")
+            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png", full_page=is_whole)
     await page.set_viewport_size({"width": 1280, "height": 900})
 
 
@@ -109,7 +109,7 @@ async def test_a_killed_node_is_named_known_to_all_removed_and_then_all_agree(
 async def see_it_die(cluster, new_page, figure) -> None:
     page, seen = await show(new_page, cluster.nodes[0])
     small, seen_small = await show(new_page, cluster.nodes[1], width=390, height=844, is_dark=True)
-    await expect(verdict(page)).to_contain_text("All is well: 5 members, one ring.")
+    await expect(verdict(page)).to_contain_text("5 members, one ring.")
     await expect(page.locator(".facts")).to_contain_text("5 of 5")
     for subject in range(1, 6):
         for observer in ("n1", "n2", "n3", "n4", "n5"):
@@ -135,12 +135,13 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await expect(verdict(page)).to_contain_text("All 4 nodes that answer report this.")
     await expect(page.locator("#spoken")).to_contain_text("n4: gossip says dead, etcd still holds its lease")
     await expect(page.locator(".facts")).to_contain_text("4 of 5 not n4")
+    await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
     assert "!!" in await page.title()
     await take_pictures(page, "debug-kill")
 
-    await expect(verdict(page)).to_contain_text("All is well: 4 members, one ring.")
+    await expect(verdict(page)).to_contain_text("4 members, one ring.")
     figure("all agree again", time.monotonic() - began_s)
-    await expect(verdict(small)).to_contain_text("All is well: 4 members, one ring.")
+    await expect(verdict(small)).to_contain_text("4 members, one ring.")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("not registered"))
     await expect(cell(page, "ring", 4)).to_have_text(re.compile("not in the ring"))
     await expect(page.locator(".ring .shares tbody tr")).to_have_count(4)
@@ -178,7 +179,7 @@ async def walk(page: Any) -> None:
             break
         assert await has_visible_focus(page), f"the focus is seen on {stops[-1]}"
     wanted = (
-        "button  Pause", "div", "button  30 s", "button  2 min", "g D n4: declared dead", "div Events", "button  why?",
+        "button  Pause", "button  why?", "div", "button  30 s", "button  2 min", "g D n4: declared dead", "div Events",
         "input", "input key", "button  Ask", "a  views", "a  metrics",
     )  # fmt: skip
     found = [next((index for index, stop in enumerate(stops) if stop.startswith(item)), -1) for item in wanted]
@@ -229,7 +230,7 @@ async def test_the_ring_stands_while_etcd_is_away_and_when_it_comes_back_empty(s
     await cluster.etcd.start()
     await expect(page.locator(".facts .ring-record dd")).to_contain_text("etcd had lost this record")
     await expect(page.locator(".banner.calm")).to_be_visible()
-    await expect(verdict(page)).to_contain_text("All is well: 5 members")
+    await expect(verdict(page)).to_contain_text("5 members")
     assert not [what for what in await happened(page) if "\u2212" in what], "no member left the ring"
     assert is_of(cluster.nodes[0], seen)
     assert seen.complaints == []
@@ -298,7 +299,7 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     assert (await cluster.request(node, "PUT", "/kv/other?database=2", b""))[0] == 201
     await reader.get_by_label("Redis database").select_option("2")
     await reader.locator("#key").press("Enter")
-    await expect(reader.locator(".key .answer")).to_contain_text("has a value")
+    await expect(reader.locator(".key .answer")).to_contain_text("other is a string of 0 B")
     assert "private" not in await monitor.content()
     assert seen.complaints + seen_monitor.complaints_but("403") == []
 

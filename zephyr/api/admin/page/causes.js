@@ -127,7 +127,7 @@ function hugeKeys(slow, known) {
     .slice(0, ALIKE_MAX)
     .map((row) => ({
       level: "watch",
-      title: row.key ? html`The key ${keyOf(row, known)} is huge` : html`${outside(row.command)} is huge`,
+      title: row.key ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
       text: html`${outside(row.command)} ${row.reply_bytes >= row.request_bytes ? "read" : "wrote"} ${size(bytes(row))}
       in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from ${clientOf(row)} at ${row.node}.`,
     }));
