@@ -103,7 +103,7 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
     missing = {
         "recent": steps(requests=100, hits=10, misses=90),
         "troubles": [trouble("XADD", age_s=0.5, client_name="worker")],
-        "slow": [slow("k", command="INCR", is_large=False, took_s=2.0, wait_s=1.9)],
+        "slow": [slow("k", command="INCR", is_large=False, took_s=2.0, wait_s=1.9), slow("m", command="MGET")],
     }
     page, _ = await open_page(new_page, Backend(with_infos(evicting, missing, {})))
     await expect(page.locator(".causes li")).to_contain_text(
@@ -111,6 +111,7 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
             "n1 thrashes. Memory is full at 256 MiB, 50 entries are evicted each second, and only 10 % of the reads",
             "XADD fails: unknown command. 8 times in the last minute, last from worker (10.0.0.7:5) at n2.",
             "A request is huge. GET read 1.0 MiB in 20 ms",
+            "One of its keys is m.",
             "INCR of k was slow. It took 2.0 s at n2, mostly waiting.",
         ]
     )

@@ -22,6 +22,8 @@ const SLOW_S = 0.25;
 const THRASHING_HIT_RATIO = 0.5;
 /** Fewer reads or evictions in a second prove nothing. */
 const RATE_MIN = 5;
+/** These can be huge although each key is small. */
+const OF_MANY_KEYS = new Set("MGET MSET DEL UNLINK EXISTS TOUCH EXEC SUNION SINTER SDIFF".split(" "));
 
 export function findCauses(known) {
   const { gathered } = known.link;
@@ -116,21 +118,22 @@ function refusals(gathered) {
   }));
 }
 
+/** The write of a huge key and its reads are one cause. The command that is sent most often tells it. */
 function hugeKeys(slow, known) {
-  const bytes = (row) => Math.max(row.request_bytes, row.reply_bytes);
-  const largest = slow.filter((row) => row.is_large).sort((one, other) => bytes(other) - bytes(one));
-  // The write of a huge key and its reads are one cause, and the more frequent one tells it.
-  const isOfKey = (row) => (other) => row.key && other.key === row.key && other.database === row.database;
-  const tells = (row) => row === largest.filter(isOfKey(row)).sort((one, other) => other.count - one.count)[0];
-  return largest
-    .filter((row) => !row.key || tells(row))
-    .slice(0, ALIKE_MAX)
-    .map((row) => ({
+  const large = slow.filter((row) => row.is_large).sort((one, other) => other.count - one.count);
+  const isSame = (one, other) => one.key === other.key && one.database === other.database;
+  const first = large.filter((row) => row === large.find((other) => isSame(row, other)));
+  return first.slice(0, ALIKE_MAX).map((row) => {
+    const isOfOneKey = row.key && !OF_MANY_KEYS.has(row.command);
+    const moved = row.reply_bytes < row.request_bytes ? `sent ${size(row.request_bytes)}` : `read ${size(row.reply_bytes)}`;
+    const among = row.key && !isOfOneKey ? html`One of its keys is ${keyOf(row, known)}.` : "";
+    return {
       level: "watch",
-      title: row.key ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
-      text: html`${outside(row.command)} ${row.reply_bytes >= row.request_bytes ? "read" : "wrote"} ${size(bytes(row))}
-      in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from ${clientOf(row)} at ${row.node}.`,
-    }));
+      title: isOfOneKey ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
+      text: html`${outside(row.command)} ${moved} in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from
+      ${clientOf(row)} at ${row.node}. ${among}`,
+    };
+  });
 }
 
 function slowRequests(slow, known) {

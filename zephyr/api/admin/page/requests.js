@@ -6,6 +6,8 @@ import { count, duration, latency, listed, size } from "./words.js";
 
 /** Rows of each table. */
 const ROWS_MAX = 20;
+/** A node cuts the texts of other nodes at this length (gather.py). */
+const TEXT_CHARACTERS_MAX = 300;
 /** Where the time of a request goes, in order: the field, its name and its meaning. */
 const PHASES = [
   ["wait_s", "waiting", "for admission, its body or earlier commands"],
@@ -61,8 +63,9 @@ export function clientOf({ client, client_name: name }) {
 /** A request's key. A click asks the key box about it. */
 export function keyOf(row, known) {
   if (!row.key) return nothing;
-  const ask = () => known.askKey(row.key, row.database ?? 0);
   const database = row.database ? ` in database ${row.database}` : "";
+  if (row.key.length >= TEXT_CHARACTERS_MAX) return html`${keyName(row.key.slice(0, TEXT_CHARACTERS_MAX))}…${database}`;
+  const ask = () => known.askKey(row.key, row.database ?? 0);
   return html`<button type="button" class="plain" @click=${ask}>${keyName(row.key)}</button>${database}`;
 }
 
