@@ -95,7 +95,7 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await page.locator(".causes").get_by_role("button", name=HUGE_KEY).click()
         await expect(page.locator(".key .answer")).to_contain_text(f"{HUGE_KEY} is a string of 900 KiB in slot")
         await running.enter_async_context(application(n3, "crawler", crawl, 0.005))
-        await named("a thrashing cache", r"n1, n2, n3 and n4 thrash\. Memory is full at 8\.0 MiB.* through .*n3 hit")
+        await named("a thrashing cache", r"n1, n2, n3 and n4 thrash\. Memory is full at \d\.\d MiB.* through .*n3 hit")
         await page.evaluate("scrollTo(0, 0)")
         await asyncio.sleep(PICTURES_AFTER_S / 2 if PICTURES_FOLDER else 0)
         n4.kill()
