@@ -79,7 +79,7 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
     async def named(what: str, *patterns: str) -> None:
         began_s = time.monotonic()
         for pattern in patterns:
-            await expect(page.locator(".causes")).to_contain_text(re.compile(pattern.replace(" ", r"\s+")))
+            await expect(page.locator(".causes")).to_contain_text(re.compile(pattern.replace(" ", r"\s+"), re.DOTALL))
         figure(f"the page names {what}", time.monotonic() - began_s)
         assert time.monotonic() - began_s < promised(NAMED_MAX_S)
 

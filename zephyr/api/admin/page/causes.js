@@ -97,12 +97,14 @@ function thrashing(nodes) {
   if (!evicting.length || !missing.length) return [];
   const [ids, sum] = [(some) => listed(some.map(({ id }) => id)), (some) => total(some.map(({ now }) => now))];
   const limit = size(Math.min(...evicting.map(({ info }) => info.bytes_max)));
+  const withheld = Math.max(...evicting.map(({ info }) => info.bytes_withheld ?? 0));
+  const shrunk = withheld ? ` (${size(withheld)} are withheld, as the process is near its limit)` : "";
   return [
     {
       level: "watch",
       title: `${ids(evicting)} ${evicting.length > 1 ? "thrash" : "thrashes"}`,
-      text: html`Memory is full at ${limit}, ${count(sum(evicting).evictions)} entries are evicted each second, and only
-      ${share(hitRatio(sum(missing)))} of the reads through ${ids(missing)} hit. Raise <code>--memory</code> or add nodes.`,
+      text: html`Memory is full at ${limit}${shrunk}, ${count(sum(evicting).evictions)} entries are evicted each second,
+      and only ${share(hitRatio(sum(missing)))} of the reads through ${ids(missing)} hit. Add memory or nodes.`,
     },
   ];
 }
