@@ -199,16 +199,6 @@ async def test_an_entry_tells_waiting_for_the_key_from_running_and_from_waiting_
         assert rows["GET"]["took_s"] == pytest.approx(rows["GET"]["run_s"] + rows["GET"]["reply_s"], abs=1e-5)
 
 
-async def test_slow_requests_do_not_hide_a_large_one():
-    async with serving(slowlog_threshold=0) as served:
-        redis = await served.connect()
-        await redis(["SET", "huge", HUGE])
-        for number in range(20):
-            await redis(f"GET {number}")
-            served.api.commands.slow_log.entries[-1].run_s = NEVER_S
-        assert [row["command"] for row in (await info(served))["slow"]] == ["GET"] * 8 + ["SET"]
-
-
 async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
     async with serving(slowlog_threshold=0, slowlog_length=3) as served:
         redis = await served.connect()

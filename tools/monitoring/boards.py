@@ -44,7 +44,7 @@ CLUSTER = Board(
               "Refused and failed requests, without misses. /debug and `zephyr top` name their commands and clients.",
               "reqps", {"{{protocol}} {{reason}}":
                         f"sum by (protocol, reason) (rate(zephyr_request_errors_total[{RATE}]))"}, "areas"),
-        Panel("Slow requests", "Entries added to the slow log. /debug and `zephyr top` name their keys.", "cps",
+        Panel("Slow requests", "Slow or large requests. /debug and `zephyr top` name their keys.", "cps",
               {"{{instance}}": f"rate(zephyr_slow_requests_total[{RATE}])"}),
         Panel("How long reads take", "Time within which half of the reads are answered, and 99 of 100.", "s",
               {"p50": _quantile(0.5, "get|head"), "p99": _quantile(0.99, "get|head")}),

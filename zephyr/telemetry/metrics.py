@@ -97,7 +97,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Refused and failed requests, without misses and unmet conditions. `/debug` names the commands.",
             "protocol", "reason", series_max=2 * REASONS_MAX,
         ),
-        "zephyr_slow_requests": _counter("Entries added to the slow log."),
+        "zephyr_slow_requests": _counter("Slow or large requests. Like commands in a row of a pipeline count once."),
         "zephyr_hits": _counter("Cache hits."),
         "zephyr_misses": _counter("Cache misses."),
         "zephyr_connections": _gauge("Open client connections."),

@@ -6,6 +6,7 @@ A large request belongs here even if it was fast: it holds up the others, and it
 from __future__ import annotations
 
 from collections import deque
+from math import log2
 from typing import Final
 
 from zephyr.config import KEY_BYTES_MAX, Settings
@@ -15,6 +16,14 @@ from zephyr.telemetry.troubles import Sender
 WORDS_MAX: Final = 32
 WORD_BYTES_MAX: Final = 128
 """Limits of the arguments that an entry keeps, as in Redis."""
+ENTRIES_PER_SECOND_USUAL: Final = 500
+LONGER: Final = 1.25
+"""On a saturated node all requests are slow, and entries for all would slow it further. So beyond the usual number, a
+request must be large, or this much longer than all others of its second."""
+SLOWEST_MAX: Final = 8
+LARGEST_MAX: Final = 4
+HALF_LIFE_S: Final = 5.0
+"""After half a minute, the timeouts of an outage give way to requests that take a sixtieth of their time."""
 
 
 class SlowRequest:
@@ -42,6 +51,39 @@ class SlowRequest:
         return self.wait_s + self.run_s + self.reply_s
 
 
+class Rank:
+    """The entries of one command and key."""
+
+    def __init__(self, entry: SlowRequest, score: float) -> None:
+        self.entry = entry
+        """The one with the highest score."""
+        self.score = score
+        self.count = 1
+        self.last_s = entry.ended_s
+
+
+class Ranking:
+    """The commands and keys with the most weight, which halves every `HALF_LIFE_S`."""
+
+    def __init__(self, ranks_max: int) -> None:
+        self.ranks: dict[tuple[str, Key | None], Rank] = {}
+        self._ranks_max = ranks_max
+
+    def add(self, entry: SlowRequest, weight: float) -> None:
+        """Count an entry, if it has a place or earns one."""
+        score = log2(max(weight, 1e-9)) + entry.ended_s / HALF_LIFE_S  # All decay alike, so scores never change.
+        rank = self.ranks.get((entry.command, entry.key))
+        if rank is None:
+            self.ranks[entry.command, entry.key] = Rank(entry, score)
+            if len(self.ranks) > self._ranks_max:
+                lightest = min(self.ranks.values(), key=lambda other: other.score).entry
+                del self.ranks[lightest.command, lightest.key]
+            return
+        rank.count, rank.last_s = rank.count + 1, entry.ended_s
+        if score > rank.score:
+            rank.entry, rank.score = entry, score
+
+
 class SlowLog:
     """The log of one process."""
 
@@ -50,23 +92,45 @@ class SlowLog:
         self.size_bytes: int = settings.slowlog_size
         self.entries: deque[SlowRequest] = deque(maxlen=settings.slowlog_length)
         """The oldest first."""
+        self.slowest, self.largest = Ranking(SLOWEST_MAX), Ranking(LARGEST_MAX)
+        """A busy node can replace all entries within a moment. These keep what matters of them."""
         self.total = 0
-        """The number of entries that were ever added."""
+        """The number of requests that were slow or large, with or without an entry."""
+        self._second_ends_s = self._longest_s = 0.0
+        self._room = 0
 
-    def admits(self, took_s: float, size_bytes: int) -> bool:
-        """Return whether a request belongs here, given its time and the size of itself and its reply."""
-        return took_s >= self.threshold_s or size_bytes >= self.size_bytes
+    def admits(self, took_s: float, size_bytes: int, now_s: float) -> bool:
+        """Return whether a request gets an entry, given its time and the size of itself and its reply."""
+        if took_s < self.threshold_s and size_bytes < self.size_bytes:
+            return False
+        self.total += 1
+        if now_s >= self._second_ends_s:
+            self._second_ends_s, self._longest_s, self._room = now_s + 1, 0.0, ENTRIES_PER_SECOND_USUAL
+        if self._room <= 0 and took_s < self._longest_s * LONGER and size_bytes < self.size_bytes:
+            return False
+        self._room -= 1
+        self._longest_s = max(self._longest_s, took_s)
+        return bool(self.entries.maxlen)
 
     def add(self, entry: SlowRequest) -> None:
-        """Append an entry, and give it its id."""
+        """Append the entry of the request that was just admitted."""
         if entry.key is not None and not 0 < len(entry.key) <= KEY_BYTES_MAX:
             entry.key = None
-        entry.id = self.total
-        self.total += 1
+        entry.id = self.total - 1
         self.entries.append(entry)
+        if (size_bytes := entry.request_bytes + entry.reply_bytes) >= self.size_bytes:
+            self.largest.add(entry, float(size_bytes))
+        else:
+            self.slowest.add(entry, entry.took_s)
+
+    def clear(self) -> None:
+        """Forget all entries."""
+        self.entries.clear()
+        self.slowest.ranks.clear()
+        self.largest.ranks.clear()
 
     def metrics(self) -> dict[str, int]:
-        """Return the number of entries so far."""
+        """Return the number of slow or large requests."""
         return {"zephyr_slow_requests": self.total}
 
 

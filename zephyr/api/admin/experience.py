@@ -6,13 +6,11 @@ from typing import Any
 
 from zephyr.api.http.targets import key_text
 from zephyr.protocol.keys import key_database, key_name
-from zephyr.telemetry.slow_log import SlowLog, SlowRequest
+from zephyr.telemetry.slow_log import Rank, SlowLog
 from zephyr.telemetry.troubles import Sender, Trouble, Troubles
 
 SLOW_SHOWN_S = 300.0
 """Older entries are only in SLOWLOG."""
-SLOWEST_MAX, LARGEST_MAX = 8, 4
-"""The largest requests have places of their own, because most of them are not among the slowest."""
 HIDDEN_COMMAND = "(unknown)"
 
 
@@ -51,35 +49,26 @@ def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
 
 
 def _slow(slow_log: SlowLog, now_s: float) -> list[dict[str, Any]]:
-    """Return one row for each command and key, so that one that repeats hides no other."""
-    alike: dict[object, list[SlowRequest]] = {}
-    for entry in slow_log.entries:
-        if now_s - entry.ended_s <= SLOW_SHOWN_S:
-            alike.setdefault((entry.command, entry.key), []).append(entry)
-    rows = [_slow_row(entries, slow_log.size_bytes, now_s) for entries in alike.values()]
-    rows.sort(key=lambda row: -row["took_s"])
-    large = [row for row in rows[SLOWEST_MAX:] if row["is_large"]]
-    largest = sorted(large, key=lambda row: -row["request_bytes"] - row["reply_bytes"])[:LARGEST_MAX]
-    return rows[:SLOWEST_MAX] + sorted(largest, key=lambda row: -row["took_s"])
+    rows = [
+        {**_slow_row(rank, now_s), "is_large": ranking is slow_log.largest}
+        for ranking in (slow_log.slowest, slow_log.largest)
+        for rank in ranking.ranks.values()
+        if now_s - rank.last_s <= SLOW_SHOWN_S
+    ]
+    return sorted(rows, key=lambda row: -row["took_s"])
 
 
-def _slow_row(entries: list[SlowRequest], large_bytes: int, now_s: float) -> dict[str, Any]:
-    """Describe the slowest entry, of the large ones if there are any."""
-
-    def is_large(entry: SlowRequest) -> bool:
-        return entry.request_bytes + entry.reply_bytes >= large_bytes
-
-    entry = max(entries, key=lambda entry: (is_large(entry), entry.took_s))
+def _slow_row(rank: Rank, now_s: float) -> dict[str, Any]:
+    entry = rank.entry
     return {
         **_sent(entry.sender, entry.command),
         "key": None if entry.key is None else key_text(key_name(entry.key)),
         "database": 0 if entry.key is None else key_database(entry.key),
-        "count": len(entries),
-        "age_s": round(now_s - entries[-1].ended_s, 3),
+        "count": rank.count,
+        "age_s": round(now_s - rank.last_s, 3),
         **{name: round(getattr(entry, name), 6) for name in ("took_s", "wait_s", "run_s", "reply_s")},
         "request_bytes": entry.request_bytes,
         "reply_bytes": entry.reply_bytes,
-        "is_large": is_large(entry),
     }
 
 

@@ -33,8 +33,9 @@ def count_problems(troubles: Troubles, address: str, command: str, response: Res
         troubles.count(sender, command, problem.name, detail, now_s)
 
 
-def slow_request(address: str, request: Request, exchange: Exchange, response: Response) -> SlowRequest:
+def slow_request(address: str, exchange: Exchange, response: Response) -> SlowRequest:
     """Return an entry for the slow log, without its times. Headers and the query stay out, as they may hold secrets."""
+    request = exchange.request
     entry = SlowRequest(Sender("http", address), command_of(request), monotonic_s())
     entry.key, entry.request_bytes, entry.reply_bytes = exchange.key(), request.body_bytes, len(response.body)
     if entry.key is not None:

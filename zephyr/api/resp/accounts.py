@@ -57,7 +57,7 @@ class Accounts:
         now_s = monotonic_s()
         took_s = now_s - first.began.monotonic_s
         self._count(first.spec, status, took_s, count)
-        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + len(first.words[-1])):
+        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + len(first.words[-1]), now_s):
             self._log_call(first, reply_bytes, encoding_s or now_s, now_s)
 
     def _log_call(self, call: Call, reply_bytes: int, encoding_s: float, now_s: float) -> None:
@@ -89,7 +89,7 @@ class Accounts:
         took_s = now_s - self._began_s
         self._count(spec, status, took_s, count)
         request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(words)
-        if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes):
+        if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes, now_s):
             session, listed = self._session, words if isinstance(words, list) else []
             names = spec.key_names(listed)
             key = session.largest_key or (session.key(names[0]) if names else None)

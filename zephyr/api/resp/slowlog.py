@@ -43,5 +43,5 @@ def length(session: Session) -> object:
 
 def reset(session: Session) -> object:
     """SLOWLOG RESET."""
-    session.commands.slow_log.entries.clear()
+    session.commands.slow_log.clear()
     return OK
