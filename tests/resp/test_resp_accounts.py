@@ -79,12 +79,15 @@ async def test_data_that_is_no_command_is_counted(served, redis):
 
 
 async def test_what_a_protocol_expects_is_no_trouble(served, redis):
-    await redis("GET a", "SET a 1", "SET a 2 NX", f"EVALSHA {'0' * 40} 0")
+    await redis(
+        "GET a", "SET a 1", "SET a 2 NX", f"EVALSHA {'0' * 40} 0", "CLIENT MAINT_NOTIFICATIONS ON", "COMMAND DOCS"
+    )
     await http(served, "GET", "/kv/absent")
     await http(served, "PUT", "/kv/a", data=b"3", headers={"If-None-Match": "*"})
     await http(served, "GET", "/kv/a", headers={"If-None-Match": "*"})
     await http(served, "POST", "/batch", json=[{"op": "get", "key": "absent"}])
-    assert (await troubles(served), await section(redis, "errorstats")) == ({}, {"errorstat_NOSCRIPT": "count=1"})
+    assert await troubles(served) == {}
+    assert await section(redis, "errorstats") == {"errorstat_ERR": "count=2", "errorstat_NOSCRIPT": "count=1"}
 
 
 async def test_errors_of_http_are_counted_by_route_and_problem(served):

@@ -12,6 +12,8 @@ from zephyr.redis.missing import why_missing
 UNKNOWN_COMMAND: Final = "unknown-command"
 ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
 """Errors that client libraries handle by themselves, as a part of the protocol. They are no trouble."""
+ROUTINE_PROBES: Final = frozenset(("CLIENT MAINT_NOTIFICATIONS", "COMMAND DOCS"))
+"""Nor are the commands that redis-py, go-redis or redis-cli try on each connection, and do without."""
 REJECTIONS: Final = frozenset(
     (UNKNOWN_COMMAND, "wrong-arity", "unauthorized", "forbidden", "overloaded", "not-ready", "deadline-passed", "moved")
 )

@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.resp.reasons import OWN_CODES, REJECTIONS, ROUTINE_CODES, UNKNOWN_COMMAND, code_of, reason_of
+from zephyr.api.resp.reasons import (
+    OWN_CODES,
+    REJECTIONS,
+    ROUTINE_CODES,
+    ROUTINE_PROBES,
+    UNKNOWN_COMMAND,
+    code_of,
+    reason_of,
+)
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
@@ -62,7 +70,8 @@ class Statistics:
     def count_unknown(self, sender: Sender, command: str, advice: str, *, is_public: bool) -> None:
         """Count an unknown command. Its error is not kept, because it quotes the arguments."""
         self.errors["ERR"] = self.errors.get("ERR", 0) + 1
-        self._troubles.count(sender, command, UNKNOWN_COMMAND, advice, monotonic_s(), is_public=is_public)
+        if command not in ROUTINE_PROBES:
+            self._troubles.count(sender, command, UNKNOWN_COMMAND, advice, monotonic_s(), is_public=is_public)
 
     def _count_code(self, error: Error, count: int) -> str:
         code = code_of(error.text)
