@@ -100,7 +100,8 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await asyncio.sleep(PICTURES_AFTER_S / 2 if PICTURES_FOLDER else 0)
         n4.kill()
         await named("a death", r"n4 died\.", r"7\d % of the slots have 2 live copies\. Healing begins when n4")
-        await take_pictures(page, "debug-causes", is_whole=True)
+        await asyncio.sleep(2 if PICTURES_FOLDER else 0)  # Until the charts reach the death.
+        await take_pictures(page, "debug-causes", ".figures")
         await expect(page.locator(".ring .shares tbody tr")).to_have_count(3)
         await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
 

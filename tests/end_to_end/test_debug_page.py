@@ -25,7 +25,7 @@ DEADLINE_S = 60.0
 """Limit for every other wait of these tests, far above the usual time."""
 PICTURES_FOLDER = os.environ.get("ZEPHYRCACHE_PICTURES")
 """Where the pictures of docs/images go, when they are to be taken; the cluster has run for a while then."""
-PICTURES = ((390, 844), (1280, 1000))
+PICTURES = ((1280, 1000), (390, 844))
 """Sizes of a screen."""
 PICTURES_AFTER_S = 32.0
 TAB_STOPS_MAX = 90
@@ -85,16 +85,19 @@ async def has_visible_focus(page: Any) -> bool:
     )
 
 
-async def take_pictures(page: Any, name: str, *, is_whole: bool = False) -> None:
-    """Take those of docs/images, where that is asked for."""
+async def take_pictures(page: Any, name: str, last_part: str = "") -> None:
+    """Take those of docs/images, where that is asked for: of the screen, or down to the end of `last_part`."""
     if PICTURES_FOLDER is None:
         return
     for width, height in PICTURES:
         await page.set_viewport_size({"width": width, "height": height})
-        for scheme in ("dark", "light"):
+        for scheme in ("light", "dark"):
             await page.emulate_media(color_scheme=scheme)
             await asyncio.sleep(0.2)  # The timeline is drawn again at its new width.
-            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png", full_page=is_whole)
+            box = await page.locator(last_part).bounding_box() if last_part else None
+            clip = box and {"x": 0, "y": 0, "width": width, "height": box["y"] + box["height"] + 10}
+            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png", full_page=bool(box), clip=clip)
+    await page.emulate_media(color_scheme="light")
     await page.set_viewport_size({"width": 1280, "height": 900})
 
 
@@ -137,7 +140,6 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await expect(page.locator(".facts")).to_contain_text("4 of 5 not n4")
     await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
     assert "!!" in await page.title()
-    await take_pictures(page, "debug-kill")
 
     await expect(verdict(page)).to_contain_text("4 members, one ring.")
     figure("all agree again", time.monotonic() - began_s)

@@ -60,14 +60,14 @@ function deaths(known) {
     .sort((one, other) => one.gossip.since_s - other.gossip.since_s);
   if (!dead.length) return [];
   const [latest] = dead;
-  const inRing = dead.filter((row) => row.in_ring).map((row) => row.id);
-  const ring = inRing.length ? `Still in the ring: ${listed(inRing)}.` : "The ring no longer has a dead owner.";
+  const who = dead.length > 1 ? latest.id : "it";
+  const ring = latest.in_ring ? "it is still in the ring" : "it has left the ring";
   return [
     {
-      level: inRing.length ? "alarm" : "past",
+      level: dead.some((row) => row.in_ring) ? "alarm" : "past",
       title: `${listed(dead.map((row) => row.id))} died`,
-      text: html`Gossip declared ${latest.id} dead ${duration(latest.gossip.since_s)} ago (${why(latest.id, known)}).
-      ${ring}`,
+      text: html`Gossip declared ${who} dead ${duration(latest.gossip.since_s)} ago, and ${ring}.
+      ${why(latest.id, known)}`,
     },
   ];
 }
@@ -127,7 +127,8 @@ function hugeKeys(slow, known) {
   const first = large.filter((row) => row === large.find((other) => isSame(row, other)));
   return first.slice(0, ALIKE_MAX).map((row) => {
     const isOfOneKey = row.key && !OF_MANY_KEYS.has(row.command);
-    const moved = row.reply_bytes < row.request_bytes ? `sent ${size(row.request_bytes)}` : `read ${size(row.reply_bytes)}`;
+    const { request_bytes: sent, reply_bytes: read } = row;
+    const moved = read < sent ? `sent ${size(sent)}` : `read ${size(read)}`;
     const among = row.key && !isOfOneKey ? html`One of its keys is ${keyOf(row, known)}.` : "";
     return {
       level: "watch",

@@ -40,20 +40,21 @@ export function figures(known) {
     series: link.history.series(stretch),
   };
   const marks = deaths(link.events.values(), stretch);
+  const shown = duration(STEP_S * (stretch.last - stretch.first));
   // The nodes share one scale in each column, so that they can be compared.
   const peaks = MEASURES.map((measure) => Math.max(...rows.map((row) => peak(measure, row))));
   return html`<section class="panel figures">
     <div class="panel-head">
       <h2 id="figures-title">Load of the cluster and of each node</h2>
-      ${quiet(`the last ${duration(STEP_S * (stretch.last - stretch.first))}${marks.length ? "; a red line is a death" : ""}`)}
+      ${quiet(`the last ${shown}${marks.length ? "; a red line is a death" : ""}`)}
     </div>
     <dl class="cards">${MEASURES.map((measure) => card(measure, cluster, marks))}</dl>
     <div class="scroll" tabindex="0" role="group" aria-labelledby="figures-title">
       <table>
         <thead>
           <tr>
-            ${head("node")}${MEASURES.map(({ name }) => head(name, "measure"))}${head("items", "number")}
-            ${head("loop lag", "number")}${head("up for", "number")}
+            ${head("node")}${MEASURES.map(({ name }) => head(name, "measure"))}${head("items", "number wide")}
+            ${head("loop lag", "number wide")}${head("up for", "number wide")}
           </tr>
         </thead>
         <tbody>
@@ -62,8 +63,8 @@ export function figures(known) {
       </table>
     </div>
     <p class="quiet">
-      Requests, hit ratio and p99 are counted at the node that the client asked. Memory, evictions and the
-      ${count(sum("items"))} items count each copy.
+      Requests, hit ratio and p99 are counted at the node that the client asked, and p99 is rounded up. Memory,
+      evictions and the ${count(sum("items"))} items count each copy.
     </p>
     ${shed(answering)} ${hotKeys(answering)}
   </section>`;
@@ -118,16 +119,16 @@ function nodeRow(row, peaks, known) {
     const label = `at most ${measure.text(peak(measure, row))}`;
     const limit = measure.name === "memory" ? `of ${size(info.bytes_max)}` : nothing;
     return html`<td class="measure">
-      <span title=${limit}>${valueNow(measure, row)}</span>
       ${chart(values(measure, row), { top, label, kind: known.colourOf(node.id) })}
+      <span title=${limit}>${valueNow(measure, row)}</span>
     </td>`;
   };
   const lagS = node.views.gossip?.event_loop_lag_s;
   return html`<tr>
     ${name}${MEASURES.map(cell)}
-    <td class="number">${count(info.items)}</td>
-    <td class="number">${latency(lagS)}</td>
-    <td class="number">${duration(info.uptime_s)}</td>
+    <td class="number wide">${count(info.items)}</td>
+    <td class="number wide">${latency(lagS)}</td>
+    <td class="number wide">${duration(info.uptime_s)}</td>
   </tr>`;
 }
 

@@ -1,6 +1,7 @@
 /** The requests that went wrong: those that were refused or failed, and the slowest and largest. */
 
 import { html, nothing, svg } from "./vendor/lit-html.js";
+import { repeat } from "./vendor/directives/repeat.js";
 import { head, keyName, outside, quiet } from "./parts.js";
 import { count, duration, latency, listed, size } from "./words.js";
 
@@ -40,7 +41,7 @@ function merged(gathered, field, identity) {
   for (const { id, info } of gathered?.nodes ?? []) {
     for (const row of info?.[field] ?? []) {
       const name = JSON.stringify(identity(row));
-      groups.set(name, [...(groups.get(name) ?? []), { ...row, node: id }]);
+      groups.set(name, [...(groups.get(name) ?? []), { ...row, node: id, identity: name }]);
     }
   }
   return [...groups.values()];
@@ -64,9 +65,10 @@ export function clientOf({ client, client_name: name }) {
 export function keyOf(row, known) {
   if (!row.key) return nothing;
   const database = row.database ? ` in database ${row.database}` : "";
-  if (row.key.length >= TEXT_CHARACTERS_MAX) return html`${keyName(row.key.slice(0, TEXT_CHARACTERS_MAX))}…${database}`;
+  const name = keyName(row.key.slice(0, TEXT_CHARACTERS_MAX));
+  if (row.key.length >= TEXT_CHARACTERS_MAX) return html`${name}…${database}`;
   const ask = () => known.askKey(row.key, row.database ?? 0);
-  return html`<button type="button" class="plain" @click=${ask}>${keyName(row.key)}</button>${database}`;
+  return html`<button type="button" class="plain" @click=${ask}>${name}</button>${database}`;
 }
 
 /** The phase that took the longest, as a word. */
@@ -119,6 +121,7 @@ export function slowest(known) {
   </section>`;
 }
 
+/** A row keeps its element, and so the focus, when the order changes. */
 function table(title, heads, rows, row, none) {
   if (!rows.length) return html`<p class="quiet">${none}</p>`;
   return html`<div class="scroll" tabindex="0" role="group" aria-labelledby=${title}>
@@ -129,7 +132,7 @@ function table(title, heads, rows, row, none) {
         </tr>
       </thead>
       <tbody>
-        ${rows.slice(0, ROWS_MAX).map(row)}
+        ${repeat(rows.slice(0, ROWS_MAX), ({ identity }) => identity, row)}
       </tbody>
     </table>
   </div>`;
