@@ -9,6 +9,7 @@ import json
 import random
 import re
 from collections.abc import AsyncIterator
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -20,12 +21,13 @@ from msgspec.structs import replace
 from waiting import NEVER_S
 
 from zephyr.api.admin import gather
-from zephyr.api.admin.copies import Copies
+from zephyr.api.admin.copies import LACKING_PATH, Copies
 from zephyr.api.http import openapi
 from zephyr.config import Settings, format_address
 from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
 from zephyr.protocol.model import MemberView
+from zephyr.protocol.operations import PageText, bad_request
 
 VIEWS = {"node": "n2", "authority": "both", "ring": {"digest": "00", "owners": ["n2"]}, "members": []}
 SHORT_S = 0.4
@@ -252,6 +254,29 @@ async def test_a_cancelled_request_does_not_cancel_the_answer_for_the_others():
         await gatherer.close()
     assert asking[0].cancelled()
     assert document["nodes"][1]["answered"] is True
+
+
+async def test_peers_tell_their_history_and_the_slots_that_they_lack_unless_they_are_too_old():
+    lacking = {"slots": ["f" * 256] * 16}
+    pages = {"/debug/history": {"id": "other", "steps": [{"requests": 5}]}, LACKING_PATH: lacking}
+
+    async def read(member, path, _timeout_s):
+        known = {"/debug/views": {**VIEWS, "node": member.id}, "/info": {"slots_pending": 1}}
+        page = (known | pages if member.id == "n2" else known).get(path)
+        return bad_request("it has no such page") if page is None else PageText(json.dumps(page).encode())
+
+    gatherer = gather.Gatherer("n1")
+    gatherer.links = SimpleNamespace(reaches=lambda _member: True, read=read)
+    node = a_node(a_row("n2", ""), a_row("n3", ""))
+    own = {"views": gather._taken({"node": "n1", "now_unix_ms": 1}, openapi.VIEWS), "info": {}}
+    _, new, old = (await gatherer.cluster(node.view, own.copy, Copies(lambda: node))).nodes
+    assert (new["lacking"], old["lacking"], old["answered"], old["reason"]) == (lacking, None, True, "")
+    history = strict(await gatherer.history(node.view, lambda: {"id": "n1", "steps": []}))
+    assert {said["id"]: [step["requests"] for step in said["steps"]] for said in history["nodes"]} == {
+        "n1": [],
+        "n2": [5],
+    }
+    await gatherer.close()
 
 
 @on_both_loops

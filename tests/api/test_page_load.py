@@ -74,7 +74,7 @@ async def test_slots_are_counted_by_their_live_copies_and_healing_by_its_slowest
     counts = ["3 live copies: 11\u202f281", "2 live copies: 4\u202f096", "1 live copy: 1\u202f000", "no live copy: 7"]
     await expect(page.locator(".live-copies li")).to_have_text(counts)
     left = "n1 and n2 still fetch 1\u202f234 slots from the other owners, for about 12 s."
-    await expect(page.locator(".healing")).to_have_text(f"50 % {left}")
+    await expect(page.locator(".healing")).to_have_text(f"50 %: {left}")
     await expect(page.locator(".causes .alarm p")).to_have_text(
         f"7 of the slots have no live copy, 6 % 1 live copy, 25 % 2 live copies. Healing is at 50 %: {left}"
     )
@@ -103,7 +103,10 @@ async def test_causes_are_merged_over_nodes_and_need_no_names_of_keys(new_page):
     missing = {
         "recent": steps(requests=100, hits=10, misses=90),
         "troubles": [trouble("XADD", age_s=0.5, client_name="worker")],
-        "slow": [slow("k", command="INCR", is_large=False, took_s=2.0, wait_s=1.9), slow("m", command="MGET")],
+        "slow": [
+            slow("k", command="INCR", is_large=False, took_s=2.0, wait_s=1.9),
+            *(slow(key, command="MGET") for key in "mn"),
+        ],
     }
     page, _ = await open_page(new_page, Backend(with_infos(evicting, missing, {})))
     await expect(page.locator(".causes li")).to_contain_text(

@@ -123,16 +123,16 @@ function refusals(gathered) {
 /** The write of a huge key and its reads are one cause. The command that is sent most often tells it. */
 function hugeKeys(slow, known) {
   const large = slow.filter((row) => row.is_large).sort((one, other) => other.count - one.count);
-  const isSame = (one, other) => one.key === other.key && one.database === other.database;
-  const first = large.filter((row) => row === large.find((other) => isSame(row, other)));
+  const isOfOneKey = (row) => row.key && !OF_MANY_KEYS.has(row.command);
+  const culprit = (row) => (isOfOneKey(row) ? `${row.database} ${row.key}` : row.command);
+  const first = large.filter((row) => row === large.find((other) => culprit(other) === culprit(row)));
   return first.slice(0, ALIKE_MAX).map((row) => {
-    const isOfOneKey = row.key && !OF_MANY_KEYS.has(row.command);
     const { request_bytes: sent, reply_bytes: read } = row;
     const moved = read < sent ? `sent ${size(sent)}` : `read ${size(read)}`;
-    const among = row.key && !isOfOneKey ? html`One of its keys is ${keyOf(row, known)}.` : "";
+    const among = row.key && !isOfOneKey(row) ? html`One of its keys is ${keyOf(row, known)}.` : "";
     return {
       level: "watch",
-      title: isOfOneKey ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
+      title: isOfOneKey(row) ? html`The key ${keyOf(row, known)} is huge` : "A request is huge",
       text: html`${outside(row.command)} ${moved} in ${latency(row.took_s)}, last ${duration(row.age_s)} ago, from
       ${clientOf(row)} at ${row.node}. ${among}`,
     };

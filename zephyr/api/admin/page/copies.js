@@ -47,7 +47,7 @@ export function liveCopies({ link }) {
     html`<li class=${slots ? level : "none"}>
       <span class="swatch" aria-hidden="true"></span>${copiesName(copies)}: <b>${count(slots)}</b>
     </li>`;
-  const progress = html`<progress value=${done} aria-label="Healing"></progress> <b>${share(done)}</b>`;
+  const progress = html`<progress value=${done} aria-label="Healing"></progress> <b>${share(done)}</b>:`;
   return html`<div class="live-copies">
     <h3>The ${count(SLOTS)} slots</h3>
     <svg viewBox="0 0 ${SLOTS} 1" preserveAspectRatio="none" aria-hidden="true">${parts}</svg>
