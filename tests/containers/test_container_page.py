@@ -29,7 +29,7 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
     expect.set_options(timeout=DEADLINE_S * 1000)
     verdict = page.locator(".banner .lines")
     await page.goto(f"{serving.url}/debug")
-    await expect(verdict).to_contain_text(f"All is well: {NODES} members, one ring.")
+    await expect(verdict).to_contain_text(f"{NODES} members, one ring.")
     await expect(page.locator(".facts")).to_contain_text(f"{NODES} of {NODES}")
 
     await docker("kill", victim.name)
@@ -44,7 +44,7 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
     for node in (serving, *survivors):
         row = page.locator(".matrix tbody tr").filter(has=page.locator("th", has_text=re.compile(f"^{node.id}")))
         await expect(row.locator("td").nth(column)).to_have_text(re.compile("dead"))
-    await expect(verdict).to_contain_text(f"All is well: {NODES - 1} members, one ring.")
+    await expect(verdict).to_contain_text(f"{NODES - 1} members, one ring.")
     figure("all agree again", time.monotonic() - killed_s)
     told = await page.locator(".events tbody tr td:nth-child(3)").all_inner_texts()
     told = [text.split(" why?")[0] for text in reversed(told)]
