@@ -136,6 +136,13 @@ async def test_info_has_the_statistics_of_commands_and_errors_in_the_format_of_r
     assert [b"cmdstat_" in default, b"errorstat_" in default, b"cmdstat_" in everything] == [False, True, True]
 
 
+async def test_the_metric_of_commands_counts_a_wrong_arity_as_unknown(served, redis):
+    await redis("GET a", "GET", "CLIENT SETNAME", "NOSUCH", "CONFIG RESETSTAT", "GET")
+    lines = {line for line in served.metrics().splitlines() if line.startswith("zephyr_redis_commands_total")}
+    expected = {"get": 1, "config|resetstat": 1, "unknown": 4}
+    assert lines == {f'zephyr_redis_commands_total{{command="{name}"}} {count}.0' for name, count in expected.items()}
+
+
 async def test_scripts_cannot_invent_error_codes_without_end(redis):
     codes = [f"E{first}{second}" for first in "ABCDEFGHIJ" for second in "ABCDEFGHIJ"]
     await redis(*(["EVAL", "return redis.error_reply(ARGV[1])", 0, f"{code} no"] for code in codes))

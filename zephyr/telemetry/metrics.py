@@ -130,7 +130,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
     "Redis clients": {
         "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
         "zephyr_redis_commands": _counter(
-            "Redis commands, by name; `unknown` counts those that do not exist or are too large.", "command",
+            "Redis commands, by name; `unknown` also counts those with a wrong arity or size.", "command",
             series_max=256,
         ),
         "zephyr_redis_split_commands": _counter(

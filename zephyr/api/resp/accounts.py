@@ -124,6 +124,8 @@ class Accounts:
         statistics.of("unknown" if spec is None else spec.name).replies += 1
         if spec is not None:
             statistics.count_error(sender, spec, error)
+            if isinstance(words, list) and not spec.accepts(len(words)):
+                statistics.wrong_arities[spec.name] += 1
         else:
             name, is_public = unknown_name(names[0])
             advice = "" if prefix else why_missing(names[0][:WORD_BYTES_MAX]).strip("()")

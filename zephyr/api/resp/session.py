@@ -79,7 +79,7 @@ class Shared:
             "zephyr_redis_subscriptions": 0 if node is None else node.hub.subscribers.count,
             "zephyr_redis_delivered_messages": self.delivered_count,
             "zephyr_redis_waiting_message_bytes": self.backlogs.size_bytes,
-            "zephyr_redis_commands": self.statistics.totals(),
+            "zephyr_redis_commands": self.statistics.metric(),
             "zephyr_redis_split_commands": dict(self.splits),
             "zephyr_redis_connections": len(self.sessions),
         }

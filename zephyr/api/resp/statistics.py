@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import Final
 
 from zephyr.api.resp.reasons import (
@@ -43,6 +44,8 @@ class Statistics:
         """Error replies by their code."""
         self.at_reset: dict[str, int] = {}
         """Fields of INFO that are counted elsewhere -> their value at the last reset."""
+        self.wrong_arities: Counter[str] = Counter()
+        """By command, since the start."""
         self._troubles = troubles
 
     def of(self, name: str) -> CommandCounts:
@@ -83,6 +86,11 @@ class Statistics:
     def totals(self) -> dict[str, int]:
         """Return the replies to each command since the start."""
         return {name: counts.earlier + counts.replies for name, counts in self.commands.items()}
+
+    def metric(self) -> dict[str, int]:
+        """Return the totals as `zephyr_redis_commands` has them, where a command with a wrong arity is `unknown`."""
+        totals = Counter(self.totals()) - self.wrong_arities
+        return dict(totals + Counter({"unknown": self.wrong_arities.total()}))
 
     def reset(self, others: dict[str, int]) -> None:
         """Begin again at 0. `others` has the present values for `at_reset`."""
