@@ -181,6 +181,15 @@ async def test_a_huge_value_enters_the_slow_log_by_its_key_however_fast_it_is(co
         assert min(write["request_bytes"], read["reply_bytes"]) > len(HUGE)
 
 
+@pytest.mark.parametrize(
+    "words", [["SET", "a", HUGE, "EX", 60], ["HSET", "a", "f", HUGE[::2], "g", HUGE[::2]]], ids=len
+)
+async def test_the_size_of_a_request_is_that_of_all_its_words(words):
+    async with serving(slowlog_threshold=NEVER_S) as served:
+        await (await served.connect())("SET small 1", words)
+        assert [(row["command"], row["key"]) for row in (await info(served))["slow"]] == [(words[0], "a")]
+
+
 async def test_a_huge_value_of_http_enters_the_slow_log():
     async with serving(slowlog_threshold=NEVER_S) as served:
         await http(served, "PUT", "/kv/hu%20ge", data=HUGE)

@@ -57,7 +57,7 @@ class Accounts:
         now_s = monotonic_s()
         took_s = now_s - first.began.monotonic_s
         self._count(first.spec, status, took_s, count)
-        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + len(first.words[-1]), now_s):
+        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + sent_bytes(first.words), now_s):
             self._log_call(first, reply_bytes, encoding_s or now_s, now_s)
 
     def _log_call(self, call: Call, reply_bytes: int, encoding_s: float, now_s: float) -> None:
@@ -102,7 +102,7 @@ class Accounts:
     def _entry(self, spec: Spec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
         """Only commands on data keep their arguments. Those of AUTH, HELLO and ECHO could be secrets."""
         entry = SlowRequest(self._session.sender(), spec.title, now_s)
-        entry.key, entry.request_bytes = key, _size_bytes(words)
+        entry.key, entry.request_bytes = key, sent_bytes(words)
         if spec.role >= Role.READ:
             entry.arguments = shortened(words[2 if "|" in spec.name else 1 :])
         return entry
@@ -136,7 +136,15 @@ def _room_bytes(call: Call) -> int:
     return room_bytes([call])
 
 
+def sent_bytes(words: list[bytes]) -> int:
+    """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
+    size_bytes = 0
+    for word in words:
+        size_bytes += len(word)
+    return size_bytes
+
+
 def _size_bytes(words: Parsed) -> int:
     if isinstance(words, list):
-        return sum(len(word) for word in words)
+        return sent_bytes(words)
     return words.size_bytes if isinstance(words, PackedKeys) else 0
