@@ -3,6 +3,7 @@
 import pytest
 from resp_wire import serving
 
+from zephyr.api.resp.parts import PART_COMMANDS_USUAL
 from zephyr.api.resp.server import RedisApi
 from zephyr.config import parse_address
 from zephyr.protocol.tokens import Role, TokenLine
@@ -46,6 +47,14 @@ async def test_a_client_kills_itself_only_if_it_asks_to_and_still_gets_the_reply
     assert await redis("CLIENT KILL TYPE normal") == 0
     redis.send("CLIENT KILL TYPE normal SKIPME no", "PING")
     assert await redis.ended() == b":1\r\n"
+
+
+@pytest.mark.parametrize("count", [1, 2 * PART_COMMANDS_USUAL], ids=["whole", "in-parts"])
+async def test_a_client_that_kills_itself_in_a_transaction_gets_the_whole_reply_and_no_more(redis, count):
+    sets = [f"SET key-{number} 1" for number in range(count)]
+    await redis("MULTI", "CLIENT KILL TYPE normal SKIPME no", *sets)
+    redis.send("EXEC", "PING")
+    assert (await redis.read(), await redis.ended()) == ([1, *["+OK"] * count], b"")
 
 
 async def test_a_bad_filter_kills_nobody(served, redis):
