@@ -123,6 +123,21 @@ async def test_no_role_sees_a_secret_and_monitor_sees_no_text_of_clients():
         assert ("ALICE", "unknown-command") in await troubles(served, "read")
 
 
+@pytest.mark.parametrize(
+    ("query", "detail"),
+    [
+        ("ttl=soon", "ttl: 'soon' is not"),
+        ("ttl=5?token=the-secret-of-admin", "ttl: '...' is not"),
+        ("the-secret-of-admin", "'...' is unknown"),
+        ("ttl=it's-the-secret-of-admin", "ttl: '...' is not"),
+    ],
+)
+async def test_the_text_of_an_error_quotes_nothing_that_could_be_a_token(served, query, detail):
+    await http(served, "PUT", f"/kv/a?{query}", data=b"1")
+    [row] = (await info(served))["troubles"]
+    assert row["detail"].startswith(detail)
+
+
 async def test_info_has_the_statistics_of_commands_and_errors_in_the_format_of_redis(redis):
     await redis("HSET h f 1", "GET a", "GET h", "GET", "NOSUCH", "CLIENT ID", "MULTI", "GET h", "EXEC")
     commands = await section(redis, "commandstats")

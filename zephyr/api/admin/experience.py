@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from zephyr.api.http.targets import key_text
 from zephyr.protocol.keys import key_database, key_name
+from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.telemetry.slow_log import Rank, SlowLog
 from zephyr.telemetry.troubles import Sender, Trouble, Troubles
 
 SLOW_SHOWN_S = 300.0
 """Older entries are only in SLOWLOG."""
 HIDDEN_COMMAND = "(unknown)"
+_QUOTATION = re.compile(r"""(?<!\w)(['"]).*?(?:\1(?!\w)|$)""")
 
 
 def experience(troubles: Troubles, slow_log: SlowLog, now_s: float) -> dict[str, Any]:
@@ -43,9 +46,15 @@ def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
         "count": row.count,
         "recent": row.recent(now_s),
         "age_s": round(now_s - row.last_s, 3),
-        "detail": "".join(item if item.isprintable() else ascii(item)[1:-1] for item in row.detail),
+        "detail": _shown(row.detail),
         "is_public": row.is_public,
     }
+
+
+def _shown(detail: str) -> str:
+    """Return an error's text without a quotation that is long enough to hold a token, as from `?ttl=5?token=...`."""
+    text = "".join(item if item.isprintable() else ascii(item)[1:-1] for item in detail)
+    return _QUOTATION.sub(lambda found: found[0] if len(found[0]) <= SECRET_CHARACTERS_MIN else "'...'", text)
 
 
 def _slow(slow_log: SlowLog, now_s: float) -> list[dict[str, Any]]:
