@@ -27,17 +27,26 @@ _BY_CODE: Final = {
 }  # fmt: skip
 OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"))
 """A script can return others."""
-_PROBLEMS: Final = (
-    *errors.FAILURES.values(), *errors.FLUSH_FAILURES.values(), errors.NOT_READY, errors.DEADLINE_PASSED,
-    errors.VALUE_TOO_LARGE, errors.KEY_TOO_LONG, errors.TOO_MANY_BODIES, errors.TOO_MANY_CONNECTIONS,
-    errors.TOO_SLOW, errors.TLS_REQUIRED,
-)  # fmt: skip
+
+
+def _problems_by_beginning() -> dict[str, str]:
+    """This is a function because mypyc may not yet know the types of another module's constants outside of one."""
+    problems = (
+        *errors.FAILURES.values(), *errors.FLUSH_FAILURES.values(), errors.NOT_READY, errors.DEADLINE_PASSED,
+        errors.VALUE_TOO_LARGE, errors.KEY_TOO_LONG, errors.TOO_MANY_BODIES, errors.TOO_MANY_CONNECTIONS,
+        errors.TOO_SLOW, errors.TLS_REQUIRED,
+    )  # fmt: skip
+    return {
+        **{problem.name.replace("-", " ") + ":": problem.name for problem in problems},
+        "outcome unknown: the node failed": errors.INTERNAL_ERROR.name,
+        "Protocol error": errors.MALFORMED.name,
+    }
+
+
 _BY_BEGINNING: Final = {
-    **{problem.name.replace("-", " ") + ":": problem.name for problem in _PROBLEMS},
-    "outcome unknown: the node failed": errors.INTERNAL_ERROR.name,
+    **_problems_by_beginning(),
     "unknown command ": UNKNOWN_COMMAND,
     "unknown subcommand '": UNKNOWN_COMMAND,
-    "Protocol error": errors.MALFORMED.name,
     "wrong number of arguments": "wrong-arity",
     "this command lets one key": "across-keys",
     "a script can use only one key": "across-keys",
