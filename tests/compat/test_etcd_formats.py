@@ -1,6 +1,6 @@
 """Golden bytes of the ring record and the registration.
 
-Those of version 1 were made by commit 7668eaa, and those of version 2 by 8cf1669.
+Those of version 1 were made by commit 7668eaa, those of version 2 by 8cf1669, and those of version 3 by db55e03d.
 """
 
 import json
@@ -13,7 +13,7 @@ from zephyr.etcd.lease import EtcdMembership
 from zephyr.etcd.registration import decode_registration, encode_registration
 from zephyr.protocol.events import EtcdSnapshotRead, KeyValue, Stop
 from zephyr.protocol.keys import ALL_DATABASES
-from zephyr.protocol.model import FlushMark, Instant, Member, Registration
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, FlushMark, Instant, Member, Registration
 from zephyr.ring.record import ClusterShape, NewerRecordError, Orders, Place, decode_record, first_record
 
 RECORD_1 = (
@@ -41,6 +41,11 @@ RECORD_3 = (
     b'"created":1700000000000,"number":3,"step":"settled","by":"n1","why":"upgraded to cluster version 3",'
     b'"cluster_version":3,"cluster_id":"0ba2188b1a75e549"}'
 )
+RECORD_4 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":4,"step":"settled","by":"n1","why":"upgraded to cluster version 4",'
+    b'"cluster_version":4,"cluster_id":"0ba2188b1a75e549"}'
+)
 MEMBER_FIELDS = b'{"id":"n1","http":"h:1","gossip":"h:2","peer":"h:3","epoch":1000,"weight":2.0,"zone":"east",'
 REGISTRATION_PROTOTYPE = MEMBER_FIELDS + b'"state":"joining","protocol":[1,1]}'
 REGISTRATION_1 = MEMBER_FIELDS + b'"state":"serving","protocol":[3,4],"replicas":3,"virtual_nodes":1024}'
@@ -52,7 +57,12 @@ REGISTRATION_3 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,6],"extensions":[["release","0.3.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":3}'
 )
+REGISTRATION_4 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,7],"extensions":[["release","0.4.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":4}'
+)
 FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
+NEWER = {"cluster_version": CLUSTER_VERSION_MAX + 1}
 
 
 def member(protocol_max):
@@ -88,6 +98,14 @@ def test_a_record_of_version_3_keeps_the_id_and_the_fence_and_outranks_both_earl
         assert record.version > older.next("n1", "much later", above=1 << 31).version
 
 
+def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3():
+    record, earlier = decode_record(RECORD_4), decode_record(RECORD_3)
+    assert record == earlier.upgrade("n1", 4) == FIRST.upgrade("n1", 4, above=3)
+    assert record.version.hex() == "fe74301a97ffc40000000423a721ef35"
+    assert record.shape == FIRST.shape
+    assert record.version > earlier.next("n1", "much later", above=1 << 31).version
+
+
 def test_a_flush_mark_names_its_database_unless_that_is_0():
     marks = tuple(
         FlushMark(b"", bytes([number] * 16), 1_700_000_060_000, database)
@@ -112,7 +130,7 @@ def test_unknown_fields_at_every_level_survive_every_kind_of_rewrite():
     assert "later" not in after["members"][0]
 
 
-@pytest.mark.parametrize("fields", [{"cluster_version": 4}, {"cluster_version": 4, "members": {}}, {"step": "verify"}])
+@pytest.mark.parametrize("fields", [NEWER, NEWER | {"members": {}}, {"step": "verify"}])
 def test_a_newer_record_is_recognised(fields):
     with pytest.raises(NewerRecordError):
         decode_record(changed(RECORD_2, **fields))
@@ -129,7 +147,7 @@ def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
 
 def test_registrations_of_all_versions_are_read_and_may_grow():
     assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
-    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3)):
+    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3), (4, REGISTRATION_4)):
         current, more = member(3 + version).extended(release=f"0.{version}.0"), ((3, 1024), "0123456789abcdef", version)
         assert encode_registration(current, *more) == text
         assert decode_registration("n1", changed(text, later=1)) == Registration(current, 0, 0, *more)

@@ -1,6 +1,6 @@
 """Golden bytes of gossip and the peer hello, and how they may grow.
 
-Commit 7668eaa wrote those of version 1, and 8cf1669 those of version 2.
+Commit 7668eaa wrote those of version 1, 8cf1669 those of version 2, and db55e03d those of version 3.
 """
 
 from __future__ import annotations
@@ -33,14 +33,18 @@ from zephyr.protocol.gossip import (
 from zephyr.protocol.identity import CLUSTER_IDS_MAX, Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.member import EXTENSION_BYTES_MAX, EXTENSIONS_MAX, checked_member
-from zephyr.protocol.model import Member
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Member
 from zephyr.protocol.peer import Hello
 
 ID = "0123456789abcdef"
 KEYRING = Keyring((bytes(range(32)),))
 OLD = Member("n1", "h:1", "h:2", "h:3", 1_700_000_000_000, 2.5, "east", "leaving", (3, 4))
-NEW = replace(OLD, protocol=(3, 5)).extended(release="0.2.0")
-NEWEST = replace(OLD, protocol=(3, 6)).extended(release="0.3.0")
+GROWING = {
+    version: replace(OLD, protocol=(3, 3 + version)).extended(release=f"0.{version}.0")
+    for version in range(2, CLUSTER_VERSION_MAX + 1)
+}
+"""A member of each release whose messages can grow, by its highest cluster version."""
+NEW = GROWING[2]
 RING = b"ring" * 4 + b"\1"
 
 
@@ -59,7 +63,7 @@ def one_of_each(member, payload):
     )  # fmt: skip
 
 
-@pytest.mark.parametrize(("version", "member"), [(1, OLD.extended(release="0.2.0")), (2, NEW), (3, NEWEST)])
+@pytest.mark.parametrize(("version", "member"), [(1, OLD.extended(release="0.2.0")), *GROWING.items()])
 def test_a_node_sends_exactly_the_bytes_of_its_clusters_version(version, member):
     messages = [encode_message(message) for message in one_of_each(member, RING + b"more")]
     sync = Sync((SyncEntry(member, 1, "suspect"),), True, by_join=True)
@@ -68,9 +72,9 @@ def test_a_node_sends_exactly_the_bytes_of_its_clusters_version(version, member)
     assert envelope(version).seal_stream([encode_message(sync)], 7) == golden(version, "stream")
 
 
-@pytest.mark.parametrize("reader", [1, 2, 3])
+@pytest.mark.parametrize("reader", [1, *GROWING])
 @pytest.mark.parametrize(
-    ("version", "member", "payload"), [(1, OLD, RING), (2, NEW, RING + b"more"), (3, NEWEST, RING + b"more")]
+    ("version", "member", "payload"), [(1, OLD, RING), *[(*pair, RING + b"more") for pair in GROWING.items()]]
 )
 def test_a_node_reads_the_bytes_of_all_versions(reader, version, member, payload):
     assert envelope(reader).open(golden(version, "datagram")).messages == one_of_each(member, payload)
@@ -80,7 +84,7 @@ def test_a_node_reads_the_bytes_of_all_versions(reader, version, member, payload
 
 
 def test_the_hellos_of_all_versions_are_read():
-    for version, member in ((2, NEW), (3, NEWEST)):
+    for version, member in GROWING.items():
         hello = Hello(3 + version, 3 + version, "dev", 1 << 20, member, bytes.fromhex(ID))
         assert encode_hello(hello) == golden(version, "hello")
         assert decode_frame(golden(version, "hello")[4:]) == hello
@@ -88,9 +92,9 @@ def test_the_hellos_of_all_versions_are_read():
 
 
 def test_gossip_of_version_1_carries_the_highest_version_of_a_member():
-    packet = envelope(1).seal([encode_message(Alive(member, 0)) for member in (OLD, NEW, NEWEST)], 7)
-    assert [message.member.version_max for message in envelope(1).open(packet).messages] == [1, 2, 3]
-    assert Member("n1", "h:1", "h:2", "h:3", 1).protocol == NEWEST.protocol
+    packet = envelope(1).seal([encode_message(Alive(member, 0)) for member in (OLD, *GROWING.values())], 7)
+    assert [message.member.version_max for message in envelope(1).open(packet).messages] == [1, *GROWING]
+    assert Member("n1", "h:1", "h:2", "h:3", 1).protocol == GROWING[CLUSTER_VERSION_MAX].protocol
 
 
 def test_unknown_types_and_appended_fields_are_skipped_and_unknown_extensions_are_kept():

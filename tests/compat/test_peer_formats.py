@@ -1,6 +1,6 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-Those of version 1 were made by commit 7668eaa, and those of version 2 by 8cf1669.
+Those of version 1 were made by commit 7668eaa, those of version 2 by 8cf1669, and those of version 3 by db55e03d.
 """
 
 import json
@@ -14,7 +14,7 @@ from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
-from zephyr.protocol.model import Outcome, UpdateRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, UpdateRequest
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.replies import Error
@@ -141,8 +141,9 @@ VERSION_3 = {
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
-BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3}
-CASES = VERSION_1 | VERSION_2 | VERSION_3
+VERSION_4 = {}
+BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
+CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")
@@ -173,6 +174,12 @@ def test_each_operation_has_golden_bytes_of_its_cluster_version():
     for spec in op.OPERATIONS.values():
         cases = BY_VERSION[spec.cluster_version]
         assert spec.request in {type(request) for request, _ in cases.values()}
+
+
+def test_each_cluster_version_has_a_file_with_its_own_cases():
+    for version in range(1, CLUSTER_VERSION_MAX + 1):
+        golden = json.loads(Path(__file__).with_name(f"peer_version_{version}.json").read_text())
+        assert golden.keys() == BY_VERSION[version].keys()
 
 
 def test_fields_of_a_later_release_are_skipped():

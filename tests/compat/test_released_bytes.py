@@ -19,6 +19,11 @@ def test_no_released_frame_or_packet_is_changed_or_removed(kind, version):
     assert json.loads(Path(__file__).with_name(name).read_text()) == released
 
 
+def test_no_released_state_file_is_changed():
+    name = "state_format_1.hex"
+    assert Path(__file__).with_name(name).read_bytes() == releases.read(releases.PREVIOUS, f"tests/compat/{name}")
+
+
 def test_no_released_value_in_etcd_is_changed_or_removed():
     source = releases.read(releases.PREVIOUS, "tests/compat/test_etcd_formats.py").decode()
     released = {}

@@ -95,8 +95,9 @@ async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, ta
 
 
 @pytest.mark.thorough
-async def test_the_previous_release_gives_everything_once_its_redis_port_is_named(start_cluster, copy):
-    [old] = (await start_cluster(1, etcd=False, redis=True, program=releases.program(releases.PREVIOUS))).nodes
+async def test_release_0_2_gives_everything_once_its_redis_port_is_named(start_cluster, copy):
+    program = releases.program(releases.BY_CLUSTER_VERSION[2])
+    [old] = (await start_cluster(1, etcd=False, redis=True, program=program)).nodes
     [new] = (await start_cluster(1, etcd=False, redis=True)).nodes
     fill(old.redis.partition(":")[2])
     code, out, err = copy(old.http, "--to", new.http, "-o", "json")

@@ -6,6 +6,8 @@ import pytest
 from upgrading import NEW, old_program
 from waiting import WAIT_MAX_S, until
 
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+
 pytestmark = pytest.mark.chaos
 
 
@@ -18,9 +20,9 @@ async def wait_rejoined(cluster, node, version):
     assert (await cluster.json(node, "/cluster/upgrade"))["cluster_version"] == version
 
 
-@pytest.mark.parametrize("version", [1, 2, 3])
+@pytest.mark.parametrize("version", range(1, CLUSTER_VERSION_MAX + 1))
 async def test_a_seed_without_seeds_of_its_own_founds_a_ring_and_rejoins(start_cluster, version):
-    cluster = await start_cluster(3, etcd=False, program=old_program(version) if version < 3 else NEW)
+    cluster = await start_cluster(3, etcd=False, program=old_program(version) if version < CLUSTER_VERSION_MAX else NEW)
     seed, *others = cluster.nodes
     await cluster.request(seed, "PUT", "/kv/key?w=all", b"value")
     await cluster.request(seed, "PUT", "/kv/updated?w=all", b"1")
@@ -44,9 +46,9 @@ async def test_a_seed_without_seeds_of_its_own_founds_a_ring_and_rejoins(start_c
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-@pytest.mark.parametrize("version", [1, 2, 3])
+@pytest.mark.parametrize("version", range(1, CLUSTER_VERSION_MAX + 1))
 async def test_one_survivor_restores_the_cluster_after_etcd_and_two_nodes_restart(start_cluster, version, is_late):
-    cluster = await start_cluster(3, program=old_program(version) if version < 3 else NEW)
+    cluster = await start_cluster(3, program=old_program(version) if version < CLUSTER_VERSION_MAX else NEW)
     survivor, *others = cluster.nodes
     await cluster.request(survivor, "PUT", "/kv/key?w=all", b"value")
     if is_late:

@@ -7,6 +7,8 @@ from full_nodes import FullNodes
 from upgrading import NEW, RedisData, Upgrade, old_program
 from waiting import WAIT_MAX_S, until
 
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+
 pytestmark = pytest.mark.thorough
 
 FENCED = {1: "run the same release", 2: "upgrade this node"}
@@ -79,7 +81,7 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
 
         await upgrade.finish()
         [(finished, cluster_id)] = await identities(cluster)
-        assert finished == 3
+        assert finished == CLUSTER_VERSION_MAX
         assert version == 1 or await RedisData.ask(second, 3, "SADD set a") == [1]
         assert cluster_id == former_id if version > 1 else cluster_id
         await upgrade.data.flush(second, "kept-49")
@@ -91,7 +93,7 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
         await upgrade.start(third, NEW)
         await start_fenced(cluster, new_node(3), 3 - version)
         await upgrade.wait_healthy()
-        assert await identities(cluster) == {(3, cluster_id)}
+        assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
     traffic = upgrade.traffic
     figure("requests served", traffic.done, f"and {len(traffic.failed)} failed")
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]

@@ -16,7 +16,7 @@ from zephyr.peer.tls import PeerKeys, Session
 from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
-from zephyr.protocol.model import Member
+from zephyr.protocol.model import PROTOCOL_MAX, Member
 from zephyr.protocol.peer import Hello, Operation, Status
 
 OLD, NEW = bytes(range(32)), bytes(range(32, 64))
@@ -203,5 +203,5 @@ async def test_a_node_of_version_1_is_refused_at_version_2_with_the_requests_beh
     node.identity = Identity(2)
     raw = await world.raw(node)
     raw.writer.write(HELLO_1 + request(1, b"key"))
-    assert [frame.reason for frame in await raw.rest()] == ["protocol 5 to 6 here, 3 to 4 there"]
+    assert [frame.reason for frame in await raw.rest()] == [f"protocol 5 to {PROTOCOL_MAX} here, 3 to 4 there"]
     assert not node.served

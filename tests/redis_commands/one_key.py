@@ -1,7 +1,7 @@
 """One key without a cluster. Commands take the same steps as in a node: request, record and replies."""
 
 from zephyr.config import Settings
-from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, ReadRequest, WriteRequest
 from zephyr.redis.replies import pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.store.large.head import is_head
@@ -13,7 +13,7 @@ KEY = b"key"
 
 
 class OneKey:
-    def __init__(self, value_max=1 << 20, cluster_version=3, **settings):
+    def __init__(self, value_max=1 << 20, cluster_version=CLUSTER_VERSION_MAX, **settings):
         self.record, self.body = b"", None
         self.now_unix_ms = 1_700_000_000_000
         self.value_max = value_max

@@ -7,7 +7,7 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Services
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered, SendPeer
-from zephyr.protocol.model import UNANSWERED, UNSENT, Instant, Outcome
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, UNANSWERED, UNSENT, Instant, Outcome
 from zephyr.protocol.operations import Fetch, Pull, PullRanges
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.coordinator import Coordinator
@@ -168,7 +168,7 @@ def route(coordinator, unreachable=(), suspects=(), old=()):
     """Give the coordinator a view in which these members are unreachable, suspected or of release 0.1."""
     rows = [
         SimpleNamespace(
-            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else 3),
+            member=SimpleNamespace(id=node_id, version_max=1 if node_id in old else CLUSTER_VERSION_MAX),
             is_restarting=False,
             routable=node_id not in unreachable,
             in_ring=True,

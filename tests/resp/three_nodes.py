@@ -8,6 +8,7 @@ from waiting import block_until
 
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.local.etcd import free_port
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 
 def cluster_flags(nodes):
@@ -22,7 +23,7 @@ def three_nodes(folder, *flags):
         for port, node in nodes.items():
             node.start(*flags, *cluster_flags(nodes), "--redis", str(port))
         for node in nodes.values():
-            for line in ("zephyr_ring_members 3", "zephyr_ready 1", "zephyr_cluster_version 3"):
+            for line in ("zephyr_ring_members 3", "zephyr_ready 1", f"zephyr_cluster_version {CLUSTER_VERSION_MAX}"):
                 block_until(
                     lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line
                 )

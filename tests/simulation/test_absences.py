@@ -10,7 +10,7 @@ import pytest
 from tests.simulation.simulated_cluster import IDS, Cluster, values
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import Started, StateFound, StateSaved, StopRequested
-from zephyr.protocol.model import Failure, WriteRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, WriteRequest
 from zephyr.ring.slots import key_slot
 
 THREE = IDS[:3]
@@ -45,7 +45,7 @@ class Headers(Simulation):
 class Saving(Cluster):
     """Nodes with state folders, and some keys."""
 
-    def __init__(self, ids=THREE, seed=1, own_settings=(), version_max=3, **changes):
+    def __init__(self, ids=THREE, seed=1, own_settings=(), version_max=CLUSTER_VERSION_MAX, **changes):
         times = {"shutdown_delay": DELAY_S, "drain_timeout": 20.0, "restart_grace": GRACE_S}
         super().__init__(seed, **{"state_dir": "state", **times, **changes})
         self.simulation = Headers(seed, settings=self.simulation.settings)

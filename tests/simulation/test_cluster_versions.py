@@ -10,9 +10,11 @@ from simulated_cluster import IDS, Cluster
 
 from zephyr.protocol.events import TransactKey
 from zephyr.protocol.keys import DatabaseKey
-from zephyr.protocol.model import WriteRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
 
+NEWEST = CLUSTER_VERSION_MAX
+OLDER = range(1, NEWEST)
 RING = b"/zephyrcache/ring"
 with_and_without_etcd = pytest.mark.parametrize("settings", [{}, {"etcd": ()}], ids=["etcd", "gossip"])
 
@@ -22,7 +24,7 @@ def rolled(ids=IDS, seed=1, old=1, **settings) -> Cluster:
     cluster = Cluster(seed, **settings)
     cluster.simulation.version_max = old
     cluster.started().write_all(b"value")
-    cluster.simulation.version_max = 3
+    cluster.simulation.version_max = NEWEST
     for node_id in ids:
         cluster.restart(node_id)
         cluster.wait(3)
@@ -48,7 +50,7 @@ def store(cluster, record: dict) -> None:
 
 
 @with_and_without_etcd
-@pytest.mark.parametrize("lowest", [1, 2, 3])
+@pytest.mark.parametrize("lowest", [*OLDER, NEWEST])
 def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):
     cluster = Cluster(**settings)
     cluster.simulation.start("n1")
@@ -75,20 +77,20 @@ def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_up
     for node_id in ("n2", "n4"):
         cluster.simulation.finish_upgrade(node_id)
     cluster.wait(0.5)
-    assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {3})
+    assert (status(cluster, "n2").state, versions(cluster)) == ("finished", {NEWEST})
     assert len({status(cluster, node_id).cluster_id for node_id in IDS}) == 1
     assert cluster.read_all("n3") == []
 
 
 @with_and_without_etcd
-@pytest.mark.parametrize("old", [1, 2])
+@pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, old):
     cluster = Cluster(**settings).started()
     record = cluster.node("n1").record
     cluster.simulation.version_max = old
     cluster.simulation.start("n6")
     cluster.wait(3)
-    assert "cluster version 3" in cluster.simulation.nodes["n6"].stopped
+    assert f"cluster version {NEWEST}" in cluster.simulation.nodes["n6"].stopped
     assert cluster.node("n1").record == record
 
 
@@ -101,8 +103,8 @@ def test_a_record_of_version_1_with_a_higher_number_does_not_undo_the_upgrade():
     store(cluster, {**backup, "number": 50})
     cluster.restart("n2")
     cluster.wait(4)
-    assert versions(cluster) == {3}
-    assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (3, 51)
+    assert versions(cluster) == {NEWEST}
+    assert (stored(cluster)["cluster_version"], stored(cluster)["number"]) == (NEWEST, 51)
     assert not cluster.log("n1 note ring-record  number 50"), "a running member never uses it, even briefly"
 
 
@@ -114,7 +116,7 @@ def test_a_seed_that_founds_a_ring_during_the_upgrade_rejoins_and_does_not_finis
     cluster.restart("n1")
     cluster.split("n1")
     cluster.wait(10)
-    assert status(cluster).cluster_version == 3
+    assert status(cluster).cluster_version == NEWEST
     for key in cluster.keys:
         assert cluster.ask("n1", WriteRequest(DatabaseKey(1, key), b"value")).failure is None
     cluster.heal()
@@ -133,10 +135,10 @@ def test_an_older_cluster_takes_the_higher_version_of_one_that_joins_it():
     cluster.simulation.start("n7")
     cluster.split("n6", "n7")
     cluster.wait(10)
-    assert versions(cluster) == {1, 3}
+    assert versions(cluster) == {1, NEWEST}
     cluster.heal()
     cluster.wait(45)
-    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {3})
+    assert (cluster.ring_of_all(), versions(cluster)) == ([*IDS, "n6", "n7"], {NEWEST})
 
 
 @pytest.mark.thorough
@@ -155,7 +157,7 @@ def test_a_merge_raises_the_version_no_higher_than_that_of_either_cluster():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("old", [1, 2])
+@pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(old):
     cluster = rolled(IDS[:4], old=old, etcd=())
     cluster.split("n5")
@@ -165,10 +167,10 @@ def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(o
     cluster.heal()
     cluster.wait(20)
     assert cluster.simulation.nodes["n5"].stopped
-    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {3})
+    assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {NEWEST})
 
 
-@pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": 4, "members": {}}])
+@pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": NEWEST + 1, "members": {}}])
 def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
     cluster.write_all(b"value")
     newer = {**stored(cluster), "number": 6, **news}
@@ -187,7 +189,7 @@ def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(clus
 def roll_back(cluster, victim):
     cluster.simulation.version_max = 1
     cluster.restart(victim)
-    cluster.simulation.version_max = 3
+    cluster.simulation.version_max = NEWEST
 
 
 def wipe_etcd(cluster, _victim):
@@ -245,5 +247,5 @@ def test_a_fault_around_finish_loses_no_key_and_lowers_no_version(fault, has_etc
     simulation.finish_upgrade("n1")
     watch(1)
     assert not [life.stopped for life in simulation.nodes.values() if life.stopped]
-    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {3})
+    assert (cluster.ring_of_all(), versions(cluster)) == (IDS, {NEWEST})
     assert cluster.read_all(victim) == []

@@ -8,7 +8,7 @@ import pytest
 from simulated_cluster import IDS, Cluster
 
 from zephyr.node.readiness import STALLED_MAX_S
-from zephyr.protocol.model import ReadRequest, WriteRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, ReadRequest, WriteRequest
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -19,7 +19,7 @@ ROOM = 170
 
 
 class FullCluster(Cluster):
-    def __init__(self, ids=IDS, version=3, **changes):
+    def __init__(self, ids=IDS, version=CLUSTER_VERSION_MAX, **changes):
         super().__init__(memory=1 << 20, virtual_nodes=128, shutdown_delay=0.1, **changes)
         self.simulation.version_max = version
         self._numbers = itertools.count()

@@ -9,7 +9,7 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.events import DropSubscribers
-from zephyr.protocol.model import CensusRequest, Failure, Outcome, PublishRequest, SubscribeRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, CensusRequest, Failure, Outcome, PublishRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
 from zephyr.protocol.posts import CHANNEL
 from zephyr.pubsub.inbox import Inbox
@@ -22,7 +22,7 @@ OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
 class Cluster(Simulation):
     """Three nodes, whose subscribers all append to `heard`."""
 
-    def __init__(self, version_max=3):
+    def __init__(self, version_max=CLUSTER_VERSION_MAX):
         super().__init__(1, settings=replace(SETTINGS, memory=1 << 24))
         self.version_max, self.heard, self.calls = version_max, [], 0
         self.tell_subscribers = lambda effect: self.heard.append(
