@@ -360,11 +360,11 @@ def a_member() -> Member:
     return Member("n1", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", epoch=1)
 
 
-def a_lonely_node(**values: Any) -> Node:
+def a_lonely_node(memory: int = 1 << 24, **values: Any) -> Node:
     """A real node without etcd or peers: it owns everything."""
     moment = now()
     past = [Instant(moment.monotonic_s - ago / 10, moment.unix_ms - 100 * ago) for ago in range(50, 0, -1)]
-    node = Node(Settings(id="n1", etcd=(), memory=1 << 24, **values), a_member(), random.Random(1), past[0])
+    node = Node(Settings(id="n1", etcd=(), memory=memory, **values), a_member(), random.Random(1), past[0])
     node.handle(Started(), past[0])
     for then in (*past, moment):  # A new cluster waits a while for others.
         node.handle(TimerFired(), then)

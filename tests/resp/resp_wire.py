@@ -78,10 +78,10 @@ async def connected(port, buffer_bytes=0, **options):
 class Served:
     """A node whose requests can be held back or failed, by key."""
 
-    def __init__(self, stack, limits, settings):
+    def __init__(self, stack, limits, settings, node_settings):
         self._stack, self._held = stack, []
         self.asked, self.holding, self.failing = [], set(), {}
-        self.node, self._driver = a_lonely_node(redis=settings.redis), Driver()
+        self.node, self._driver = a_lonely_node(redis=settings.redis, **node_settings), Driver()
         ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteSurvey}, id)
         self.http = HttpApi(settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits)
         self.api = RedisApi(self.http.listener)
@@ -123,10 +123,10 @@ class Served:
 
 
 @contextlib.asynccontextmanager
-async def serving(limits=PATIENT, request_timeout=NEVER_S, **values):
+async def serving(limits=PATIENT, request_timeout=NEVER_S, node_settings=None, **values):
     settings = Settings(id="n1", http="127.0.0.1:0", redis="127.0.0.1:0", request_timeout=request_timeout, **values)
     async with contextlib.AsyncExitStack() as stack:
-        served = Served(stack, limits, settings)
+        served = Served(stack, limits, settings, node_settings or {})
         await served.http.bind()
         stack.push_async_callback(served.http.close)
         await served.api.bind()

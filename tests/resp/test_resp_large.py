@@ -1,6 +1,7 @@
 """Large collections through the Redis port: long replies, pipelines, and copies."""
 
 import pytest
+from resp_wire import serving
 from waiting import until
 
 COUNT = 4000
@@ -61,3 +62,14 @@ async def test_a_random_read_that_shares_the_request_of_another_read_is_random(s
         served.release()
         chosen.add((await filled.read(3))[2])
     assert len(chosen) > 1
+
+
+@pytest.mark.parametrize("command", ["sinter", "sunion", "sdiff"])
+async def test_reads_that_share_a_request_each_get_the_error_of_a_reply_that_is_too_large(command):
+    async with serving(node_settings={"memory": 256 << 20}) as served:
+        redis = await served.connect()
+        for number in range(24):
+            assert await redis([b"sadd", b"huge", b"%02d" % number * 450_000]) == 1
+        alone = await redis(f"{command} huge small")
+        assert "exceed" in alone
+        assert await redis(*[f"{command} huge small"] * 3, "scard huge") == [alone] * 3 + [24]

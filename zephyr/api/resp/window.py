@@ -263,9 +263,9 @@ class SlidingWindow:
         self._notify()
 
     def _share(self, first: Call, others: list[Call], outcome: Outcome | Exception) -> None:
-        replies = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
+        replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
         if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
-            self._share_replies(first, others, replies)
+            self._share_replies(first, others, replies if type(replies) is list else [])
             return
         if type(replies) is list:
             first.outcome = Outcome(replies=replies[:1])
@@ -278,11 +278,11 @@ class SlidingWindow:
             call.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
             call.started, call.ended = first.started, first.ended
 
-    def _share_replies(self, first: Call, others: list[Call], replies: list[Reply] | None) -> None:
+    def _share_replies(self, first: Call, others: list[Call], replies: list[Reply]) -> None:
         """Hand out the replies that an owner of a large collection has made. The calls that have none read again."""
         assert isinstance(first.outcome, Outcome)
-        record, answered = first.outcome.record, [first, *others][: len(replies or ())]
-        for call, reply in zip(answered, replies or (), strict=True):
+        record, answered = first.outcome.record, [first, *others][: len(replies)]
+        for call, reply in zip(answered, replies, strict=True):
             call.outcome, call.ended = Outcome(record=record, replies=[reply]), first.ended
         self._commands.counts.hits += len(answered[1:])
         self._order.lines[first.request.key][:0] = others[len(answered[1:]) :]
