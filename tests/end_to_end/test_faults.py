@@ -13,6 +13,8 @@ from zephyr.errors import EXIT_FAULT
 from zephyr.gossip.codec import encode_message
 from zephyr.gossip.envelope import Envelope
 from zephyr.protocol.gossip import Ping
+from zephyr.redis.blocks import run_block
+from zephyr.redis.draft import Draft
 
 CLUSTER = "faults"
 PROGRAM = """
@@ -76,3 +78,10 @@ def test_an_unexpected_exception_ends_the_process(new_node, place, etcd, provoke
         assert provoke is not ask or "coordinator.py" in log
     finally:
         node.kill()
+
+
+def test_an_exception_in_a_command_fails_only_its_block():
+    """This runs on the compiled wheel too, where a name has one type in all handlers of a function."""
+    entry, reply = run_block(Draft(None, 0, 1 << 20), [[b"set", b"k", b"v"], [b"room", b"x"]], None)
+    assert entry is None
+    assert reply.text.startswith("ERR internal error (ValueError")
