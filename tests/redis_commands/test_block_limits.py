@@ -1,5 +1,7 @@
 """Where blocks and scripts differ from Redis: their requests, their limits, and what Lua can reach."""
 
+import tracemalloc
+
 import msgpack
 import pytest
 from one_key import KEY, OneKey
@@ -87,6 +89,27 @@ def test_repeated_reads_are_limited_by_the_size_of_a_reply_alone():
     assert key.block([[b"exists", KEY]] * (WORK_MAX // COMMAND_WORK + 2000))[-1] == 0
     key(b"hset", KEY, b"f", value)
     assert key(b"hmget", KEY, *[b"f"] * 800) == [value] * 800
+
+
+@pytest.mark.parametrize(
+    ("fill", "draw"),
+    [
+        ((b"sadd", KEY, bytes(20_000)), (b"srandmember", KEY, b"-16000")),
+        ((b"hset", KEY, bytes(20_000), b"v"), (b"hrandfield", KEY, b"-16000", b"withvalues")),
+        ((b"zadd", KEY, b"1", bytes(20_000)), (b"zrandmember", KEY, b"-16000", b"withscores")),
+    ],
+    ids=["set", "hash", "zset"],
+)
+def test_random_draws_stop_at_the_size_of_a_reply(fill, draw):
+    key = OneKey()
+    key(*fill)
+    tracemalloc.start()
+    try:
+        reply, peak_bytes = key(*draw), tracemalloc.get_traced_memory()[1]
+    finally:
+        tracemalloc.stop()
+    assert str(17 << 20) in reply.text
+    assert peak_bytes < 20 << 20
 
 
 def test_an_expiry_beyond_the_record_format_is_clamped():

@@ -6,10 +6,11 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
+from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, glob, integer
 from zephyr.redis.collection import Kind, Members
 from zephyr.redis.draft import ITEM_WORK, Draft
-from zephyr.redis.replies import ITEM_BYTES, CommandError
+from zephyr.redis.replies import ITEM_BYTES, CommandError, LimitError
 
 PAGE_COUNT: Final = 10
 PAGE_COUNT_MAX: Final = 1000
@@ -73,7 +74,14 @@ def sample(key: Draft, members: Members, count: int) -> list[bytes]:
         return list(all_items(key, members))
     key.spend(abs(count) * DRAW_WORK)
     indexes = key.random().sample(range(total), count) if count >= 0 else key.random().choices(range(total), k=-count)
-    return [members.member_at(index) for index in indexes]
+    chosen: list[bytes] = []
+    room_bytes = bytes_max = CLIENT_BATCH_VALUES_BYTES_MAX + key.value_max
+    for index in indexes:  # Each draw from a large collection is a copy.
+        chosen.append(members.member_at(index))
+        room_bytes -= len(chosen[-1])
+        if room_bytes < 0:
+            raise LimitError(f"ERR the replies for one key exceed {bytes_max} bytes; nothing was changed")
+    return chosen
 
 
 def scan_page(key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...]) -> tuple[bytes, dict[bytes, bytes]]:
