@@ -95,7 +95,7 @@ class Group:
         arity: int,
         flags: tuple[str, ...],
         *,
-        version: int = 2,
+        version: int,
         is_brief: bool = False,
         is_random: bool = False,
         is_listing: bool = False,
@@ -103,12 +103,15 @@ class Group:
         key_step: int = 0,
         combine: Combine | None = None,
     ) -> Callable[[_Run], _Run]:
-        """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`."""
+        """Return a decorator that declares a `Command`. Only one that takes several keys has a `key_step`.
+
+        A new command gets the `version` of the next release, because older owners cannot run it.
+        """
 
         def declare(run: _Run) -> _Run:
-            since = version if self.kind is None else max(version, self.kind.version)
+            assert self.kind is None or version >= self.kind.version, name
             command = Command(
-                name, arity, flags, run, kind=self.kind, version=since, is_brief=is_brief, is_random=is_random,
+                name, arity, flags, run, kind=self.kind, version=version, is_brief=is_brief, is_random=is_random,
                 is_listing=is_listing, counts_as=counts_as, key_step=key_step, combine=combine,
             )  # fmt: skip
             self.commands.append(command)

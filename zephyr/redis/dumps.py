@@ -67,7 +67,7 @@ def _reference(payload: bytes) -> Reference | None:
     return Reference(kind, in_database(database, payload[_DATABASE_AT + 1 : -4]), payload[4:_DATABASE_AT])
 
 
-@DUMPS.command("dump", 2, READ)
+@DUMPS.command("dump", 2, READ, version=2)
 def dump(key: Draft) -> bytes | None:
     """DUMP key."""
     value_type = key.value_type
@@ -89,7 +89,7 @@ def dump(key: Draft) -> bytes | None:
     return _sealed(body)
 
 
-@DUMPS.command("restore", -4, GROW, is_brief=True)
+@DUMPS.command("restore", -4, GROW, version=2, is_brief=True)
 def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ count]. The last two have no effect."""
     options = _options(words)

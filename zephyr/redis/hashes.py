@@ -45,14 +45,14 @@ def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
     return dict(zip(words[::2], words[1::2], strict=True))
 
 
-@HASHES.command("hset", -4, FAST_GROW, is_brief=True)
+@HASHES.command("hset", -4, FAST_GROW, version=2, is_brief=True)
 def hset(key: Draft, *words: bytes) -> int:
     """HSET key field value [field value ...]."""
     changes = _pairs("hset", words)
     return put_all(key, _fields(key), changes)
 
 
-@HASHES.command("hmset", -4, FAST_GROW, is_brief=True)
+@HASHES.command("hmset", -4, FAST_GROW, version=2, is_brief=True)
 def hmset(key: Draft, *words: bytes) -> Reply:
     """HMSET key field value [field value ...]."""
     changes = _pairs("hmset", words)
@@ -60,14 +60,14 @@ def hmset(key: Draft, *words: bytes) -> Reply:
     return OK
 
 
-@HASHES.command("hsetnx", 4, FAST_GROW, is_brief=True)
+@HASHES.command("hsetnx", 4, FAST_GROW, version=2, is_brief=True)
 def hsetnx(key: Draft, field: bytes, value: bytes) -> int:
     """HSETNX key field value."""
     fields = _fields(key)
     return put_all(key, fields, {field: value}) if fields.get(field) is None else 0
 
 
-@HASHES.command("hincrby", 4, FAST_GROW, is_brief=True, counts_as="incr")
+@HASHES.command("hincrby", 4, FAST_GROW, version=2, is_brief=True, counts_as="incr")
 def hincrby(key: Draft, field: bytes, step: bytes) -> int:
     """HINCRBY key field step."""
     number, fields = integer(step), _fields(key)
@@ -89,56 +89,56 @@ def hincrbyfloat(key: Draft, field: bytes, step: bytes) -> Reply:
     return value
 
 
-@HASHES.command("hdel", -3, FAST_WRITE, is_brief=True)
+@HASHES.command("hdel", -3, FAST_WRITE, version=2, is_brief=True)
 def hdel(key: Draft, *names: bytes) -> int:
     """HDEL key field [field ...]."""
     return remove_all(key, _fields(key), names)
 
 
-@HASHES.command("hget", 3, FAST_READ)
+@HASHES.command("hget", 3, FAST_READ, version=2)
 def hget(key: Draft, field: bytes) -> Reply:
     """HGET key field."""
     return _fields(key).get(field)
 
 
-@HASHES.command("hmget", -3, FAST_READ)
+@HASHES.command("hmget", -3, FAST_READ, version=2)
 def hmget(key: Draft, *names: bytes) -> Reply:
     """HMGET key field [field ...]."""
     fields = _fields(key)
     return [fields.get(field) for field in names]
 
 
-@HASHES.command("hexists", 3, FAST_READ, is_brief=True)
+@HASHES.command("hexists", 3, FAST_READ, version=2, is_brief=True)
 def hexists(key: Draft, field: bytes) -> int:
     """HEXISTS key field."""
     return int(_fields(key).get(field) is not None)
 
 
-@HASHES.command("hstrlen", 3, FAST_READ, is_brief=True)
+@HASHES.command("hstrlen", 3, FAST_READ, version=2, is_brief=True)
 def hstrlen(key: Draft, field: bytes) -> int:
     """HSTRLEN key field."""
     return len(_fields(key).get(field) or b"")
 
 
-@HASHES.command("hlen", 2, FAST_READ, is_brief=True)
+@HASHES.command("hlen", 2, FAST_READ, version=2, is_brief=True)
 def hlen(key: Draft) -> int:
     """HLEN key."""
     return _fields(key).count()
 
 
-@HASHES.command("hgetall", 2, READ, is_listing=True)
+@HASHES.command("hgetall", 2, READ, version=2, is_listing=True)
 def hgetall(key: Draft) -> Reply:
     """HGETALL key."""
     return all_items(key, _fields(key))
 
 
-@HASHES.command("hkeys", 2, READ, is_listing=True)
+@HASHES.command("hkeys", 2, READ, version=2, is_listing=True)
 def hkeys(key: Draft) -> Reply:
     """HKEYS key."""
     return [*all_items(key, _fields(key))]
 
 
-@HASHES.command("hvals", 2, READ, is_listing=True)
+@HASHES.command("hvals", 2, READ, version=2, is_listing=True)
 def hvals(key: Draft) -> Reply:
     """HVALS key."""
     return [*all_items(key, _fields(key)).values()]
@@ -155,7 +155,7 @@ def hrandfield(key: Draft, *words: bytes) -> Reply:
     return [*chosen] if words else next(iter(chosen), None)
 
 
-@HASHES.command("hscan", -3, READ)
+@HASHES.command("hscan", -3, READ, version=2)
 def hscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
     """HSCAN key cursor [MATCH pattern] [COUNT count]."""
     following, page = scan_page(key, HASH, cursor, words)

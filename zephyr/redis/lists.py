@@ -70,32 +70,32 @@ def _splice(key: Draft, start: int, stop: int, new: list[bytes]) -> int:
     return len(items)
 
 
-@LISTS.command("lpush", -3, FAST_GROW, is_brief=True)
+@LISTS.command("lpush", -3, FAST_GROW, version=3, is_brief=True)
 def lpush(key: Draft, *items: bytes) -> int:
     """LPUSH key item [item ...]."""
     return _splice(key, 0, 0, list(reversed(items)))
 
 
-@LISTS.command("rpush", -3, FAST_GROW, is_brief=True)
+@LISTS.command("rpush", -3, FAST_GROW, version=3, is_brief=True)
 def rpush(key: Draft, *items: bytes) -> int:
     """RPUSH key item [item ...]."""
     end = _list(key).count()
     return _splice(key, end, end, list(items))
 
 
-@LISTS.command("lpushx", -3, FAST_GROW, is_brief=True)
+@LISTS.command("lpushx", -3, FAST_GROW, version=3, is_brief=True)
 def lpushx(key: Draft, *items: bytes) -> int:
     """LPUSHX key item [item ...]."""
     return lpush(key, *items) if key.exists else 0
 
 
-@LISTS.command("rpushx", -3, FAST_GROW, is_brief=True)
+@LISTS.command("rpushx", -3, FAST_GROW, version=3, is_brief=True)
 def rpushx(key: Draft, *items: bytes) -> int:
     """RPUSHX key item [item ...]."""
     return rpush(key, *items) if key.exists else 0
 
 
-@LISTS.command("linsert", 5, GROW, is_brief=True)
+@LISTS.command("linsert", 5, GROW, version=3, is_brief=True)
 def linsert(key: Draft, where: bytes, pivot: bytes, item: bytes) -> int:
     """LINSERT key BEFORE | AFTER pivot item."""
     if where.lower() not in (b"before", b"after"):
@@ -107,7 +107,7 @@ def linsert(key: Draft, where: bytes, pivot: bytes, item: bytes) -> int:
     return _splice(key, at, at, [item])
 
 
-@LISTS.command("lset", 4, GROW, is_brief=True)
+@LISTS.command("lset", 4, GROW, version=3, is_brief=True)
 def lset(key: Draft, index: bytes, item: bytes) -> Reply:
     """LSET key index item."""
     count = _list(key).count()
@@ -119,7 +119,7 @@ def lset(key: Draft, index: bytes, item: bytes) -> Reply:
     return OK
 
 
-@LISTS.command("ltrim", 4, WRITE, is_brief=True)
+@LISTS.command("ltrim", 4, WRITE, version=3, is_brief=True)
 def ltrim(key: Draft, first: bytes, last: bytes) -> Reply:
     """LTRIM key first last."""
     start, stop = index_span(integer(first), integer(last), _list(key).count())
@@ -128,7 +128,7 @@ def ltrim(key: Draft, first: bytes, last: bytes) -> Reply:
     return OK
 
 
-@LISTS.command("lrem", 4, WRITE, is_brief=True)
+@LISTS.command("lrem", 4, WRITE, version=3, is_brief=True)
 def lrem(key: Draft, count: bytes, item: bytes) -> int:
     """LREM key count item."""
     most = integer(count)
@@ -139,13 +139,13 @@ def lrem(key: Draft, count: bytes, item: bytes) -> int:
     return key.shrank(len(removed))
 
 
-@LISTS.command("llen", 2, FAST_READ, is_brief=True)
+@LISTS.command("llen", 2, FAST_READ, version=3, is_brief=True)
 def llen(key: Draft) -> int:
     """LLEN key."""
     return _list(key).count()
 
 
-@LISTS.command("lindex", 3, READ)
+@LISTS.command("lindex", 3, READ, version=3)
 def lindex(key: Draft, index: bytes) -> Reply:
     """LINDEX key index."""
     items = _list(key).items
@@ -153,7 +153,7 @@ def lindex(key: Draft, index: bytes) -> Reply:
     return items[at] if -len(items) <= at < len(items) else None
 
 
-@LISTS.command("lrange", 4, READ)
+@LISTS.command("lrange", 4, READ, version=3)
 def lrange(key: Draft, first: bytes, last: bytes) -> Reply:
     """LRANGE key first last."""
     start, stop = index_span(integer(first), integer(last), _list(key).count())
@@ -161,7 +161,7 @@ def lrange(key: Draft, first: bytes, last: bytes) -> Reply:
     return [*_list(key).items[start:stop]]
 
 
-@LISTS.command("lpos", -3, READ)
+@LISTS.command("lpos", -3, READ, version=3)
 def lpos(key: Draft, item: bytes, *words: bytes) -> Reply:
     """LPOS key item [RANK rank] [COUNT count] [MAXLEN length]."""
     rank, count, length = 1, -1, 0

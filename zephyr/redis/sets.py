@@ -43,20 +43,20 @@ def _as_set(members: Iterable[Any]) -> Array:
     return Array(list(members), is_pairs=False)
 
 
-@SETS.command("sadd", -3, FAST_GROW, is_brief=True)
+@SETS.command("sadd", -3, FAST_GROW, version=3, is_brief=True)
 def sadd(key: Draft, *names: bytes) -> int:
     """SADD key member [member ...]."""
     members = _members(key)
     return put_all(key, members, {member: b"" for member in names if members.get(member) is None})
 
 
-@SETS.command("srem", -3, FAST_WRITE, is_brief=True)
+@SETS.command("srem", -3, FAST_WRITE, version=3, is_brief=True)
 def srem(key: Draft, *names: bytes) -> int:
     """SREM key member [member ...]."""
     return remove_all(key, _members(key), names)
 
 
-@SETS.command("spop", -2, FAST_WRITE, is_random=True)
+@SETS.command("spop", -2, FAST_WRITE, version=3, is_random=True)
 def spop(key: Draft, *words: bytes) -> Reply:
     """SPOP key [count]."""
     if len(words) > 1:
@@ -71,26 +71,26 @@ def spop(key: Draft, *words: bytes) -> Reply:
     return _as_set(chosen) if words else next(iter(chosen), None)
 
 
-@SETS.command("scard", 2, FAST_READ, is_brief=True)
+@SETS.command("scard", 2, FAST_READ, version=3, is_brief=True)
 def scard(key: Draft) -> int:
     """SCARD key."""
     return _members(key).count()
 
 
-@SETS.command("sismember", 3, FAST_READ, is_brief=True)
+@SETS.command("sismember", 3, FAST_READ, version=3, is_brief=True)
 def sismember(key: Draft, member: bytes) -> int:
     """SISMEMBER key member."""
     return int(_members(key).get(member) is not None)
 
 
-@SETS.command("smismember", -3, FAST_READ)
+@SETS.command("smismember", -3, FAST_READ, version=3)
 def smismember(key: Draft, *names: bytes) -> Reply:
     """SMISMEMBER key member [member ...]."""
     members = _members(key)
     return [int(members.get(member) is not None) for member in names]
 
 
-@SETS.command("srandmember", -2, READ, is_random=True)
+@SETS.command("srandmember", -2, READ, version=3, is_random=True)
 def srandmember(key: Draft, *words: bytes) -> Reply:
     """SRANDMEMBER key [count]."""
     if len(words) > 1:
@@ -100,7 +100,7 @@ def srandmember(key: Draft, *words: bytes) -> Reply:
     return [*chosen] if words else next(iter(chosen), None)
 
 
-@SETS.command("sscan", -3, READ)
+@SETS.command("sscan", -3, READ, version=3)
 def sscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
     following, page = scan_page(key, SET, cursor, words)
@@ -121,10 +121,10 @@ def _difference(sets: list[Any]) -> Reply:
     return _as_set([member for member in sets[0].items if member in left])
 
 
-@SETS.command("sdiff", -2, READ, is_listing=True, key_step=1, combine=_difference)
-@SETS.command("sinter", -2, READ, is_listing=True, key_step=1, combine=_intersection)
-@SETS.command("sunion", -2, READ, is_listing=True, key_step=1, combine=_union)
-@SETS.command("smembers", 2, READ, is_listing=True)
+@SETS.command("sdiff", -2, READ, version=3, is_listing=True, key_step=1, combine=_difference)
+@SETS.command("sinter", -2, READ, version=3, is_listing=True, key_step=1, combine=_intersection)
+@SETS.command("sunion", -2, READ, version=3, is_listing=True, key_step=1, combine=_union)
+@SETS.command("smembers", 2, READ, version=3, is_listing=True)
 def smembers(key: Draft) -> Reply:
     """SMEMBERS key, and one key's share of SUNION, SINTER and SDIFF."""
     return _as_set(all_items(key, _members(key)))

@@ -79,13 +79,13 @@ def _scored(sort_keys: list[bytes]) -> Array:
 # --- members ------------------------------------------------------------------------------------------
 
 
-@SORTED_SETS.command("zadd", -4, FAST_GROW, is_brief=True)
+@SORTED_SETS.command("zadd", -4, FAST_GROW, version=3, is_brief=True)
 def zadd(key: Draft, *words: bytes) -> Reply:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]."""
     return _add(key, set(), words)
 
 
-@SORTED_SETS.command("zincrby", 4, FAST_GROW, is_brief=True, counts_as="incr")
+@SORTED_SETS.command("zincrby", 4, FAST_GROW, version=3, is_brief=True, counts_as="incr")
 def zincrby(key: Draft, *words: bytes) -> Reply:
     """ZINCRBY key step member."""
     return _add(key, {b"incr"}, words)
@@ -135,32 +135,32 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
     return None if (b"gt" in options and score <= old) or (b"lt" in options and score >= old) else score
 
 
-@SORTED_SETS.command("zrem", -3, FAST_WRITE, is_brief=True)
+@SORTED_SETS.command("zrem", -3, FAST_WRITE, version=3, is_brief=True)
 def zrem(key: Draft, *names: bytes) -> int:
     """ZREM key member [member ...]."""
     return remove_all(key, _members(key), names)
 
 
-@SORTED_SETS.command("zcard", 2, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zcard", 2, FAST_READ, version=3, is_brief=True)
 def zcard(key: Draft) -> int:
     """ZCARD key."""
     return _members(key).count()
 
 
-@SORTED_SETS.command("zscore", 3, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zscore", 3, FAST_READ, version=3, is_brief=True)
 def zscore(key: Draft, member: bytes) -> Reply:
     """ZSCORE key member."""
     return _score(_members(key).get(member))
 
 
-@SORTED_SETS.command("zmscore", -3, FAST_READ)
+@SORTED_SETS.command("zmscore", -3, FAST_READ, version=3)
 def zmscore(key: Draft, *names: bytes) -> Reply:
     """ZMSCORE key member [member ...]."""
     members = _members(key)
     return [_score(members.get(member)) for member in names]
 
 
-@SORTED_SETS.command("zrank", 3, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zrank", 3, FAST_READ, version=3, is_brief=True)
 def zrank(key: Draft, member: bytes) -> int | None:
     """ZRANK key member."""
     members = _members(key)
@@ -168,14 +168,14 @@ def zrank(key: Draft, member: bytes) -> int | None:
     return None if score is None else members.rank(score + member)
 
 
-@SORTED_SETS.command("zrevrank", 3, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zrevrank", 3, FAST_READ, version=3, is_brief=True)
 def zrevrank(key: Draft, member: bytes) -> int | None:
     """ZREVRANK key member."""
     rank = zrank(key, member)
     return None if rank is None else _members(key).count() - 1 - rank
 
 
-@SORTED_SETS.command("zrandmember", -2, READ, is_random=True)
+@SORTED_SETS.command("zrandmember", -2, READ, version=3, is_random=True)
 def zrandmember(key: Draft, *words: bytes) -> Reply:
     """ZRANDMEMBER key [count [WITHSCORES]]."""
     count, has_scores = random_options(words, b"withscores")
@@ -186,7 +186,7 @@ def zrandmember(key: Draft, *words: bytes) -> Reply:
     return [*chosen] if words else next(iter(chosen), None)
 
 
-@SORTED_SETS.command("zscan", -3, READ)
+@SORTED_SETS.command("zscan", -3, READ, version=3)
 def zscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
     following, page = scan_page(key, ZSET, cursor, words)
@@ -196,37 +196,37 @@ def zscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
 # --- reading ranges -----------------------------------------------------------------------------------
 
 
-@SORTED_SETS.command("zrange", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrange", -4, READ, version=3, is_listing=True)
 def zrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGE key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words))
 
 
-@SORTED_SETS.command("zrevrange", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrevrange", -4, READ, version=3, is_listing=True)
 def zrevrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGE key first last [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byindex", is_reverse=True))
 
 
-@SORTED_SETS.command("zrangebyscore", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrangebyscore", -4, READ, version=3, is_listing=True)
 def zrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore"))
 
 
-@SORTED_SETS.command("zrevrangebyscore", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrevrangebyscore", -4, READ, version=3, is_listing=True)
 def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore", is_reverse=True))
 
 
-@SORTED_SETS.command("zrangebylex", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrangebylex", -4, READ, version=3, is_listing=True)
 def zrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZRANGEBYLEX key min max [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex"))
 
 
-@SORTED_SETS.command("zrevrangebylex", -4, READ, is_listing=True)
+@SORTED_SETS.command("zrevrangebylex", -4, READ, version=3, is_listing=True)
 def zrevrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
     """ZREVRANGEBYLEX key max min [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex", is_reverse=True))
@@ -291,14 +291,14 @@ def _between(key: Draft, members: Ranked, start: int, stop: int, *, is_reverse: 
     return sort_keys[::-1] if is_reverse else sort_keys
 
 
-@SORTED_SETS.command("zcount", 4, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zcount", 4, FAST_READ, version=3, is_brief=True)
 def zcount(key: Draft, low: bytes, high: bytes) -> int:
     """ZCOUNT key min max."""
     start, stop = ByScore(low, high).ranks(_members(key))
     return stop - start
 
 
-@SORTED_SETS.command("zlexcount", 4, FAST_READ, is_brief=True)
+@SORTED_SETS.command("zlexcount", 4, FAST_READ, version=3, is_brief=True)
 def zlexcount(key: Draft, low: bytes, high: bytes) -> int:
     """ZLEXCOUNT key min max."""
     start, stop = ByLex(low, high).ranks(_members(key))
@@ -308,19 +308,19 @@ def zlexcount(key: Draft, low: bytes, high: bytes) -> int:
 # --- removing ranges ----------------------------------------------------------------------------------
 
 
-@SORTED_SETS.command("zremrangebyrank", 4, WRITE, is_brief=True)
+@SORTED_SETS.command("zremrangebyrank", 4, WRITE, version=3, is_brief=True)
 def zremrangebyrank(key: Draft, first: bytes, last: bytes) -> int:
     """ZREMRANGEBYRANK key first last."""
     return _remove_range(key, ByIndex(first, last))
 
 
-@SORTED_SETS.command("zremrangebyscore", 4, WRITE, is_brief=True)
+@SORTED_SETS.command("zremrangebyscore", 4, WRITE, version=3, is_brief=True)
 def zremrangebyscore(key: Draft, low: bytes, high: bytes) -> int:
     """ZREMRANGEBYSCORE key min max."""
     return _remove_range(key, ByScore(low, high))
 
 
-@SORTED_SETS.command("zremrangebylex", 4, WRITE, is_brief=True)
+@SORTED_SETS.command("zremrangebylex", 4, WRITE, version=3, is_brief=True)
 def zremrangebylex(key: Draft, low: bytes, high: bytes) -> int:
     """ZREMRANGEBYLEX key min max."""
     return _remove_range(key, ByLex(low, high))
@@ -348,13 +348,13 @@ def _remove(key: Draft, members: Ranked, start: int, stop: int) -> None:
         remove_all(key, members, [sort_key[SCORE_BYTES:] for sort_key in sort_keys])
 
 
-@SORTED_SETS.command("zpopmin", -2, FAST_WRITE)
+@SORTED_SETS.command("zpopmin", -2, FAST_WRITE, version=3)
 def zpopmin(key: Draft, *words: bytes) -> Reply:
     """ZPOPMIN key [count]."""
     return _pop(key, words, is_reverse=False)
 
 
-@SORTED_SETS.command("zpopmax", -2, FAST_WRITE)
+@SORTED_SETS.command("zpopmax", -2, FAST_WRITE, version=3)
 def zpopmax(key: Draft, *words: bytes) -> Reply:
     """ZPOPMAX key [count]."""
     return _pop(key, words, is_reverse=True)
