@@ -144,7 +144,7 @@ class MessagesRun(RandomFaults):
             self.simulation.record(sent.connection, f"published {sent.name} {sent.outcome} {outcome.detail}")
 
     def _run_script(self, simulated: SimulatedNode, sent: Sent, go_on: Callable[[], None]) -> None:
-        """Do what `zephyr.api.resp.publishing.run_script` does."""
+        """Do what `zephyr.api.resp.run.publishing.run_script` does."""
         simulation, key = self.simulation, sent.name.encode()
 
         def on_written(outcome: Outcome) -> None:

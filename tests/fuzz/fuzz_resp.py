@@ -2,8 +2,8 @@
 
 import zlib
 
-from zephyr.api.resp.encoding import encode
-from zephyr.api.resp.parser import COMMANDS_MAX, LINE_BYTES_MAX, Parser
+from zephyr.api.resp.wire.encoding import encode
+from zephyr.api.resp.wire.parser import COMMANDS_MAX, LINE_BYTES_MAX, Parser
 
 BYTES_MAX = 20_000
 RESP_SEEDS = [

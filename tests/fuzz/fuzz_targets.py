@@ -33,7 +33,7 @@ from zephyr.api.http.guard import Guard
 from zephyr.api.http.requests import Requests
 from zephyr.api.http.responses import Responses
 from zephyr.api.http.targets import Target
-from zephyr.api.resp.encoding import encode
+from zephyr.api.resp.wire.encoding import encode
 from zephyr.cli.settings_file import parse_settings_file
 from zephyr.client.urls import parse_url, split_urls
 from zephyr.errors import ConfigError, WireError

@@ -4,7 +4,7 @@ import msgpack
 import pytest
 from one_key import KEY, OneKey
 
-from zephyr.api.resp.encoding import encode
+from zephyr.api.resp.wire.encoding import encode
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import pack_reply, reply_bytes, unpack_reply
 from zephyr.redis.scripts import Scripts

@@ -6,7 +6,7 @@ import pytest
 from resp_wire import packed, serving
 from waiting import until
 
-from zephyr.api.resp.parser import Parser
+from zephyr.api.resp.wire.parser import Parser
 from zephyr.protocol.model import Failure
 
 NAMES = [b"region::%05d" % number for number in range(2500)]

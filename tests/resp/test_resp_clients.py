@@ -3,7 +3,7 @@
 import pytest
 from resp_wire import serving
 
-from zephyr.api.resp.parts import PART_COMMANDS_USUAL
+from zephyr.api.resp.run.parts import PART_COMMANDS_USUAL
 from zephyr.api.resp.server import RedisApi
 from zephyr.config import parse_address
 from zephyr.protocol.tokens import Role, TokenLine

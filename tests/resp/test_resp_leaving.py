@@ -86,7 +86,7 @@ async def test_a_client_that_never_pauses_gets_the_reply_of_each_command_that_ra
 
 
 async def test_a_transaction_whose_reply_has_begun_is_finished(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.parts.PART_COMMANDS_USUAL", 1)
+    monkeypatch.setattr("zephyr.api.resp.run.parts.PART_COMMANDS_USUAL", 1)
     served.holding = {b"a"}
     await redis("MULTI", "INCR a", "INCR b", "INCR c")
     redis.send("EXEC", "INCR d")

@@ -7,7 +7,7 @@ import pytest
 from resp_wire import serving
 from waiting import until
 
-from zephyr.api.resp.monitor import MONITORS_MAX
+from zephyr.api.resp.commands.monitor import MONITORS_MAX
 from zephyr.config import parse_address
 from zephyr.protocol.tokens import Role, TokenLine
 

@@ -6,7 +6,7 @@ import random
 import pytest
 from waiting import NEVER_S, until
 
-from zephyr.api.resp.window import CALLS_MAX
+from zephyr.api.resp.run.window import CALLS_MAX
 from zephyr.redis.replies import CommandError
 from zephyr.system.clock import monotonic_s
 
@@ -152,7 +152,7 @@ async def test_a_command_after_a_pause_does_not_make_those_before_it_young(serve
 
 
 async def test_a_pushed_message_falls_between_two_replies(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.parts.PART_COMMANDS_USUAL", 1)
+    monkeypatch.setattr("zephyr.api.resp.run.parts.PART_COMMANDS_USUAL", 1)
     served.holding = {b"b"}
     await redis("MULTI", "INCR a", "INCR b")
     redis.send("EXEC")

@@ -166,7 +166,7 @@ async def test_a_subscriber_that_does_not_read_is_disconnected_and_delays_no_oth
 
 
 async def test_the_subscribers_that_are_furthest_behind_make_room_for_the_others(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.pushes.BEHIND_S", 0.05)
+    monkeypatch.setattr("zephyr.api.resp.wire.pushes.BEHIND_S", 0.05)
     served.api.backlogs.bytes_max, text, stalled = 8 << 20, bytes(256 << 10), {}
     for channel in ("far", "near"):
         stalled[channel] = await served.connect(4096)

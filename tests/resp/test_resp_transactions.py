@@ -5,7 +5,7 @@ from resp_wire import serving
 from waiting import until
 
 from zephyr.api.queues import Window
-from zephyr.api.resp import many_keys, parts
+from zephyr.api.resp.run import many_keys, parts
 
 MIB = 1 << 20
 

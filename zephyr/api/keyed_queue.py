@@ -1,6 +1,6 @@
 """The order of work on keys: one item at a time for each key, and different keys at the same time.
 
-It orders pipelines (`zephyr.api.resp.window`), and batches with the commands and transactions that use them
+It orders pipelines (`zephyr.api.resp.run.window`), and batches with the commands and transactions that use them
 (`zephyr.api.batch`). They differ only in how many ready items they start.
 """
 

@@ -1,6 +1,6 @@
 """PUBLISH in a script. The key's owner only collects the messages: a script may run again, or fail to be written.
 
-They travel in the script's reply, and the node of the connection sends them (`zephyr.api.resp.publishing`).
+They travel in the script's reply, and the node of the connection sends them (`zephyr.api.resp.run.publishing`).
 """
 
 from __future__ import annotations

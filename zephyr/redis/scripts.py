@@ -19,7 +19,9 @@ NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""
 LISTINGS: Final = (b"scan", b"keys")
 LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step")
-"""Ends a script without a key at its first listing. It has changed nothing, and `zephyr.api.resp.clearing` runs it."""
+"""Ends a script without a key at its first listing. It has changed nothing.
+
+`zephyr.api.resp.commands.clearing` runs it."""
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 _ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"

@@ -1,9 +1,8 @@
 """The Redis protocol (RESP), on the same listener and command layer as HTTP.
 
-    connection   passes data to the `parser`
-    pipeline     takes the commands in order, by the `table`, and passes their replies to `encoding`
-    window       decides which commands on keys wait for which
+    connection   passes data to the parser in `wire/`, and its commands to the pipeline in `run/`
+    table        lists all commands, each as a `spec`
+    session      is what a command's handler gets
 
-`zephyr.redis` defines what a command does to one key. The other commands are here: `handshake`, `info`, `many_keys`,
-`mass_deletion`, `transactions`, `databases`, `scripts`, `cluster`, `clients`, `monitor` and `objects`.
+`zephyr.redis` defines what a command does to one key. The handlers of the others are in `commands/` and `cluster/`.
 """

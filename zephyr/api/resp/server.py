@@ -11,12 +11,12 @@ from functools import partial
 from typing import Any, Final
 
 from zephyr.api.listener import Listener
-from zephyr.api.resp import subscriptions
+from zephyr.api.resp.cluster.masters import Masters
+from zephyr.api.resp.cluster.redirects import Redirects
+from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
+from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.connection import RedisConnection
-from zephyr.api.resp.masters import Masters
-from zephyr.api.resp.redirects import Redirects
 from zephyr.api.resp.session import Shared
-from zephyr.api.resp.topology import REPEAT_S, Topology
 from zephyr.config import format_address
 from zephyr.node import Node
 from zephyr.protocol.events import DropSubscribers, PushMessage

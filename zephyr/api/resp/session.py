@@ -12,13 +12,13 @@ from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
-from zephyr.api.resp.masters import Masters
-from zephyr.api.resp.pushes import Backlogs
-from zephyr.api.resp.queued import Transaction, Watch
-from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
+from zephyr.api.resp.cluster.masters import Masters
+from zephyr.api.resp.cluster.topology import Topology
+from zephyr.api.resp.commands.script_cache import ClearingLimits, ScriptCache
+from zephyr.api.resp.run.queued import Transaction, Watch
+from zephyr.api.resp.run.statistics import Statistics
 from zephyr.api.resp.spec import Spec
-from zephyr.api.resp.statistics import Statistics
-from zephyr.api.resp.topology import Topology
+from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares

@@ -1,0 +1,1 @@
+"""What Sentinel and cluster clients are told about the nodes."""

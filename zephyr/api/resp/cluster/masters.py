@@ -1,0 +1,70 @@
+"""The node that Sentinel's clients are sent to (`zephyr.api.resp.cluster.sentinel`)."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.api.resp.cluster.slot_map import is_cut_off, serving_members
+from zephyr.config import parse_address
+from zephyr.node import Node
+from zephyr.protocol.model import Address, NodeId
+
+SENTINEL_PORT: Final = "sentinel"
+"""The extension of a member that holds the address of its `--redis` port."""
+USUAL_NAME: Final = b"mymaster"
+NAMES_MAX: Final = 64
+NAME_BYTES_MAX: Final = 256
+
+
+class Peer:
+    """A member at its `--redis` port."""
+
+    def __init__(self, node_id: NodeId, address: Address) -> None:
+        self.id = node_id
+        self.host, self.port = parse_address(address)
+
+
+class Masters:
+    """Knows the members that can be a master, and the names under which clients look for one."""
+
+    def __init__(self, node: Node, bound_address: Address) -> None:
+        self._node = node
+        self._own = Peer(node.member.id, node.member.extension(SENTINEL_PORT) or bound_address)
+        self.listed_names = [*dict.fromkeys((USUAL_NAME, node.settings.cluster.encode()))]
+        self._asked_names: dict[bytes, None] = {}
+        """The most recent one comes last."""
+        self._known: dict[NodeId, Peer] = {}
+        """The peers that have not been announced as gone."""
+        self._is_cut_off = False
+
+    def peers(self) -> list[Peer]:
+        """Return the other members that serve, beginning after this node's id."""
+        own_id, members = self._own.id, serving_members(self._node, SENTINEL_PORT)
+        names = sorted(members, key=lambda name: (name < own_id, name))
+        return [Peer(name, members[name][1]) for name in names if name != own_id]
+
+    def master(self) -> Peer | None:
+        """Return this node if it is ready, or else a peer that probably is."""
+        if not self._node.readiness():
+            return self._own
+        return None if is_cut_off(self._node) else next(iter(self.peers()), None)
+
+    def remember(self, name: bytes) -> None:
+        """Keep a name for `events`."""
+        if len(name) <= NAME_BYTES_MAX:
+            self._asked_names.pop(name, None)
+            self._asked_names[name] = None
+            if len(self._asked_names) > NAMES_MAX:
+                del self._asked_names[next(iter(self._asked_names))]
+
+    def events(self) -> list[tuple[bytes, bytes]]:
+        """Return what has happened since the last call, as (channel, message)."""
+        before, was_cut_off, own = self._known, self._is_cut_off, f"{self._own.host} {self._own.port}".encode()
+        self._known, self._is_cut_off = {peer.id: peer for peer in self.peers()}, is_cut_off(self._node)
+        names = dict.fromkeys([*self.listed_names, *self._asked_names])
+        if self._is_cut_off and not was_cut_off:
+            return [(b"+sdown", b"master %b %b" % (name, own)) for name in names]
+        gone = next((peer for peer in before.values() if peer.id not in self._known), None)
+        if gone is None or self._node.readiness():
+            return []
+        return [(b"+switch-master", b"%b %b %d %b" % (name, gone.host.encode(), gone.port, own)) for name in names]

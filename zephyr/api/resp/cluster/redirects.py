@@ -1,0 +1,98 @@
+"""MOVED, on the port of `--redis-cluster-port`. It is how cluster clients learn that the slot map has changed.
+
+`zephyr.api.resp.cluster.topology` says when a redirection is safe from circles. This module keeps the order of a key's
+commands. The client repeats a redirected command elsewhere, so none that it sent behind that one may run here. A slot
+therefore stays redirected until the connection has been idle and `STICKY_S` has passed, even if the map changes.
+
+Transactions and commands on several slots are served here, unless that rule forbids it.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NoReturn
+
+from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
+from zephyr.api.resp.cluster.topology import HOLD_S, Topology
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
+from zephyr.config import SLOTS
+from zephyr.redis.replies import CommandError
+from zephyr.ring.slots import key_slot
+from zephyr.system.clock import monotonic_s
+
+STICKY_S: Final = 0.25
+"""Longer than a MOVED takes to reach its client, and the commands that cross it to arrive here."""
+PROOF_SLOTS: Final = 64
+"""A client that asks for so many of this node's slots in a row, and for no other, has the current map."""
+CUT_OFF: Final = "CLUSTERDOWN this node reaches too few of the others"
+
+assert STICKY_S < HOLD_S, "a peer sends no client back while its slot is still redirected here"
+
+
+class _Moved:
+    """The slots whose MOVED a client may not have read yet."""
+
+    def __init__(self, slot_map: SlotMap) -> None:
+        self.slots = bytearray(SLOTS)
+        self.map = slot_map
+        self.until_s = 0.0
+        self.burst = 0
+
+
+class Redirects:
+    """The redirections of one connection."""
+
+    def __init__(self) -> None:
+        self._moved: _Moved | None = None
+        self._proof: set[int] = set()
+
+    def check(self, session: Session, spec: Spec, words: list[bytes]) -> None:
+        """Raise `CommandError` if the client must send a command to another node."""
+        topology, names = session.api.topology, spec.key_names(words)
+        if topology is None or not names or session.caller.token.role < spec.role:
+            return
+        moved, slot = self._moved, key_slot(names[0])
+        if moved is not None and moved.burst != session.burst and monotonic_s() > moved.until_s:
+            moved = self._moved = None
+        if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
+            session.has_quit = True
+            other = topology.way_out(slot, monotonic_s())
+            raise CommandError(CUT_OFF if other is None else _moved_to(other, slot))
+        if topology.map.by_slot[slot] is not topology.map.own:
+            self._proof.clear()
+            if _may_move(session, spec, names, slot) and topology.is_agreed(topology.map.by_slot[slot], monotonic_s()):
+                self._move(session, topology.map, slot)
+        elif session.informed_s < topology.gained_s:
+            self._note_own(session, topology, slot)
+        if moved is not None:
+            for slot in map(key_slot, names):
+                if moved.slots[slot]:
+                    # A pipeline that outlasts the peer's hold could go in circles. Its client has to connect anew.
+                    session.has_quit |= monotonic_s() > moved.until_s
+                    _send(session, moved, slot)
+
+    def _move(self, session: Session, slot_map: SlotMap, slot: int) -> NoReturn:
+        moved = self._moved = self._moved or _Moved(slot_map)
+        moved.slots[slot], moved.map, moved.until_s = 1, slot_map, monotonic_s() + STICKY_S
+        _send(session, moved, slot)
+
+    def _note_own(self, session: Session, topology: Topology, slot: int) -> None:
+        self._proof.add(slot)
+        if len(self._proof) >= PROOF_SLOTS:
+            session.informed_s = topology.gained_s
+            self._proof.clear()
+
+
+def _send(session: Session, moved: _Moved, slot: int) -> NoReturn:
+    moved.burst = session.burst
+    raise CommandError(_moved_to(moved.map.by_slot[slot], slot))
+
+
+def _moved_to(shard: Shard, slot: int) -> str:
+    return f"MOVED {slot} {shard.host}:{shard.port}"  # As in Redis, an IPv6 host has no brackets.
+
+
+def _may_move(session: Session, spec: Spec, names: list[bytes], slot: int) -> bool:
+    if session.transaction is not None or session.watch is not None or spec.name == "watch":
+        return False
+    return len(names) == 1 or all(key_slot(name) == slot for name in names)

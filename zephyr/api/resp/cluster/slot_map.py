@@ -1,0 +1,92 @@
+"""Which member a cluster client should ask for each slot: the first of its owners that takes such clients.
+
+A member takes them if it has a port for them, can be reached, and is not about to stop. So one that restarts is in no
+map, although it keeps its place in the ring.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from hashlib import sha1
+from itertools import groupby
+from typing import Final, TypeAlias
+
+from zephyr.api.resp.wire.encoding import Encoded, encode
+from zephyr.config import SLOTS, parse_address
+from zephyr.node import Node
+from zephyr.protocol.member import is_address
+from zephyr.protocol.model import Address, Member, NodeId
+
+CLUSTER_PORT: Final = "redis"
+"""The extension of a member that holds its address for cluster clients."""
+
+Primaries: TypeAlias = dict[NodeId, tuple[int, Address]]
+"""Member that takes cluster clients -> (its epoch, its address)."""
+
+
+class Shard:
+    """A member and its slots."""
+
+    def __init__(self, node_id: NodeId, address: Address) -> None:
+        self.node_id = node_id
+        self.id = hex_id(node_id)
+        self.host, self.port = parse_address(address)
+        self.ranges: list[tuple[int, int]] = []
+
+
+class SlotMap:
+    """The shards at one moment. Computing them takes many milliseconds."""
+
+    def __init__(self, own: Member, primaries: Primaries, live_owners: Callable[[int], tuple[NodeId, ...]]) -> None:
+        self.own = Shard(own.id, own.extension(CLUSTER_PORT))
+        shards = {name: self.own if name == own.id else Shard(name, at) for name, (_, at) in primaries.items()}
+        owners = [*map(live_owners, range(SLOTS))]
+        firsts = {group: next((shards[name] for name in group if name in shards), self.own) for group in {*owners}}
+        self.by_slot = [firsts[group] for group in owners]
+        first = 0
+        for shard, run in groupby(self.by_slot):
+            end = first + len([*run])
+            shard.ranges.append((first, end - 1))
+            first = end
+        self.failed = owners.count(())
+        """The number of slots without a live owner."""
+        self.shards = [shard for shard in (shards | {own.id: self.own}).values() if shard.ranges or shard is self.own]
+        lives = [(shard.node_id, primaries.get(shard.node_id), shard.ranges) for shard in self.shards if shard.ranges]
+        self.digest = sha1(repr(lives).encode(), usedforsecurity=False).digest()
+        """The same at all members that give each slot to the same process."""
+        self._slots: Encoded | None = None
+
+    def slots(self) -> Encoded:
+        """Return the reply to CLUSTER SLOTS, which has thousands of ranges."""
+        if self._slots is None:
+            self._slots = self._encode_slots()
+        return self._slots
+
+    def _encode_slots(self) -> Encoded:
+        rows = []
+        for shard in self.shards:
+            primary = encode([shard.host.encode(), shard.port, shard.id.encode()], 2)
+            rows += [(first, last, primary) for first, last in shard.ranges]
+        data = b"*%d\r\n" % len(rows) + b"".join([b"*3\r\n:%d\r\n:%d\r\n%b" % row for row in sorted(rows)])
+        return Encoded(data, data)
+
+
+def serving_members(node: Node, extension: str) -> Primaries:
+    """Return the members of the ring to which clients may be sent, at the address in one of their extensions."""
+    return {
+        row.member.id: (row.member.epoch, address)
+        for row in node.view.members
+        if row.in_ring and row.routable and row.member.state == "serving"
+        if is_address(address := row.member.extension(extension))
+    }
+
+
+def is_cut_off(node: Node) -> bool:
+    """Return whether a node cannot serve, and the members that it does not reach may well do so."""
+    reached = sum(row.in_ring and row.routable for row in node.view.members)
+    return 2 * reached <= len(node.view.owners) and bool(node.readiness())
+
+
+def hex_id(name: str) -> str:
+    """Return an id of 40 hex digits, as Redis has them."""
+    return sha1(name.encode(), usedforsecurity=False).hexdigest()

@@ -1,0 +1,123 @@
+"""CLIENT INFO, LIST and KILL, for the Redis clients of this node, and ACL WHOAMI."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.api.access import audit
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.wire.encoding import verbatim
+from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
+from zephyr.redis.arguments import SYNTAX_ERROR, integer
+from zephyr.redis.replies import OK, CommandError, one_line
+from zephyr.system.clock import monotonic_s
+
+FILTER_WORDS_MAX: Final = 64
+TYPE_BYTES_MAX: Final = 128
+"""Limit of an unknown type in an error."""
+_TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
+_BAD_ID: Final = "ERR client-id should be greater than 0"
+
+
+def whoami(session: Session) -> object:
+    """ACL WHOAMI."""
+    return _user(session).encode()
+
+
+def info(session: Session) -> object:
+    """CLIENT INFO."""
+    return verbatim(_described(session))
+
+
+def list_(session: Session, *options: bytes) -> object:
+    """CLIENT LIST [TYPE type | ID id [id ...]]."""
+    sessions = [*session.api.sessions.values()]
+    if len(options) == 2 and options[0].lower() == b"type":
+        sessions = [*filter(_filter(b"type", options[1]), sessions)]
+    elif len(options) > 1 and options[0].lower() == b"id":
+        ids = {integer(text, "ERR Invalid client ID") for text in options[1:]}
+        sessions = [other for other in sessions if other.id in ids]
+    elif options:
+        raise CommandError(SYNTAX_ERROR)
+    return verbatim("".join(map(_described, sessions)))
+
+
+def kill(session: Session, *options: bytes) -> object:
+    """CLIENT KILL address, and CLIENT KILL filter value [filter value ...]."""
+    if len(options) == 1:
+        if not _kill_all(session, [_filter(b"addr", options[0])]):
+            raise CommandError("ERR No such client")
+        return OK
+    if len(options) % 2 or len(options) > FILTER_WORDS_MAX:
+        raise CommandError(SYNTAX_ERROR)
+    tests: list[Callable[[Session], bool]] = []
+    skips_self = True
+    for at in range(0, len(options), 2):
+        name, value = options[at].lower(), options[at + 1]
+        if name == b"skipme" and value.lower() in (b"yes", b"no"):
+            skips_self = value.lower() == b"yes"
+        else:
+            tests.append(_filter(name, value))
+    if skips_self:
+        tests.append(lambda other: other is not session)
+    return _kill_all(session, tests)
+
+
+def _filter(name: bytes, value: bytes) -> Callable[[Session], bool]:
+    if name == b"id":
+        client_id = integer(value, _BAD_ID)
+        if client_id < 1:
+            raise CommandError(_BAD_ID)
+        return lambda other: other.id == client_id
+    if name == b"type":
+        kind = value.lower()
+        if kind not in _TYPES:
+            raise CommandError(f"ERR Unknown client type '{one_line(value[:TYPE_BYTES_MAX])}'")
+        return lambda other: kind == (b"pubsub" if other.subscription_count else b"normal")
+    if name == b"addr":
+        return lambda other: other.caller.address.encode() == value
+    if name == b"laddr":
+        return lambda other: other.local_address.encode() == value
+    if name == b"user":
+        return lambda other: _user(other).encode() == value
+    raise CommandError(SYNTAX_ERROR)
+
+
+def _kill_all(session: Session, tests: list[Callable[[Session], bool]]) -> int:
+    victims = [other for other in session.api.sessions.values() if all(test(other) for test in tests)]
+    audit(session.caller, "client-kill", count=len(victims))
+    for victim in victims:
+        if victim is session:
+            session.has_quit = True  # It still gets the reply.
+        else:
+            victim.abort("killed")
+    return len(victims)
+
+
+def _user(session: Session) -> str:
+    token = session.caller.token
+    return "default" if token is session.commands.access.anonymous else token.name
+
+
+def _described(session: Session) -> str:
+    transaction, now_s = session.transaction, monotonic_s()
+    flags = {"O": session.is_monitor, "P": session.subscription_count > 0, "x": transaction is not None}
+    fields = {
+        "id": session.id,
+        "addr": session.caller.address,
+        "laddr": session.local_address,
+        **session.labels,
+        "age": int(now_s - session.opened_s),
+        "idle": int(now_s - session.active_s),
+        "flags": "".join([letter for letter, is_set in flags.items() if is_set]) or "N",
+        "db": session.database,
+        "sub": len(session.subscriptions[CHANNEL]),
+        "psub": len(session.subscriptions[PATTERN]),
+        "ssub": len(session.subscriptions[SHARD_CHANNEL]),
+        "multi": -1 if transaction is None else len(transaction.commands),
+        "cmd": session.last_command,
+        "user": _user(session),
+        "resp": session.protocol,
+    }
+    return " ".join(f"{name}={value}" for name, value in fields.items()) + "\n"

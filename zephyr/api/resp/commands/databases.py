@@ -1,0 +1,160 @@
+"""Commands on a whole database."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from random import Random
+from typing import Final
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
+from zephyr.api.limits import FLUSH_TIMEOUT_S
+from zephyr.api.queues import Stage
+from zephyr.api.resp.cluster.commands import passed_over
+from zephyr.api.resp.run.failures import succeeded
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.wire.encoding import Pieces
+from zephyr.config import SLOTS
+from zephyr.protocol.keys import ALL_DATABASES, DATABASES
+from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.kinds import KINDS
+from zephyr.redis.replies import OK, CommandError
+from zephyr.store.record import ValueType
+
+_WILDCARD: Final = re.compile(rb"[*?[\\]")
+_CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
+_TYPES: Final = {b"string": ValueType.STRING, **{kind.name.encode(): kind.value_type for kind in KINDS.values()}}
+
+
+def database_index(text: bytes) -> int:
+    """Read the number of a database."""
+    database = integer(text)
+    if not -(1 << 31) <= database < 1 << 31:
+        raise CommandError(f"ERR value is out of range, value must between {-(1 << 31)} and {(1 << 31) - 1}")
+    if not 0 <= database < DATABASES:
+        raise CommandError("ERR DB index is out of range")
+    return database
+
+
+def select(session: Session, index: bytes) -> object:
+    """SELECT index."""
+    session.database = database_index(index)
+    return OK
+
+
+async def select_keys(
+    session: Session,
+    pattern: bytes = b"*",
+    value_type: int | None = None,
+    *,
+    is_exact: bool = False,
+    is_script: bool = False,
+) -> Selection:
+    """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port."""
+    matches, prefix = glob(pattern), _WILDCARD.split(pattern, 1)[0]
+    await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
+    is_prefix = pattern == prefix + b"*"
+    others = None if is_script else passed_over(session, is_exact=is_exact)
+    return Selection(
+        session.database, prefix, value_type, None if is_prefix else matches, others is not None, others or frozenset()
+    )
+
+
+async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
+    """SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]."""
+    return await scan_page(session, cursor, options)
+
+
+async def scan_page(session: Session, cursor: bytes, options: Sequence[bytes], *, is_script: bool = False) -> object:
+    """Return the reply to a SCAN."""
+    if not _CURSOR.fullmatch(cursor) or abs(int(cursor)) >> 64:
+        raise CommandError("ERR invalid cursor")
+    pattern, count, type_name = b"*", 1, None
+    for at in range(0, len(options), 2):
+        match options[at].lower(), *options[at + 1 : at + 2]:
+            case b"match", value:
+                pattern = value
+            case b"count", value if integer(value) > 0:
+                count = integer(value)
+            case b"type", value:
+                type_name = value.lower()
+            case _:
+                raise CommandError(SYNTAX_ERROR)
+    if type_name is not None and type_name not in _TYPES:
+        return [b"0", []]
+    selection = await select_keys(session, pattern, _TYPES.get(type_name or b""), is_script=is_script)
+    following, names = await scan_slots(session.commands, session.caller, selection, int(cursor), count)
+    return [b"%d" % following, names]
+
+
+async def keys(session: Session, pattern: bytes) -> object:
+    """KEYS pattern."""
+    reply = _KeysReply(session)
+    try:
+        await list_keys(session.commands, session.caller, await select_keys(session, pattern), reply.add)
+        return Pieces([b"*%d\r\n" % reply.count, *reply.pieces])
+    finally:
+        reply.pieces.clear()  # The traceback of a refusal would keep them until the next collection.
+
+
+class _KeysReply:
+    """The reply to KEYS. It begins with the number of keys, so none of it can be sent before the last page."""
+
+    def __init__(self, session: Session) -> None:
+        self.count = 0
+        self.pieces: list[bytes] = []
+        self._size_bytes = 0
+        self._session = session
+
+    async def add(self, names: list[bytes]) -> None:
+        """Encode a page, and take room for it. Raises `RefusedError`."""
+        session, admission = self._session, self._session.commands.admission
+        piece = b"".join([b"$%d\r\n%b\r\n" % (len(name), name) for name in names])
+        self._size_bytes += len(piece)
+        if self._size_bytes > (bytes_max := session.api.key_list_bytes_max):
+            raise RefusedError(errors.ANSWER_TOO_LARGE, f"the keys exceed {bytes_max} bytes (see --memory): use SCAN")
+        if piece and not admission.take_room(session.caller, len(piece)):
+            if 2 * self._size_bytes > admission.responses.bytes_max:  # Others would wait for the room that it holds.
+                raise RefusedError(errors.OVERLOADED, "another long reply is under way")
+            await admission.room(session.caller, len(piece))
+        self.count += len(names)
+        self.pieces.append(piece)
+        await session.pass_heavy_gate(Stage.RUNNING)
+
+
+async def randomkey(session: Session) -> object:
+    """RANDOMKEY: one of the first keys from a random slot on."""
+    selection, rng = await select_keys(session), Random(session.api.next_seed())  # noqa: S311
+    for cursor in (rng.randrange(SLOTS), 0):
+        following = cursor
+        while True:
+            following, names = await scan_slots(session.commands, session.caller, selection, following, 1)
+            if names:
+                return rng.choice(names)
+            if not following:
+                break
+    return None
+
+
+async def dbsize(session: Session) -> object:
+    """DBSIZE."""
+    return await count_keys(session.commands, session.caller, await select_keys(session, is_exact=True))
+
+
+async def flushdb(session: Session, *options: bytes) -> object:
+    """FLUSHDB [ASYNC | SYNC]."""
+    return await _flush(session, session.database, options)
+
+
+async def flushall(session: Session, *options: bytes) -> object:
+    """FLUSHALL [ASYNC | SYNC]."""
+    return await _flush(session, ALL_DATABASES, options)
+
+
+async def _flush(session: Session, database: int, options: tuple[bytes, ...]) -> object:
+    if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
+        raise CommandError(SYNTAX_ERROR)
+    succeeded(await session.commands.flush(session.caller, b"", FLUSH_TIMEOUT_S, database=database))
+    return OK

@@ -1,0 +1,109 @@
+"""Commands about the connection itself."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from zephyr.api.errors import RefusedError
+from zephyr.api.resp.commands.info import REDIS_VERSION
+from zephyr.api.resp.session import Session
+from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
+from zephyr.redis.replies import OK, CommandError, one_line
+
+LABEL_BYTES_MAX: Final = 256
+"""Limit of a client's name, and of its library's name and version."""
+_LABEL: Final = re.compile(rb"[!-~]*")
+
+
+def auth(session: Session, *credentials: bytes) -> object:
+    """AUTH [username] password. The password is a token's secret, which identifies it without a name."""
+    if len(credentials) > 2:
+        raise CommandError(SYNTAX_ERROR)
+    try:
+        session.caller.token = session.commands.access.find(credentials[-1], session.caller.address)
+    except RefusedError:
+        raise CommandError("WRONGPASS invalid username-password pair or user is disabled.") from None
+    return OK
+
+
+def hello(session: Session, version: bytes | None = None, *options: bytes) -> object:
+    """HELLO [protover [AUTH username password] [SETNAME name]]."""
+    protocol = session.protocol
+    if version is not None:
+        protocol = integer(version, "ERR Protocol version is not an integer or out of range")
+    if protocol not in (2, 3):
+        raise CommandError("NOPROTO unsupported protocol version")
+    given = _hello_options(options)
+    if b"auth" in given:
+        auth(session, *given[b"auth"])
+    if not session.is_authenticated:
+        raise CommandError("NOAUTH HELLO must be called with the client already authenticated, or with its AUTH option")
+    if b"setname" in given:
+        client_setname(session, *given[b"setname"])
+    session.protocol = protocol
+    return {
+        b"server": b"redis",
+        b"version": REDIS_VERSION.encode(),
+        b"proto": protocol,
+        b"id": session.id,
+        b"mode": b"cluster" if session.is_cluster else b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+def _hello_options(words: tuple[bytes, ...]) -> dict[bytes, tuple[bytes, ...]]:
+    given, at = {}, 0
+    while at < len(words):
+        option = words[at].lower()
+        count = {b"auth": 2, b"setname": 1}.get(option, len(words))
+        if at + count >= len(words):
+            raise CommandError("ERR Syntax error in HELLO option")  # The word could be a misplaced password.
+        given[option] = words[at + 1 : at + 1 + count]
+        at += 1 + count
+    return given
+
+
+def quit_(session: Session, *_ignored: bytes) -> object:
+    """QUIT."""
+    session.has_quit = True
+    return OK
+
+
+def reset(session: Session) -> object:
+    """RESET."""
+    session.reset()
+    return "RESET"
+
+
+def ping(session: Session, *text: bytes) -> object:
+    """PING [message]."""
+    if len(text) > 1:
+        raise CommandError(wrong_arity("ping"))
+    if session.is_only_subscriber:
+        return [b"pong", text[0] if text else b""]
+    return text[0] if text else "PONG"
+
+
+def client_setname(session: Session, name: bytes) -> object:
+    """CLIENT SETNAME name."""
+    session.labels["name"] = _label(name, "Client names")
+    return OK
+
+
+def client_setinfo(session: Session, option: bytes, value: bytes) -> object:
+    """CLIENT SETINFO LIB-NAME | LIB-VER value."""
+    label = one_line(option[:LABEL_BYTES_MAX])
+    if option.lower() not in (b"lib-name", b"lib-ver"):
+        raise CommandError(f"ERR Unrecognized option '{label}'")
+    session.labels[label.lower()] = _label(value, label)
+    return OK
+
+
+def _label(text: bytes, subject: str) -> str:
+    if len(text) > LABEL_BYTES_MAX:
+        raise CommandError(f"ERR {subject} cannot be longer than {LABEL_BYTES_MAX} bytes.")
+    if not _LABEL.fullmatch(text):
+        raise CommandError(f"ERR {subject} cannot contain spaces, newlines or special characters.")
+    return text.decode()

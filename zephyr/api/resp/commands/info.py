@@ -1,0 +1,186 @@
+"""INFO, CONFIG and TIME. Figures describe this node; those that it does not measure are left out."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections.abc import Callable
+from typing import Final, TypeAlias
+
+from zephyr import __version__
+from zephyr.api.resp.cluster.slot_map import hex_id
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.wire.encoding import verbatim
+from zephyr.node.status import StoreStatus
+from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.posts import CHANNEL, PATTERN
+from zephyr.redis.arguments import glob
+from zephyr.redis.replies import OK, CommandError
+from zephyr.system.heap import resident_bytes
+
+REDIS_VERSION: Final = "7.0.15"
+"""The release whose replies ours follow. Clients choose their commands by it."""
+EVICTION_POLICY: Final = "allkeys-lru"
+"""The closest of Redis's policies: any key can be evicted."""
+PATTERNS_MAX: Final = 32
+
+Fields: TypeAlias = dict[str, object]
+
+
+def time_(_session: Session) -> object:
+    """TIME."""
+    return [b"%d" % part for part in divmod(time.time_ns() // 1000, 1_000_000)]
+
+
+def config_get(session: Session, *patterns: bytes) -> object:
+    """CONFIG GET pattern [pattern ...]."""
+    if len(patterns) > PATTERNS_MAX:
+        raise CommandError(f"ERR CONFIG GET takes at most {PATTERNS_MAX} patterns")
+    settings = session.commands.settings
+    values = {
+        b"appendonly": "no",
+        b"cluster-enabled": "yes" if session.is_cluster else "no",
+        b"cluster-require-full-coverage": "no",
+        b"databases": DATABASES,
+        b"latency-monitor-threshold": 0,
+        b"latency-tracking": "no",
+        b"maxclients": settings.connections_max,
+        b"maxmemory": settings.memory,
+        b"maxmemory-policy": EVICTION_POLICY,
+        b"notify-keyspace-events": "",
+        b"port": session.port,
+        b"proto-max-bulk-len": settings.value_max,
+        b"save": "",
+        b"slowlog-log-slower-than": round(settings.slowlog_threshold * 1e6),
+        b"slowlog-max-len": settings.slowlog_length,
+        b"timeout": 0,
+    }
+    tests = [glob(pattern.lower()) for pattern in patterns]
+    return {name: str(value).encode() for name, value in values.items() if any(test(name) for test in tests)}
+
+
+def config_resetstat(session: Session) -> object:
+    """CONFIG RESETSTAT. It resets what INFO shows. Metrics and `/info` count on."""
+    store = session.commands.served_node().status(session.commands.now()).store
+    session.api.statistics.reset(_counters(session, store))
+    return OK
+
+
+def info(session: Session, *names: bytes) -> object:
+    """INFO [section ...]."""
+    wanted = {name.lower() for name in names} or {b"default"}
+    is_all = not wanted.isdisjoint((b"all", b"everything"))
+    store = session.commands.served_node().status(session.commands.now()).store
+    sections = [
+        f"# {title}\r\n"
+        + "".join(f"{name}:{value}\r\n" for name, value in read(session, store).items() if value is not None)
+        for title, read in _SECTIONS.items()
+        if is_all or title.lower().encode() in wanted or (b"default" in wanted and title != "Commandstats")
+    ]
+    return verbatim("\r\n".join(sections))
+
+
+def _server(session: Session, _store: StoreStatus) -> Fields:
+    api, now = session.api, session.commands.now()
+    uptime_s = int(now.monotonic_s - api.started.monotonic_s)
+    return {
+        "redis_version": REDIS_VERSION,
+        "zephyr_version": __version__,
+        "zephyr_node": session.commands.settings.id,
+        "zephyr_cluster_id": session.commands.served_node().cluster.upgrade_status(()).cluster_id or None,
+        "redis_mode": "cluster" if session.is_cluster else "standalone",
+        "os": os.uname().sysname,
+        "arch_bits": sys.maxsize.bit_length() + 1,
+        "process_id": os.getpid(),
+        "run_id": hex_id(f"{session.commands.settings.id} {api.started.unix_ms}"),
+        "tcp_port": session.port,
+        "server_time_usec": now.unix_ms * 1000,
+        "uptime_in_seconds": uptime_s,
+        "uptime_in_days": uptime_s // 86400,
+    }
+
+
+def _clients(session: Session, _store: StoreStatus) -> Fields:
+    connections_max = session.commands.settings.connections_max
+    return {"connected_clients": len(session.api.sessions), "maxclients": connections_max, "blocked_clients": 0}
+
+
+def _memory(session: Session, store: StoreStatus) -> Fields:
+    return {
+        "used_memory": store.bytes_used,
+        "used_memory_human": f"{store.bytes_used / (1 << 20):.2f}M",
+        "used_memory_rss": resident_bytes(),
+        "number_of_cached_scripts": len(session.api.scripts.texts),
+        "maxmemory": session.commands.settings.memory,
+        "maxmemory_policy": EVICTION_POLICY,
+    }
+
+
+def _persistence(session: Session, _store: StoreStatus) -> Fields:
+    """Ioredis holds its commands back while a server is loading. It sends nothing that could get it sent away."""
+    is_loading = not session.commands.served_node().view.owners
+    if is_loading and session.commands.is_cut_off():
+        session.has_quit = True
+    return {"loading": int(is_loading), "aof_enabled": 0}
+
+
+def _counters(session: Session, store: StoreStatus) -> dict[str, int]:
+    return {
+        "total_connections_received": session.api.session_count,
+        "total_commands_processed": sum(session.api.statistics.totals().values()),
+        "expired_keys": store.expired,
+        "evicted_keys": store.evictions,
+        "keyspace_hits": session.commands.counts.hits,
+        "keyspace_misses": session.commands.counts.misses,
+    }
+
+
+def _stats(session: Session, store: StoreStatus) -> Fields:
+    names, statistics = session.commands.served_node().hub.subscribers.by_name, session.api.statistics
+    return {
+        **{name: count - statistics.at_reset.get(name, 0) for name, count in _counters(session, store).items()},
+        "total_error_replies": sum(statistics.errors.values()),
+        "pubsub_channels": len(names[CHANNEL]),
+        "pubsub_patterns": len(names[PATTERN]),
+    }
+
+
+def _commandstats(session: Session, _store: StoreStatus) -> Fields:
+    """A command's time includes its waits, which overlap with those of others."""
+    fields: Fields = {}
+    for name, counts in sorted(session.api.statistics.commands.items()):
+        if counts.replies and name != "unknown":
+            calls, took_us = max(0, counts.replies - counts.rejected), round(counts.took_s * 1e6)
+            fields[f"cmdstat_{name}"] = (
+                f"calls={calls},usec={took_us},usec_per_call={took_us / calls if calls else 0.0:.2f},"
+                f"rejected_calls={counts.rejected},failed_calls={counts.failed}"
+            )
+    return fields
+
+
+def _errorstats(session: Session, _store: StoreStatus) -> Fields:
+    return {f"errorstat_{code}": f"count={count}" for code, count in sorted(session.api.statistics.errors.items())}
+
+
+def _keyspace(_session: Session, store: StoreStatus) -> Fields:
+    """Count this node's replicas. Parsers need `avg_ttl`, for which 0 means unknown."""
+    return {
+        f"db{database}": f"keys={count},expires={expiring},avg_ttl=0"
+        for database, (count, expiring) in store.items_by_database.items()
+    }
+
+
+_SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
+    "Server": _server,
+    "Clients": _clients,
+    "Memory": _memory,
+    "Persistence": _persistence,
+    "Stats": _stats,
+    "Replication": lambda *_: {"role": "master", "connected_slaves": 0},
+    "CPU": lambda *_: {"used_cpu_sys": os.times().system, "used_cpu_user": os.times().user},
+    "Commandstats": _commandstats,
+    "Errorstats": _errorstats,
+    "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
+    "Keyspace": _keyspace,
+}

@@ -1,0 +1,52 @@
+"""MONITOR, and what it shows of a Redis command (`zephyr.api.monitors`).
+
+As in Redis, a command must be known, have a valid number of words, and be allowed. Any other could be a password in
+the wrong place.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.api.access import audit
+from zephyr.api.monitors import WORDS_MAX, Watcher
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.wire.packed_keys import PackedKeys
+from zephyr.protocol.posts import Post
+from zephyr.redis.replies import OK, CommandError
+
+MONITORS_MAX: Final = 16
+"""Limit for one node. Each monitor adds to the cost of every request."""
+
+
+def monitor(session: Session) -> object:
+    """MONITOR."""
+    if session.transaction is not None:
+        raise CommandError("ERR Command not allowed inside a transaction")
+    if not session.is_monitor:
+        watchers = session.commands.monitors.watchers
+        if len(watchers) >= MONITORS_MAX:
+            raise CommandError(f"ERR a node has at most {MONITORS_MAX} monitors; CLIENT LIST shows them with flags=O")
+        audit(session.caller, "monitor")
+        watchers[session.caller] = Watcher(session.push, session.leave)
+    return OK
+
+
+def show(session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> None:
+    """Send a valid command to the monitors."""
+    if session.caller.token.role < spec.role:
+        return
+    if isinstance(command, PackedKeys):
+        words, count = [command.name, *next(command.parts())], 1 + command.count
+    elif spec.name in ("auth", "hello"):
+        words, count = [command[0], *[b"(redacted)" for _ in command[1:WORDS_MAX]]], len(command)
+    else:
+        words, count = command, len(command)
+    session.commands.monitors.show(session.caller, session.database, words, count)
+
+
+def show_posts(session: Session, spec: Spec, name: bytes, posts: list[Post]) -> None:
+    """Send the PUBLISH commands that have joined an earlier one's request."""
+    for _, channel, text in posts:
+        show(session, spec, [name, channel, text])

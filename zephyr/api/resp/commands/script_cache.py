@@ -1,0 +1,102 @@
+"""The scripts that a node knows.
+
+After NOSCRIPT, clients send SCRIPT LOAD and try once more, perhaps on a pooled connection to another node. So a node
+passes SCRIPT LOAD on to its peers, without waiting for them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.node import Node
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
+from zephyr.redis.interpreter import script_sha
+from zephyr.redis.publishing import may_publish
+from zephyr.redis.scripts import Scripts
+
+CACHE_BYTES_MAX: Final = 4 << 20
+SCRIPT_OVERHEAD_BYTES: Final = 256
+CLEARING_MAX: Final = 4
+"""Limit of the scripts that clear at the same time, each with an interpreter."""
+
+
+class ClearingLimits:
+    """The limits of scripts that clear (`zephyr.api.resp.commands.clearing`)."""
+
+    def __init__(self) -> None:
+        self.places = asyncio.Semaphore(CLEARING_MAX)
+        self.duration_max_s = 60.0
+        """Includes the wait for a place."""
+        self.cpu_max_s = 10.0
+        """For all of a script's own instructions."""
+        self.listing_bytes_max = 8 << 20
+        """For the reply to one KEYS. A script may allocate that much more than others."""
+
+
+class ScriptCache:
+    """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
+
+    def __init__(self) -> None:
+        self.texts: OrderedDict[bytes, bytes] = OrderedDict()
+        self._size_bytes = 0
+        self._interpreter: Scripts | None = None
+        self.share: Callable[[bytes | None], None] = lambda _text: None
+
+    def connect(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None]) -> None:
+        """Exchange scripts with peers. `tell` sends them a request that gets no answer."""
+
+        def share(text: bytes | None) -> None:
+            if node.calls.supports(ShareScript):
+                tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
+
+        self.share = share
+        node.services.add(ShareScript, self._receive)
+
+    def _receive(self, message: ShareScript, _version: RingVersion, _now: Instant) -> Done:
+        if message.text is None:
+            self.clear()
+        elif (sha := script_sha(message.text)) not in self.texts:
+            self._keep(sha, message.text)
+        return Done()
+
+    @property
+    def interpreter(self) -> Scripts:
+        """Checks new scripts, and runs those without a key."""
+        if self._interpreter is None:
+            self._interpreter = Scripts()
+        return self._interpreter
+
+    def add(self, text: bytes) -> bytes:
+        """Keep a script, and return its SHA. Raises `CommandError` if it does not compile."""
+        sha = script_sha(text)
+        if self.get(sha) is None:
+            self.interpreter.compile(text)
+            self._keep(sha, text)
+        return sha
+
+    def _keep(self, sha: bytes, text: bytes) -> None:
+        self.texts[sha] = text
+        self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
+        while self._size_bytes > CACHE_BYTES_MAX:
+            self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
+
+    def get(self, sha: bytes) -> bytes | None:
+        """Return the text of a script."""
+        text = self.texts.get(sha.lower())
+        if text is not None:
+            self.texts.move_to_end(sha.lower())
+        return text
+
+    def may_publish(self, words: list[bytes], *, if_unknown: bool) -> bool:
+        """Return whether the script of an EVAL or EVALSHA may publish."""
+        text = self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
+        return if_unknown if text is None else may_publish(text, words)
+
+    def clear(self) -> None:
+        """Forget all scripts."""
+        self.texts.clear()
+        self._size_bytes = 0

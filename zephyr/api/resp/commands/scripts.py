@@ -1,0 +1,81 @@
+"""EVAL, EVALSHA and SCRIPT. The node of the connection turns a SHA into the text, and the key's owner gets the text."""
+
+from __future__ import annotations
+
+from zephyr.api.admission import TINY_BYTES
+from zephyr.api.resp.commands.script_cache import ScriptCache
+from zephyr.api.resp.session import Session
+from zephyr.redis.blocks import SCRIPTS_OFF
+from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
+from zephyr.redis.requests import run_without_key
+from zephyr.redis.scripts import script_key
+
+
+class NoRoom:
+    """Stands for a reply that was dropped."""
+
+    def __init__(self, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
+
+
+def _cache(session: Session) -> ScriptCache:
+    if not session.commands.settings.runs_scripts:
+        raise CommandError(SCRIPTS_OFF)
+    return session.api.scripts
+
+
+def eval_(name: bytes, session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
+    """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
+    words = [name, text, *arguments]
+    script_key(words)
+    _cache(session).add(text)
+    return words
+
+
+def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> list[bytes]:
+    """EVALSHA sha numkeys [key] [argument ...], or EVALSHA_RO. `name` is that of the command with the text."""
+    text = _cache(session).get(sha)
+    if text is None:
+        raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
+    return [name, text, *arguments]
+
+
+def run_here(session: Session, words: list[bytes]) -> object:
+    """Run an EVAL that has no key. Return its reply, `LISTS_KEYS`, or `NoRoom` if the reply has to wait."""
+    reply = _run(session, words)
+    size_bytes = reply_bytes(reply)
+    is_kept = size_bytes <= TINY_BYTES or session.commands.admission.take_room(session.caller, size_bytes)
+    return reply if is_kept else NoRoom(size_bytes)
+
+
+async def run_with_room(session: Session, words: list[bytes], dropped: NoRoom) -> object:
+    """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
+    await session.commands.admission.room(session.caller, dropped.size_bytes)
+    return _run(session, words)
+
+
+def _run(session: Session, words: list[bytes]) -> Reply:
+    commands = session.commands
+    return run_without_key(words, _cache(session).interpreter, commands.now().unix_ms, commands.settings.value_max)
+
+
+def load(session: Session, text: bytes) -> object:
+    """SCRIPT LOAD script."""
+    sha = _cache(session).add(text)
+    session.api.scripts.share(text)
+    return sha
+
+
+def exists(session: Session, *shas: bytes) -> object:
+    """SCRIPT EXISTS sha [sha ...]."""
+    cache = _cache(session)
+    return [int(cache.get(sha) is not None) for sha in shas]
+
+
+def flush(session: Session, *options: bytes) -> object:
+    """SCRIPT FLUSH [ASYNC | SYNC]."""
+    if [option.lower() for option in options] not in ([], [b"async"], [b"sync"]):
+        raise CommandError("ERR SCRIPT FLUSH only support SYNC|ASYNC option")
+    _cache(session).clear()
+    session.api.scripts.share(None)
+    return OK

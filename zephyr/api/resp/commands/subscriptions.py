@@ -1,0 +1,222 @@
+"""SUBSCRIBE, its relatives and PUBSUB, and the way of a message to this node's connections.
+
+Sentinel's events are not messages of the cluster: each node tells its own clients, also while it is cut off. Their
+names are therefore kept out of the core (`zephyr.pubsub.hub`). Only the pattern `*` gets both.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import structlog
+
+from zephyr.api import errors
+from zephyr.api.access import Role
+from zephyr.api.errors import RefusedError
+from zephyr.api.resp.run.failures import succeeded
+from zephyr.api.resp.session import Session, Shared
+from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.wire.encoding import Encoded, encode
+from zephyr.protocol.events import DropSubscribers, PushMessage
+from zephyr.protocol.model import CensusRequest, Failure, Outcome, SubscribeRequest
+from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
+from zephyr.redis.arguments import glob
+from zephyr.redis.publishing import checked_name
+from zephyr.redis.replies import CommandError
+
+SUBSCRIPTIONS_MAX: Final = 20_000
+"""Limit for one connection. Adding or removing them all takes a few tens of milliseconds."""
+EVENTS_MAX: Final = 64
+"""Limit of those to Sentinel's events."""
+ATTEMPTS_MAX: Final = 3
+_EVENT: Final = re.compile(
+    rb"(?:[-+]|\[-\+\])(?:[so]down|slave|replica|sentinel|switch-master|failover|reboot|reset-master|tilt|\*)"
+    rb"[-a-z*]{0,32}|switch-master|failover-end"
+)
+"""Sentinel's channels, and the patterns that clients use for them."""
+_PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
+_WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
+"""The ends of the names of commands."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+def check_while_subscribed(spec: Spec) -> None:
+    """Refuse a command whose reply a client of RESP2 could not tell from a message."""
+    if not spec.name.endswith(_WHILE_SUBSCRIBED):
+        raise CommandError(
+            f"ERR Can't execute '{spec.name}': "
+            "only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        )
+
+
+async def subscribe(kind: int, session: Session, *names: bytes) -> object:
+    """SUBSCRIBE channel [channel ...], SSUBSCRIBE and PSUBSCRIBE. It adds all names or none."""
+    if not all(_is_event(session, kind, name) for name in names[:SUBSCRIPTIONS_MAX]):
+        session.commands.access.require(session.caller, Role.READ)
+    _check_request(session, names)
+    held = session.subscriptions[kind]
+    new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
+    if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
+        raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+    shared = tuple([name for name, is_shared in new.items() if is_shared])
+    if len(shared) < len(new) and _event_count(session) + len(new) - len(shared) > EVENTS_MAX:
+        raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
+    if shared and not await _join(session, SubscribeRequest(session.id, kind, shared)):
+        # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
+        session.leave("unserved-subscriber")
+        return Encoded(b"", b"")
+    replies: list[bytes] = []
+    for name in names:
+        if name not in held:
+            held[name] = new[name]
+            session.subscription_count += 1
+        replies.append(_confirmation(session, kind, b"subscribe", name))
+    data = b"".join(replies)
+    return Encoded(data, data)
+
+
+def _is_event(session: Session, kind: int, name: bytes) -> bool:
+    """Return whether a subscription is only for Sentinel's events."""
+    if session.is_cluster or kind == SHARD_CHANNEL:
+        return False
+    if kind == PATTERN and name == b"*":
+        return session.caller.token.role < Role.READ
+    return _EVENT.fullmatch(name) is not None
+
+
+def _event_count(session: Session) -> int:
+    return sum([not is_shared for held in session.subscriptions for is_shared in held.values()])
+
+
+async def _join(session: Session, request: SubscribeRequest) -> bool:
+    """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now."""
+    commands = session.commands
+    objection = "" if commands.node is None else commands.node.hub.version_objection
+    if objection and request.names != (b"*",):  # That may be a client of Sentinel. The upgrade disconnects it.
+        raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
+    try:
+        for _ in range(ATTEMPTS_MAX):
+            if _result(await commands.ask(session.caller, Role.READ, request)).existed:
+                return True
+    except RefusedError as refused:
+        if not refused.problem.retryable:
+            raise
+    return False
+
+
+def _result(outcome: Outcome) -> Outcome:
+    if outcome.failure is Failure.TOO_LARGE:
+        raise CommandError(f"ERR {outcome.detail}")
+    return succeeded(outcome)
+
+
+def unsubscribe(kind: int, session: Session, *names: bytes) -> object:
+    """UNSUBSCRIBE [channel ...], SUNSUBSCRIBE and PUNSUBSCRIBE."""
+    _check_request(session, names)
+    replies: list[bytes] = []
+    for name in names or tuple(session.subscriptions[kind]):
+        session.unsubscribe(kind, name)
+        replies.append(_confirmation(session, kind, b"unsubscribe", name))
+    data = b"".join(replies) or _confirmation(session, kind, b"unsubscribe", None)
+    return Encoded(data, data)
+
+
+def _check_request(session: Session, names: tuple[bytes, ...]) -> None:
+    if session.transaction is not None:
+        raise CommandError("ERR Command not allowed inside a transaction")
+    if len(names) > SUBSCRIPTIONS_MAX:
+        raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+
+
+def _confirmation(session: Session, kind: int, word: bytes, name: bytes | None) -> bytes:
+    shards = len(session.subscriptions[SHARD_CHANNEL])
+    count = shards if kind == SHARD_CHANNEL else session.subscription_count - shards
+    return _encoded([_PREFIXES[kind] + word, name, count], session.protocol)
+
+
+def _encoded(items: list[object], protocol: int) -> bytes:
+    return b"".join(
+        [b"%b%d\r\n" % (b"*" if protocol == 2 else b">", len(items)), *[encode(i, protocol) for i in items]]
+    )
+
+
+# --- PUBSUB -------------------------------------------------------------------------------------------
+
+
+async def _census(session: Session, kind: int, pattern: bytes | None, names: tuple[bytes, ...]) -> dict[bytes, int]:
+    """Cluster clients ask each node, and add up the replies."""
+    request = CensusRequest(kind, pattern, names, is_local=session.is_cluster)
+    counts: dict[bytes, int] = _result(await session.commands.ask(session.caller, Role.READ, request)).replies
+    return counts
+
+
+async def channels(kind: int, session: Session, *patterns: bytes) -> object:
+    """PUBSUB CHANNELS [pattern], and SHARDCHANNELS."""
+    if len(patterns) > 1:
+        name = "channels" if kind == CHANNEL else "shardchannels"
+        raise CommandError(
+            f"ERR unknown subcommand or wrong number of arguments for '{name.upper()}'. Try PUBSUB HELP."
+        )
+    return [*await _census(session, kind, checked_name(patterns[0]) if patterns else b"*", ())]
+
+
+async def numsub(kind: int, session: Session, *names: bytes) -> object:
+    """PUBSUB NUMSUB [channel ...], and SHARDNUMSUB."""
+    possible = tuple([name for name in dict.fromkeys(names) if len(name) <= NAME_BYTES_MAX])
+    counts: dict[bytes, int] = {}
+    for start in range(0, len(possible), COUNTED_NAMES_MAX):
+        counts.update(await _census(session, kind, None, possible[start : start + COUNTED_NAMES_MAX]))
+    reply: list[object] = []
+    for name in names:
+        reply += [name, counts.get(name, 0)]
+    return reply
+
+
+async def numpat(session: Session) -> object:
+    """PUBSUB NUMPAT."""
+    return len(await _census(session, PATTERN, b"*", ()))
+
+
+# --- messages -----------------------------------------------------------------------------------------
+
+
+def _message(kind: int, name: bytes, channel: bytes, text: bytes, protocol: int) -> bytes:
+    word = _PREFIXES[kind] + b"message"
+    return _encoded([word, name, channel, text] if kind == PATTERN else [word, channel, text], protocol)
+
+
+def push(api: Shared, effect: PushMessage) -> None:
+    """Queue a message for its subscribers, which share its bytes."""
+    kind, name = effect.kind, effect.name
+    by_protocol: dict[int, bytes] = {}
+    for subscriber in effect.subscribers:
+        session = api.sessions.get(subscriber)
+        if session is None or name not in session.subscriptions[kind]:
+            continue  # It has unsubscribed in this turn of the event loop.
+        if session.caller.token.role < Role.READ:
+            session.leave("revoked-subscriber")
+            continue
+        if session.protocol not in by_protocol:
+            by_protocol[session.protocol] = _message(kind, name, effect.channel, effect.text, session.protocol)
+        session.push(by_protocol[session.protocol])
+        api.delivered_count += 1
+
+
+def drop(api: Shared, effect: DropSubscribers) -> None:
+    """Disconnect subscribers, which is the only way to tell them of a missed message."""
+    log.warning("subscribers-disconnected", count=len(effect.subscribers), reason=effect.reason)
+    for subscriber in effect.subscribers:
+        if subscriber in api.sessions:
+            api.sessions[subscriber].leave("missed-message")
+
+
+def push_event(api: Shared, channel: bytes, text: bytes) -> None:
+    """Send one of Sentinel's events."""
+    for session in [item for item in api.sessions.values() if item.subscription_count and not item.is_cluster]:
+        if channel in session.subscriptions[CHANNEL]:
+            session.push(_message(CHANNEL, channel, channel, text, session.protocol))
+        for pattern, is_shared in session.subscriptions[PATTERN].items():
+            if (pattern == b"*" or not is_shared) and glob(pattern)(channel):
+                session.push(_message(PATTERN, pattern, channel, text, session.protocol))

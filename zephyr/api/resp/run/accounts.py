@@ -1,0 +1,150 @@
+"""Counts the commands of a connection as they end, and enters the slow ones in the slow log.
+
+A command that is neither slow nor large nor an error costs a few additions and two comparisons.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.api.access import Role
+from zephyr.api.resp.run.reasons import UNREADABLE, unknown_name
+from zephyr.api.resp.run.window import Call, room_bytes
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.wire.packed_keys import PackedKeys
+from zephyr.api.resp.wire.parser import Parsed
+from zephyr.protocol.keys import Key
+from zephyr.redis.missing import why_missing
+from zephyr.redis.replies import Error
+from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.slow_log import WORD_BYTES_MAX, SlowRequest, shortened
+
+_NO_WORDS: Final[list[bytes]] = []
+
+
+class Accounts:
+    """The bookkeeping of one connection."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+        self._statistics = session.api.statistics
+        self._counts = session.commands.counts
+        self._slow_log = session.commands.slow_log
+        self.large_bytes = self._slow_log.size_bytes
+        """Calls of this size must be counted one by one."""
+        self._words: Parsed = _NO_WORDS
+        """The barrier in progress, like the next three."""
+        self._began_s = self._queued_s = 0.0
+        self._transaction_bytes = 0
+
+    def _count(self, spec: Spec, status: int, took_s: float, count: int) -> None:
+        counts = self._statistics.of(spec.name)
+        counts.replies += count
+        counts.took_s += took_s * count
+        self._counts.observe(spec.operation, status, took_s, count)
+
+    def count_error(self, spec: Spec, error: Error) -> None:
+        """Count the error of a command that is otherwise counted by `count_calls` or `count_barrier`."""
+        self._statistics.count_error(self._session.sender(), spec, error)
+
+    def count_calls(self, first: Call, count: int, status: int, reply_bytes: int, encoding_s: float) -> None:
+        """Count calls of one command that began together. Only the first can enter the slow log.
+
+        `encoding_s` is the moment at which the encoding began, or 0 if the replies are too small for that to matter.
+        """
+        now_s = monotonic_s()
+        took_s = now_s - first.began.monotonic_s
+        self._count(first.spec, status, took_s, count)
+        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + sent_bytes(first.words), now_s):
+            self._log_call(first, reply_bytes, encoding_s or now_s, now_s)
+
+    def _log_call(self, call: Call, reply_bytes: int, encoding_s: float, now_s: float) -> None:
+        words, group = call.words, call.group
+        if group is not None:
+            words = [words[0], *[item.words[1] for item in group]]
+            call = max(group, key=_room_bytes)
+        entry = self._entry(call.spec, words, call.request.key, now_s)
+        started_s = (call.started or call.began).monotonic_s
+        ended_s = encoding_s if call.ended is None or group is not None else call.ended.monotonic_s
+        entry.wait_s = call.queued_s + started_s - call.began.monotonic_s
+        entry.run_s, entry.reply_s, entry.reply_bytes = ended_s - started_s, now_s - ended_s, reply_bytes
+        self._slow_log.add(entry)
+
+    def begin_barrier(self, words: Parsed, began_s: float, queued_s: float) -> None:
+        """Note a command that runs outside the window. `queued_s` is its wait at the gate."""
+        session = self._session
+        self._words, self._began_s, self._queued_s = words, began_s, queued_s
+        self._transaction_bytes = 0 if session.transaction is None else session.transaction.size_bytes
+        session.largest_key, session.largest_bytes = None, 0
+
+    def end_barrier(self) -> None:
+        """Free its words."""
+        self._words = _NO_WORDS
+
+    def count_barrier(self, spec: Spec, status: int, reply_bytes: int, count: int) -> None:
+        """Count that command. `count` is 0 for a part of a reply that more will follow."""
+        now_s, words = monotonic_s(), self._words
+        took_s = now_s - self._began_s
+        self._count(spec, status, took_s, count)
+        request_bytes = self._transaction_bytes if spec.name == "exec" else _size_bytes(words)
+        if self._slow_log.admits(took_s + self._queued_s, request_bytes + reply_bytes, now_s):
+            session, listed = self._session, words if isinstance(words, list) else []
+            names = spec.key_names(listed)
+            key = session.largest_key or (session.key(names[0]) if names else None)
+            entry = self._entry(spec, listed, key, now_s)
+            entry.request_bytes, entry.reply_bytes = request_bytes, reply_bytes
+            entry.wait_s, entry.run_s = self._queued_s, took_s
+            self._slow_log.add(entry)
+        self.end_barrier()
+
+    def _entry(self, spec: Spec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
+        """Only commands on data keep their arguments. Those of AUTH, HELLO and ECHO could be secrets."""
+        entry = SlowRequest(self._session.sender(), spec.title, now_s)
+        entry.key, entry.request_bytes = key, sent_bytes(words)
+        if spec.role >= Role.READ:
+            entry.arguments = shortened(words[2 if "|" in spec.name else 1 :])
+        return entry
+
+    def count_rejected(self, operation: int, status: int, error: Error) -> None:
+        """Count a barrier that was refused before it could run or wait for EXEC. It may be unknown."""
+        words, sender, statistics = self._words, self._session.sender(), self._statistics
+        self.end_barrier()
+        self._counts.observe(operation, status, monotonic_s() - self._began_s)
+        if isinstance(words, Error):
+            statistics.of("unknown").replies += 1
+            statistics.count_nameless(sender, UNREADABLE, error)
+            return
+        names = [words.name] if isinstance(words, PackedKeys) else words[:2]
+        spec, prefix = TABLE.get(names[0][:WORD_BYTES_MAX].lower()), ""
+        if spec is not None and spec.subcommands and len(names) > 1:
+            prefix, names = f"{spec.title} ", names[1:]
+            spec = spec.subcommands.get(names[0][:WORD_BYTES_MAX].lower())
+        statistics.of("unknown" if spec is None else spec.name).replies += 1
+        if spec is not None:
+            statistics.count_error(sender, spec, error)
+            if isinstance(words, list) and not spec.accepts(len(words)):
+                statistics.wrong_arities[spec.name] += 1
+        else:
+            name, is_public = unknown_name(names[0])
+            advice = "" if prefix else why_missing(names[0][:WORD_BYTES_MAX]).strip("()")
+            statistics.count_unknown(sender, prefix + name, advice, is_public=is_public)
+
+
+def _room_bytes(call: Call) -> int:
+    return room_bytes([call])
+
+
+def sent_bytes(words: list[bytes]) -> int:
+    """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
+    size_bytes = 0
+    for word in words:
+        size_bytes += len(word)
+    return size_bytes
+
+
+def _size_bytes(words: Parsed) -> int:
+    if isinstance(words, list):
+        return sent_bytes(words)
+    return words.size_bytes if isinstance(words, PackedKeys) else 0
