@@ -4,6 +4,7 @@ import pytest
 
 from tools import releases
 from tools.public_names import collect, probe, read_list
+from zephyr.api.resp.table import TABLE
 from zephyr.cli import zephyr
 
 ADVICE = "keep them working through zephyr/compat/ (docs/stability.md)"
@@ -13,6 +14,13 @@ def test_every_listed_command_flag_variable_and_python_name_exists():
     listed = {name for name in read_list() if name.startswith(("command ", "flag ", "variable ", "python "))}
     assert "flag zephyr node --hold-max" in listed
     assert not sorted(listed - {*probe.command_names(zephyr, "zephyr"), *probe.python_names()}), ADVICE
+
+
+def test_every_listed_redis_command_and_subcommand_exists():
+    listed = {name: release for name, release in read_list().items() if name.startswith("redis ")}
+    assert (listed["redis CLIENT ID"], listed["redis ZADD"]) == ("8cf1669", "db55e03d")
+    offered = {row.name for command in TABLE.values() for row in (command, *command.subcommands.values())}
+    assert not sorted(listed.keys() - {f"redis {name.upper().replace('|', ' ')}" for name in offered}), ADVICE
 
 
 @pytest.mark.thorough

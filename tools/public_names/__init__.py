@@ -11,12 +11,14 @@ from pathlib import Path
 
 from tools import releases
 from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.local.etcd import EmbeddedEtcd
+from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.local.process import launch
 
 LIST = releases.ROOT / "tests/compat/public_names.txt"
 HEADER = "# Each public name, after the first release that had it. `make names` adds new ones.\n"
+IMPORT_PATHS = LIST.with_name("import_paths.txt")
 PROBE = Path(__file__).with_name("probe.py")
+WITHOUT_REDIS = (releases.FIRST, releases.BY_CLUSTER_VERSION[1])
 
 
 def read_list() -> dict[str, str]:
@@ -27,13 +29,21 @@ def read_list() -> dict[str, str]:
 
 def write_list(names: dict[str, str]) -> None:
     """Write the list, sorted by name."""
-    LIST.write_text(HEADER + "".join(f"{names[name]:7} {name}\n" for name in sorted(names)))
+    LIST.write_text(HEADER + "".join(f"{names[name]:8} {name}\n" for name in sorted(names)))
+
+
+def released_import_paths() -> str:
+    """Return the text of `IMPORT_PATHS`: each module, after the first release that had it."""
+    newest_first = reversed(releases.BY_CLUSTER_VERSION.values())
+    first = {name: revision for revision in newest_first for name in releases.modules(revision)}
+    return "".join(f"{first[name]:8} {name}\n" for name in sorted(first))
 
 
 async def collect(revision: str | None = None) -> set[str]:
     """Return the names that a release offers, or those of this tree."""
     python = releases.python(revision) if revision else (sys.executable,)
     environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
+    redis_port = free_port()
     etcd = EmbeddedEtcd()
     await etcd.start()
     with tempfile.TemporaryDirectory() as logs:
@@ -42,9 +52,11 @@ async def collect(revision: str | None = None) -> set[str]:
             for node in nodes:
                 flags = ["--id", node.id, "--http", node.http, "--peer", node.peer, "--gossip", node.gossip]
                 flags += ["--etcd", etcd.endpoint, "--cluster", f"names-{os.getpid()}"]
+                if node is nodes[0] and revision not in WITHOUT_REDIS:
+                    flags += ["--redis", f"127.0.0.1:{redis_port}"]
                 node.process = launch([*python, "-m", "zephyr", "node", *flags], environment, node.log)
                 pids.append(str(node.process.pid))
-            command = [*python, str(PROBE), pids[-1], *(node.http for node in nodes)]
+            command = [*python, str(PROBE), pids[-1], str(redis_port), *(node.http for node in nodes)]
             output = await asyncio.to_thread(subprocess.check_output, command, env=environment, text=True)
         finally:
             for node in nodes:

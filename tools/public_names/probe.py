@@ -1,6 +1,6 @@
 """Prints the public names of whichever release `import zephyr` finds, so it uses only what all of them have.
 
-    probe.py PID_OF_N3 HTTP_OF_N1 HTTP_OF_N2 HTTP_OF_N3
+    probe.py PID_OF_N3 REDIS_PORT_OF_N1 HTTP_OF_N1 HTTP_OF_N2 HTTP_OF_N3
 
 It kills n3, because some fields exist only after a death.
 """
@@ -17,6 +17,7 @@ import json
 import os
 import re
 import signal
+import socket
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -181,11 +182,23 @@ def served_names(address: str) -> Iterator[str]:
     yield from metric_names(fetch(address, "GET /metrics")[1])
 
 
-def main(victim_pid: str, *addresses: str) -> None:
+def redis_names(port: int) -> list[str]:
+    """Name the Redis commands and subcommands; none for a release without that port."""
+    try:
+        connection = socket.create_connection(("127.0.0.1", port), WAIT_MAX_S)
+    except ConnectionRefusedError:
+        return []
+    with connection, connection.makefile() as reply:
+        connection.sendall(b"*2\r\n$7\r\nCOMMAND\r\n$4\r\nLIST\r\n")
+        lines = [reply.readline() for _ in range(2 * int(reply.readline()[1:]))]
+    return [f"redis {name.strip().upper().replace('|', ' ')}" for name in lines[1::2]]
+
+
+def main(victim_pid: str, redis_port: str, *addresses: str) -> None:
     """Print all names."""
     names = {*command_names(zephyr.cli.zephyr, "zephyr"), *python_names(), *extra_names()}
     wait_for(lambda: all(map(is_serving, addresses)), "the cluster")
-    names.update(served_names(addresses[0]))
+    names.update(served_names(addresses[0]), redis_names(int(redis_port)))
     os.kill(int(victim_pid), signal.SIGKILL)
 
     def certificates() -> list[str]:
