@@ -168,6 +168,7 @@ check: $(INSTALLED)
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	$(BIN)/python -m tools.import_cycles
+	$(BIN)/python -m tools.rebound_names
 	$(BIN)/shellcheck --external-sources chaos/*.sh
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 

@@ -173,7 +173,7 @@ def decode_frame(body: bytes | memoryview) -> Frame:
         raise WireError("kind", f"no frame has kind {fields[0]}")
     try:
         return convert(fields, frame_type)
-    except ValidationError as error:
+    except ValidationError as invalid:
         missing = 1 + len(frame_type.__struct_fields__) - len(fields)
         is_complete = 0 <= missing <= len(frame_type.__struct_defaults__)
-        raise WireError("field" if is_complete else "shape", f"{frame_type.__name__.lower()}: {error}") from None
+        raise WireError("field" if is_complete else "shape", f"{frame_type.__name__.lower()}: {invalid}") from None
