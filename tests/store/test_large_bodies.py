@@ -2,17 +2,20 @@
 
 import random
 from bisect import bisect_left
+from itertools import pairwise
 
 import pytest
 from msgspec.msgpack import encode
 
 from zephyr.ring.slots import key_slot
+from zephyr.store import slices
 from zephyr.store.large import body as body_module
 from zephyr.store.large import ordered
 from zephyr.store.large.bodies import LOG_MS
 from zephyr.store.large.body import Snapshot, empty_body
-from zephyr.store.large.head import NO_STATE, changes_in, join_steps, pack_step
+from zephyr.store.large.head import NO_STATE, applying, changes_in, join_steps, pack_cut, pack_pair, pack_step, step_of
 from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
+from zephyr.store.slices import Meter, Sliced, at_once
 from zephyr.store.store import Store
 
 NOW_MS, KEY = 1_700_000_000_000, b"key"
@@ -106,6 +109,54 @@ def test_steps_join_and_a_malformed_one_is_refused():
         with pytest.raises(ValueError):  # noqa: PT011
             changes_in(damaged)
     assert not record_is_valid(pack_record(b"1" * 16, first[-42:], extensions=head_extensions(ValueType.HASH)))
+
+
+def in_slices(step, body):
+    """Return the body after a step, and the work of each slice."""
+    meter, ends = Meter(), [0]
+    sliced = Sliced(applying(step, body, meter))
+    while not sliced.advance():
+        ends.append(meter.work)
+    return sliced.result(), [end - start for start, end in pairwise([*ends, meter.work])]
+
+
+@pytest.mark.parametrize("is_ranked", [False, True])
+def test_a_step_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_work(monkeypatch, is_ranked):
+    monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
+    monkeypatch.setattr(ordered, "PASS_KEYS_MAX", 20)
+    monkeypatch.setattr(body_module, "RUN_ENTRIES_MAX", 100)
+    rng, body, model = random.Random(2), empty_body(is_ranked=is_ranked), {}
+    for _ in range(12):
+        pairs = []
+        for _ in range(3):
+            for _ in range(rng.choice([1, 400])):
+                member = b"m" * rng.choice([20] * 99 + [5000]) + b"%d" % rng.randrange(1500)
+                model[member] = None if rng.random() < 0.2 else bytes([rng.randrange(9)]) * 8
+                pairs.append(pack_pair(member, model[member]))
+            order = sorted((value, member) for member, value in model.items() if value is not None)
+            if is_ranked and order:
+                start = rng.randrange(len(order))
+                stop = min(len(order), start + rng.choice([1, 9, 300, 2000]))
+                pairs.append(pack_cut(start, stop))
+                del order[start:stop]
+            model = {member: value for value, member in order}
+        body, works = in_slices(step_of(NO_STATE, b"1" * 16, pairs, body), body)
+        assert_like(body, model, rng)
+        assert_like(copied(body) if model else body, model, rng)
+        assert max(works) < 4 * slices.SLICE_WORK
+        assert len(works) > len(pairs) // 100
+
+
+@pytest.mark.parametrize(
+    ("is_ranked", "pair"),
+    [(False, pack_cut(0, 1)), (True, pack_cut(1, 1)), (True, pack_cut(0, 3)), (True, pack_cut(0, 1)[:-1]),
+     (True, b"\xc0\xc0"), (True, b"\xc0\xc4\x01a"), (True, b"\xc6\xff\xff\xff\xff"), (True, b""),
+     (True, pack_pair(b"a", None) * 2)],
+)  # fmt: skip
+def test_a_malformed_pair_or_a_cut_outside_the_body_is_refused(is_ranked, pair):
+    body = empty_body(is_ranked=is_ranked).changed({b"a": bytes(8), b"b": bytes(8)})
+    with pytest.raises(ValueError):  # noqa: PT011
+        at_once(applying(step_of(NO_STATE, b"1" * 16, [pair], body), body, Meter()))
 
 
 class Writer:

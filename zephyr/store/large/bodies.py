@@ -20,15 +20,16 @@ from zephyr.protocol.keys import Key
 from zephyr.store.large.body import Body, empty_body
 from zephyr.store.large.head import (
     NO_STATE,
+    applying,
     base_of,
     body_bytes,
-    changes_in,
     is_ranked,
     join_steps,
     pairs_in,
     state_of,
 )
 from zephyr.store.record import record_value
+from zephyr.store.slices import Meter, at_once
 
 PAST_SHARE: Final = 1 / 64
 PAST_MS: Final = 3000
@@ -182,11 +183,11 @@ class Bodies:
         if body is None:
             return False
         try:
-            changes = changes_in(step)
+            changed = at_once(applying(step, body, Meter()))
         except ValueError:
             self.holdings[key].log.pop(state_of(step), None)
             return False
-        self.install(key, state_of(step), body.changed(changes), len(changes))
+        self.install(key, state_of(step), changed, pairs_in(step))
         return True
 
     def install(self, key: Key, state: bytes, body: Body, changed_count: int) -> None:

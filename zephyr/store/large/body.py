@@ -15,14 +15,22 @@ from typing import Final, TypeAlias
 from mmh3 import mmh3_32_digest
 from msgspec.msgpack import Decoder, encode
 
-from zephyr.store.large.ordered import EMPTY, Loader, Ordered
+from zephyr.store.large.ordered import EMPTY, LEAF_WORK, Loader, Ordered
+from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 Changes: TypeAlias = dict[bytes, bytes | None]
 """Member -> its new value, or None to remove it."""
 
+RANKED_VALUE_BYTES: Final = 8
+"""The length of each value in a ranked body."""
 PAGE_BYTES_MAX: Final = 256 << 10
 PAGE_LEAVES_MAX: Final = 256
 """Limits of a page of a snapshot, unless one leaf is larger. The receiver checks a page in about 1 ms."""
+RUN_ENTRIES_MAX: Final = 8192
+RUN_BYTES_MAX: Final = 1 << 20
+"""Limits of the entries that are sorted together, so that those of one leaf rewrite it once."""
+SWEEP_SHARE: Final = 24
+"""To remove more than one in this many members, a pass through all leaves is cheaper than finding each."""
 _BY_HASH: Final = b"\0"
 _BY_VALUE: Final = b"\1"
 _HASH_BYTES: Final = 4
@@ -70,19 +78,58 @@ class Body:
         """Return the sort keys from one rank to before another."""
         return [key[1:] for key in self.entries.between(self.count + start, self.count + stop)[0]]
 
+    def items_bytes(self, start: int, stop: int) -> int:
+        """Return how many bytes `items` copies, at most."""
+        return self.entries.bytes_between(start, min(stop, self.count))
+
+    def sort_keys_bytes(self, start: int, stop: int) -> int:
+        """Return how many bytes `sort_keys` copies, at most."""
+        return self.entries.bytes_between(self.count + start, self.count + stop)
+
     def changed(self, changes: Changes) -> Body:
-        """Return the body after some changes."""
-        entries: dict[bytes, bytes | None] = {}
+        """Return the body after a few changes."""
+        return at_once(self.changing(changes, Meter()))
+
+    def changing(self, changes: Changes, meter: Meter) -> Work[Body]:
+        """Make the body after any number of changes."""
+        tree, run_bytes = self.entries, 0
+        run: dict[bytes, bytes | None] = {}
         for member, value in changes.items():
-            place = _place(member)
-            entries[place] = value
+            place, size_bytes = _place(member), len(member) + len(value or b"")
+            run[place] = value
             if self.is_ranked:
                 before = self.entries.get(place)
                 if before is not None:
-                    entries[_BY_VALUE + before + member] = None
+                    run[_BY_VALUE + before + member] = None
                 if value is not None:
-                    entries[_BY_VALUE + value + member] = b""
-        return Body(self.entries.changed(entries), is_ranked=self.is_ranked)
+                    run[_BY_VALUE + value + member] = b""
+            if meter.pauses(ITEM_WORK + 4 * size_bytes + (LEAF_WORK if self.is_ranked and self.count else 0)):
+                yield
+            run_bytes += size_bytes
+            if len(run) >= RUN_ENTRIES_MAX or run_bytes >= RUN_BYTES_MAX:
+                tree = yield from tree.changing(run, meter)
+                run, run_bytes = {}, 0
+        tree = yield from tree.changing(run, meter)
+        return Body(tree, is_ranked=self.is_ranked)
+
+    def cutting(self, start: int, stop: int, meter: Meter) -> Work[Body]:
+        """Make the ranked body without the members from one rank to before a higher one."""
+        if (stop - start) * SWEEP_SHARE > self.count:
+            span = _Span(self.sort_keys(start, start + 1)[0], self.sort_keys(stop - 1, stop)[0])
+            tree = yield from self.entries.filtering(span.excludes, meter)
+            return Body(tree, is_ranked=True)
+        tree = self.entries
+        while start < stop:
+            end = min(stop, start + RUN_ENTRIES_MAX // 2)
+            while end > start + 1 and self.sort_keys_bytes(start, end) > RUN_BYTES_MAX:
+                end = (start + end) // 2
+            run: dict[bytes, bytes | None] = {}
+            for sort_key in self.sort_keys(start, end):
+                run[_BY_VALUE + sort_key] = run[_place(sort_key[RANKED_VALUE_BYTES:])] = None
+                meter.work += 2 * ITEM_WORK + 4 * len(sort_key)
+            tree = yield from tree.changing(run, meter)
+            start = end
+        return Body(tree, is_ranked=True)
 
     def page(self, start: int) -> tuple[bytes, int]:
         """Return a page of a snapshot, and the start of the next one, or 0. The first page starts at 0."""
@@ -95,6 +142,18 @@ class Body:
             leaves.append(leaf)
             start += count
         return encode(leaves), 0
+
+
+class _Span:
+    """The members from one sort key to another."""
+
+    def __init__(self, first: bytes, last: bytes) -> None:
+        self._first = first
+        self._last = last
+
+    def excludes(self, key: bytes, value: bytes) -> bool:
+        sort_key = key[1:] if key[0] else value + key[_MEMBER_AT:]
+        return sort_key < self._first or sort_key > self._last
 
 
 class Snapshot:

@@ -9,17 +9,20 @@ functions here take a step or a whole head alike.
     16 bytes   the state: the version of the round that made it. A step with the same base and state tells nothing
     1 byte     1 if the body is ranked
     6 bytes    the memory of the body. The store counts it for the head, so the body has its room before it arrives
+
+From cluster version 4 on, a pair may also be a *cut*: nil, and two ranks of 4 bytes. It removes the members from the
+first rank to before the second, as the pairs before it have left them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
-from msgspec.msgpack import Decoder, encode
+from msgspec.msgpack import encode
 
 from zephyr.store.large.body import Body, Changes
 from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value_at
+from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 NO_STATE: Final = VERSION_ZERO
 BODY_OVERHEAD_BYTES: Final = 640
@@ -30,8 +33,12 @@ _STATE_AT: Final = -23
 _BASE_AT: Final = -39
 _PAIRS_AT: Final = -43
 assert _PAIRS_AT == -STEP_BYTES_MIN
-_ARRAY_32: Final = b"\xdd"
-_unpack_pairs: Final[Callable[[bytes], list[bytes | None]]] = Decoder(list[bytes | None]).decode
+CHANGES_MAX: Final = 32_768
+"""Limit of the pairs that are held decoded while a step is applied."""
+_NIL: Final = 0xC0
+_BIN_8: Final = 0xC4
+_BIN_32: Final = 0xC6
+_RANK_BYTES: Final = 4
 
 
 def is_head(record: bytes | None) -> bool:
@@ -60,16 +67,30 @@ def body_bytes(step: bytes) -> int:
 
 
 def pairs_in(step: bytes) -> int:
-    """Return how many members a step changes."""
+    """Return how many pairs a step has. Each changes one member, except for a cut."""
     return int.from_bytes(step[_PAIRS_AT:_BASE_AT], "big")
 
 
-def pack_step(base: bytes, state: bytes, changes: Changes, body: Body) -> bytes:
-    """Return the step that has led to a body."""
-    pairs = b"".join([encode(member) + encode(value) for member, value in changes.items()])
+def pack_pair(member: bytes, value: bytes | None) -> bytes:
+    """Return the pair that changes a member."""
+    return encode(member) + encode(value)
+
+
+def pack_cut(start: int, stop: int) -> bytes:
+    """Return the pair that removes the members from one rank to before a higher one."""
+    return encode(None) + encode(start.to_bytes(_RANK_BYTES, "big") + stop.to_bytes(_RANK_BYTES, "big"))
+
+
+def step_of(base: bytes, state: bytes, pairs: list[bytes], body: Body) -> bytes:
+    """Return the step whose packed pairs have led to a body."""
     size_bytes = body.entries.size_bytes + BODY_OVERHEAD_BYTES
     ending = (b"\1" if body.is_ranked else b"\0") + size_bytes.to_bytes(-_SIZE_AT, "big")
-    return pairs + len(changes).to_bytes(4, "big") + base + state + ending
+    return b"".join(pairs) + (len(pairs).to_bytes(4, "big") + base + state + ending)
+
+
+def pack_step(base: bytes, state: bytes, changes: Changes, body: Body) -> bytes:
+    """Like `step_of`, for a few changes."""
+    return step_of(base, state, [pack_pair(member, value) for member, value in changes.items()], body)
 
 
 def join_steps(steps: list[bytes]) -> bytes:
@@ -89,16 +110,72 @@ def without_change(head: bytes) -> bytes:
     return head[: record_value_at(head)] + standstill(head)
 
 
+def applying(step: bytes, base: Body, meter: Meter) -> Work[Body]:
+    """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed."""
+    pairs, body = _Pairs(step), base
+    while not pairs.is_done():
+        changes = yield from pairs.changes(meter)
+        body = yield from body.changing(changes, meter)
+        if pairs.cut:
+            start, stop = int.from_bytes(pairs.cut[:_RANK_BYTES], "big"), int.from_bytes(pairs.cut[_RANK_BYTES:], "big")
+            if not (body.is_ranked and start < stop <= body.count):
+                raise ValueError("not a range")
+            body = yield from body.cutting(start, stop, meter)
+    return body
+
+
 def changes_in(step: bytes) -> Changes:
-    """Return the change of a step, which is not a whole head. Raises `ValueError` if it is malformed."""
-    count = 2 * pairs_in(step)
-    if count > len(step):
-        raise ValueError("too few pairs")
-    words = _unpack_pairs(_ARRAY_32 + count.to_bytes(4, "big") + step[:_PAIRS_AT])
-    changes: Changes = {}
-    for at in range(0, count, 2):
-        member = words[at]
-        if member is None:
-            raise ValueError("not a member")
-        changes[member] = words[at + 1]
+    """Return the change of a short step without cuts. Raises `ValueError` for any other."""
+    pairs = _Pairs(step)
+    changes = at_once(pairs.changes(Meter()))
+    if pairs.cut or not pairs.is_done():
+        raise ValueError("not a short change")
     return changes
+
+
+class _Pairs:
+    """Reads the pairs of a step. msgspec could only decode them all at once."""
+
+    def __init__(self, step: bytes) -> None:
+        self.cut = b""
+        """The ranks of the cut that follows the last `changes`, if one does."""
+        self._step = step
+        self._at = 0
+        self._end = len(step) + _PAIRS_AT
+        self._left = pairs_in(step)
+
+    def is_done(self) -> bool:
+        if not self._left and self._at != self._end:
+            raise ValueError("too many pairs")
+        return not self._left
+
+    def changes(self, meter: Meter) -> Work[Changes]:
+        changes: Changes = {}
+        self.cut = b""
+        while self._left and not self.cut and len(changes) < CHANGES_MAX:
+            start = self._at
+            member, value = self._word(), self._word()
+            self._left -= 1
+            if member is not None:
+                changes[member] = value
+            elif value is not None and len(value) == 2 * _RANK_BYTES:
+                self.cut = value
+            else:
+                raise ValueError("not a member")
+            if meter.pauses(ITEM_WORK + 2 * (self._at - start)):
+                yield
+        return changes
+
+    def _word(self) -> bytes | None:
+        step, at = self._step, self._at
+        marker = step[at]
+        if marker == _NIL and at < self._end:
+            self._at = at + 1
+            return None
+        if not _BIN_8 <= marker <= _BIN_32:
+            raise ValueError("not bytes")
+        start = at + 1 + (1 << (marker - _BIN_8))
+        self._at = start + (step[at + 1] if marker == _BIN_8 else int.from_bytes(step[at + 1 : start], "big"))
+        if self._at > self._end:
+            raise ValueError("too few pairs")
+        return step[start : self._at]

@@ -13,6 +13,8 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder, Encoder
 
+from zephyr.store.slices import ITEM_WORK, Meter, Work
+
 LEAF_ENTRIES_MAX: Final = 32
 LEAF_BYTES_MAX: Final = 4096
 """A leaf with a single entry may be larger."""
@@ -22,6 +24,11 @@ SPARSE: Final = 4
 CHILD_BYTES: Final = 112
 """Memory of a child beside the lengths of its leaf and its bound: two object headers, and its places in three lists."""
 NODE_BYTES: Final = 288
+LEAF_WORK: Final = 12 * ITEM_WORK
+"""The work of decoding or encoding a leaf, beside its bytes."""
+PASS_KEYS_MAX: Final = 2048
+PASS_BYTES_MAX: Final = 1 << 20
+"""Limits of the changes in one pass through the tree. They may all go to one leaf, so the pass cannot end earlier."""
 
 _pack: Final[Callable[[object], bytes]] = Encoder().encode
 _unpack: Final[Callable[[bytes], tuple[list[bytes], list[bytes]]]] = Decoder(tuple[list[bytes], list[bytes]]).decode
@@ -84,6 +91,25 @@ class Row:
         return node
 
 
+class _Edit:
+    """Changes, and how many of them have been made."""
+
+    def __init__(self, changes: dict[bytes, bytes | None], meter: Meter) -> None:
+        self.changes = changes
+        self.keys = sorted(changes)
+        self.done = 0
+        self.meter = meter
+        meter.work += len(changes) * ITEM_WORK
+
+    def pass_end(self) -> int:
+        """Return the number of the first key that the next pass leaves out."""
+        end, last, size_bytes = self.done, min(len(self.keys), self.done + PASS_KEYS_MAX), 0
+        while end < last and size_bytes < PASS_BYTES_MAX:
+            size_bytes += len(self.keys[end]) + len(self.changes[self.keys[end]] or b"")
+            end += 1
+        return end
+
+
 class Ordered:
     """A node of the tree. The root stands for the map."""
 
@@ -115,7 +141,11 @@ class Ordered:
         node = self
         while node.height:
             node = node.children[node.child_of(key)]
-        keys, values = _unpack(node.children[node.child_of(key)])
+        child = node.child_of(key)
+        leaf: bytes = node.children[child]
+        if len(leaf) > LEAF_BYTES_MAX and node.counts[child] == 1 and not leaf.startswith(_pack([key]), 1):
+            return None  # Decoding would copy a long entry.
+        keys, values = _unpack(leaf)
         at: int = bisect_left(keys, key)
         return values[at] if at < len(keys) and keys[at] == key else None
 
@@ -129,6 +159,24 @@ class Ordered:
             node: Ordered = self.children[at]
             return before + node.rank(key)
         return before + bisect_left(_unpack(self.children[at])[0], key)
+
+    def bytes_between(self, start: int, stop: int) -> int:
+        """Return the size of the leaves that `between` decodes. For a long range, it includes the nodes above them."""
+        if start <= 0 and stop >= self.count:
+            return self.size_bytes
+        size_bytes = 0
+        for at, count in enumerate(self.counts):
+            if stop <= 0 or stop <= start:
+                break
+            if start < count and self.height:
+                node: Ordered = self.children[at]
+                size_bytes += node.bytes_between(start, stop)
+            elif start < count:
+                leaf: bytes = self.children[at]
+                size_bytes += len(leaf)
+            start -= count
+            stop -= count
+        return size_bytes
 
     def between(self, start: int, stop: int) -> tuple[list[bytes], list[bytes]]:
         """Return the keys and the values from one rank to before another."""
@@ -161,32 +209,63 @@ class Ordered:
                 yield self.children[at], count
             start -= count
 
-    def changed(self, changes: dict[bytes, bytes | None]) -> Ordered:
-        """Return the map with these values. None removes a key."""
-        if not changes:
-            return self
-        keys = sorted(changes)
-        if self.count:
-            return self._changed(changes, keys, 0, len(keys)).root(self.height)
-        row = Row([], [], [])
-        _change_leaf(row, b"", _EMPTY_LEAF, changes, keys)
-        return row.root(0)
+    def changing(self, changes: dict[bytes, bytes | None], meter: Meter) -> Work[Ordered]:
+        """Make the map with these values. None removes a key. They are sorted at once, so pass some thousand."""
+        edit, tree = _Edit(changes, meter), self
+        while edit.done < len(edit.keys):
+            if tree.count:
+                tree = tree._changed(edit, edit.pass_end()).root(tree.height)
+            else:
+                row = Row([], [], [])
+                _change_leaf(row, b"", _EMPTY_LEAF, edit, edit.pass_end())
+                tree = row.root(0)
+            if meter.pauses():
+                yield
+        return tree
 
-    def _changed(self, changes: dict[bytes, bytes | None], keys: list[bytes], first: int, end: int) -> Row:
-        """Return this node's children after the changes of `keys[first:end]`."""
-        row, done = Row([], [], []), 0
-        while first < end:
-            at = self.child_of(keys[first])
-            stop: int = end if at + 1 == len(self.bounds) else bisect_left(keys, self.bounds[at + 1], first, end)
+    def _changed(self, edit: _Edit, end: int) -> Row:
+        """Return this node's children after the changes before `end`, or as many as the slice has room for."""
+        row, done, keys = Row([], [], []), 0, edit.keys
+        while edit.done < end and not (done and edit.meter.is_full()):
+            at = self.child_of(keys[edit.done])
+            stop: int = end if at + 1 == len(self.bounds) else bisect_left(keys, self.bounds[at + 1], edit.done, end)
             row.extend(self, done, at)
             if self.height:
                 node: Ordered = self.children[at]
-                _add_joined(row, self.bounds[at], node._changed(changes, keys, first, stop), node.height)
+                _add_joined(row, self.bounds[at], node._changed(edit, stop), node.height)
             else:
-                _change_leaf(row, self.bounds[at], self.children[at], changes, keys[first:stop])
-            first, done = stop, at + 1
+                _change_leaf(row, self.bounds[at], self.children[at], edit, stop)
+            done = at + 1
         row.extend(self, done, len(self.bounds))
+        edit.meter.work += LEAF_WORK
         return row
+
+    def filtering(self, keeps: Callable[[bytes, bytes], bool], meter: Meter) -> Work[Ordered]:
+        """Make the map of the entries whose key and value pass a test. It shares the leaves that lose nothing."""
+        row, last = Row([], [], []), b""
+        kept_keys: list[bytes] = []
+        kept_values: list[bytes] = []
+        kept_bytes = 0
+        for leaf, count in self.leaves(0):
+            keys, values = _unpack(leaf)
+            kept = [at for at in range(count) if keeps(keys[at], values[at])]
+            is_full = len(kept_keys) + len(kept) > LEAF_ENTRIES_MAX or kept_bytes > LEAF_BYTES_MAX
+            if kept_keys and (is_full or len(kept) == count):
+                row.add_leaves(_bound(last, kept_keys[0]), kept_keys, kept_values)
+                last, kept_keys, kept_values, kept_bytes = kept_keys[-1], [], [], 0
+            if len(kept) == count:
+                row.add(_bound(last, keys[0]), leaf, count)
+                last = keys[-1]
+            else:
+                for at in kept:
+                    kept_keys.append(keys[at])
+                    kept_values.append(values[at])
+                    kept_bytes += len(keys[at]) + len(values[at])
+            if meter.pauses(LEAF_WORK + count * ITEM_WORK // 2 + 3 * len(leaf)):
+                yield
+        if kept_keys:
+            row.add_leaves(_bound(last, kept_keys[0]), kept_keys, kept_values)
+        return row.root(0)
 
     def child_of(self, key: bytes) -> int:
         """Return the number of the child that a key belongs to."""
@@ -224,13 +303,16 @@ class Loader:
         return self._row.root(0)
 
 
-def _change_leaf(row: Row, bound: bytes, leaf: bytes, changes: dict[bytes, bytes | None], changed: list[bytes]) -> None:
-    """Append a leaf to a row, after the changes of some keys, which are in order."""
+def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> None:
+    """Append a leaf to a row, after the changes before `end`."""
     keys, values = _unpack(leaf)
-    count = len(keys)
+    count, changed = len(keys), edit.keys[edit.done : end]
+    edit.done = end
+    edit.meter.work += LEAF_WORK + 2 * len(leaf)
     for key in changed:
         at: int = bisect_left(keys, key)
-        value, exists = changes[key], at < len(keys) and keys[at] == key
+        value, exists = edit.changes[key], at < len(keys) and keys[at] == key
+        edit.meter.work += 2 * ITEM_WORK + 8 * (len(key) + len(value or b""))
         if value is None:
             if exists:
                 del keys[at], values[at]
