@@ -17,7 +17,7 @@ have no flushed entries, and the marks of later flushes outlast the file in the 
 
 A snapshot is the body of a large collection (`zephyr.store.large`), in blocks that follow each other. Each has the
 state, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body.
-A head whose snapshot is lost gets its body from another owner.
+Only a head with its body is saved. One whose snapshot is lost gets its body from another owner.
 
 Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
 the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`).
@@ -86,6 +86,7 @@ class StateWriter:
                 continue
             for part in slot_parts(self._store, slot):
                 if self._store.bodies.holdings:
+                    part = self._with_bodies(part)  # noqa: PLW2901
                     yield from self._snapshots(part)
                 part_count, part_bytes = _count(part), _size_bytes(part)
                 if page and (count + part_count > PAGE_KEYS_MAX or size_bytes + part_bytes > PAGE_BYTES_MAX):
@@ -97,13 +98,27 @@ class StateWriter:
             yield self._page(page, count)
         yield self._block(_END, b"", 0)
 
+    def _with_bodies(self, part: SlotPart) -> SlotPart:
+        """Replace each head that lacks its body by the last one that has had it, or leave it out.
+
+        This node has not acknowledged such a head. Saved, it would outdate the copies in the files of other owners.
+        """
+        store, bodies = self._store, self._store.bodies
+        for key in [key for key in part.entries if key in bodies.lacking]:
+            head = bodies.holdings[key].last_head
+            if head and bodies.find(key, state_of(head)) is not None and store.after_flushes(key, head) == head:
+                part.entries[key] = head
+            else:
+                part = part.only(part.entries.keys() - {key})
+        return part
+
     def _snapshots(self, part: SlotPart) -> Iterator[bytes]:
-        for key, record in part.entries.items():
-            body = self._store.bodies.find(key, state_of(record)) if is_head(record) else None
-            start = 0
+        states = {key: state_of(record) for key, record in part.entries.items() if is_head(record)}
+        for state, found in [(state, self._store.bodies.find(key, state)) for key, state in states.items()]:
+            body, start = found, 0
             while body is not None:
                 leaves, following = body.page(start)
-                place = _SNAPSHOT_HEAD.pack(state_of(record), body.is_ranked, start, not following)
+                place = _SNAPSHOT_HEAD.pack(state, body.is_ranked, start, not following)
                 yield self._block(_SNAPSHOT, place + leaves, 0)
                 body, start = body if following else None, following
 

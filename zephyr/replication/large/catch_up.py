@@ -2,11 +2,13 @@
 
 1. It takes the steps of its own log, as far as they lead. The log also has the heads that arrive meanwhile, so a
    replica catches up with a collection that keeps changing.
-2. It shows its head to the other owners in turn. One that has the base of the head can make the body from it.
+2. It shows its head to the writer, which need not be an owner, and then to the other owners. One that has the base of
+   the head can make the body from it.
 3. An owner with the body sends the missing steps from its log. Failing that, this node fetches a snapshot by pages.
 
 A head whose body no owner has is evicted. So is one that makes no progress, because the owners that may have the body
-are out of reach. An eviction is always safe: it can cause a miss, but brings back no older value.
+are out of reach; but not while this node is healing, because others would then take it for a copy and drop their own.
+An eviction can cause a miss, but brings back no older value.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.memory import OVERDRAFT_MAX
-from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES, node_tag, record_is_valid, record_value, version_tag
+from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES, record_is_valid, record_value
 
 CALLS_MAX: Final = 4
 """Limit of calls in flight, and of the keys that one slice works on."""
@@ -181,18 +183,19 @@ class CatchUp:
         context, key = self._context, task.key
         placement = context.placements.of(task.slot)
         task.progress_s = min(task.progress_s, now.monotonic_s)
-        left = [owner for owner in placement.peers if owner not in task.failed] if self._may_call() else []
+        sources = (context.routes.writer_of(head[:VERSION_BYTES]), *placement.peers) if self._may_call() else ()
+        left = [source for source in sources if source and source not in task.failed]
         if left:
-            if task.source not in left:  # The writer of the head has its body, unless it has failed since.
-                tag, is_suspected = version_tag(head[:VERSION_BYTES]), context.routes.is_suspected
-                task.source = min(left, key=lambda owner: (is_suspected(owner), node_tag(owner) != tag))
+            if task.source not in left:
+                task.source = min(left, key=context.routes.is_suspected)
             states = self._bodies.holdings[key].states()
             self._call(task, PullBody(key, head, (states[0], *states[1:][1 - STATES_MAX :])), len(head), now)
             return
         is_denied = not placement.unreachable and all(task.failed.values())
         task.denials = (task.denials if task.denied_state == state_of(head) else 0) + 1 if is_denied else 0
         task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + RETRY_S
-        if task.denials < DENIALS_MAX and now.monotonic_s < task.progress_s + STALLED_MAX_S:
+        is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self.is_healing()
+        if task.denials < DENIALS_MAX and not is_stalled:
             self._schedule(task, task.ask_s)
             return
         self.lost += 1

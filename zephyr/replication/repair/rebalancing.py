@@ -48,7 +48,8 @@ from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
-from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage
+from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage, Refusal
+from zephyr.protocol.pages import unpack_page
 from zephyr.protocol.peer import Status
 from zephyr.replication.repair.census import Census
 from zephyr.replication.repair.holders import Holders
@@ -326,9 +327,18 @@ class Rebalancing:
         """Answer a peer's request for a page."""
         return self.transfers.pairs.serve_pull(request, self.version, self.owns)
 
-    def serve_ranges(self, request: PullRanges) -> RangePage:
-        """Answer a peer's request for a packed page."""
-        return serve_ranges(self.transfers.store, request, self.version, self.owns)
+    def serve_ranges(self, request: PullRanges) -> RangePage | Refusal:
+        """Answer a peer's request for a packed page.
+
+        A caller that wants all versions may give up its own copies of them. So it gets no head without any body.
+        """
+        page = serve_ranges(self.transfers.store, request, self.version, self.owns)
+        bodies = self.transfers.store.bodies
+        if request.lists_all and bodies.lacking:
+            listed = [key for part in unpack_page(page.parts) for key in part.entries if key in bodies.lacking]
+            if any(bodies.holdings[key].body is None for key in listed):
+                return Refusal(Status.NO_BODY)
+        return page
 
 
 CatchUp = Rebalancing

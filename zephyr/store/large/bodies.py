@@ -23,10 +23,12 @@ from zephyr.store.large.head import (
     applying,
     base_of,
     body_bytes,
+    is_head,
     is_ranked,
     join_steps,
     pairs_in,
     state_of,
+    without_change,
 )
 from zephyr.store.record import record_value
 from zephyr.store.slices import Meter, at_once
@@ -58,6 +60,8 @@ class Holding:
         self.state = NO_STATE
         self.body: Body | None = None
         """The latest state that was complete here, and its body."""
+        self.last_head = b""
+        """While the key is lacking, the last head that was complete, without its change. Empty if none was."""
         self.past: dict[bytes, Body] = {}
         self.pinned: dict[bytes, Body] = {}
         self.log: dict[bytes, bytes] = {}
@@ -136,7 +140,7 @@ class Bodies:
 
     # --- what the store reports -----------------------------------------------------------------------
 
-    def attach(self, key: Key, head: bytes, now_ms: int, *, is_copy: bool) -> None:
+    def attach(self, key: Key, head: bytes, replaced: bytes, now_ms: int, *, is_copy: bool) -> None:
         """Follow a head that was stored. The step of a copy has to wait, because a page may bring hundreds."""
         holding = self.holdings.get(key)
         if holding is None:
@@ -147,6 +151,8 @@ class Bodies:
         if (body := self.find(key, state)) is not None:
             self.install(key, state, body, pairs_in(step))
         elif is_copy or not self.apply(key, step):
+            if key not in self.lacking:
+                holding.last_head = without_change(replaced) if is_head(replaced) else b""
             in_use_bytes = 0 if holding.body is None else holding.body.entries.size_bytes
             owed_bytes = max(0, body_bytes(step) - in_use_bytes)
             self.owed_bytes += owed_bytes - self.lacking.get(key, 0)
