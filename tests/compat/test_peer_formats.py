@@ -17,9 +17,12 @@ from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, UpdateRequest
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
-from zephyr.redis.replies import Error
+from zephyr.redis.draft import Draft
+from zephyr.redis.dumps import LEND, lend
+from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.ring.ring import RingMember, build_ring
+from zephyr.store.entry import Entry
 from zephyr.store.large.body import empty_body
 from zephyr.store.large.head import pack_step, without_change
 from zephyr.store.record import (
@@ -141,7 +144,12 @@ VERSION_3 = {
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
-VERSION_4 = {}
+VERSION_4 = {
+    "lend": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[LEND], [b"del", KEY]]), b"", None, 0, None, 1500),
+        op.UpdateOutcome("", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(Entry(b"v"), 0, 1)), 1])),
+    ),
+}
 BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
 CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4
 GOLDEN = {

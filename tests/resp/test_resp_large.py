@@ -73,3 +73,20 @@ async def test_reads_that_share_a_request_each_get_the_error_of_a_reply_that_is_
         alone = await redis(f"{command} huge small")
         assert "exceed" in alone
         assert await redis(*[f"{command} huge small"] * 3, "scard huge") == [alone] * 3 + [24]
+
+
+async def test_a_rename_goes_on_after_its_first_write_although_its_client_has_gone(served, redis):
+    gone, served.holding = await served.connect(), {b"new"}
+    assert await redis("hset old a 1") == 1
+    gone.send("rename old new")
+    await until(served.held)
+    assert await redis("hset old b 2", "client kill type normal skipme yes") == [1, 1]
+    await until(lambda: len(served.api.listener.tasks) == 1)
+    served.release()
+    await until(lambda: not served.api.listener.tasks)
+    assert await redis("exists old", "hlen new") == [0, 2]
+
+
+async def test_no_client_can_send_the_command_that_lends_a_body(redis):
+    replies = await redis("lend k", ["eval", "return redis.call('lend', KEYS[1])", 1, "k"])
+    assert [reply[:4] for reply in replies] == ["-ERR"] * 2

@@ -9,6 +9,7 @@ import pytest
 from zephyr.chaos.sim.cluster_scenarios import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.model import (
+    CLUSTER_VERSION_MAX,
     Condition,
     ExplainRequest,
     Failure,
@@ -31,9 +32,10 @@ CREATE = (Condition(is_match=False, versions=()),)
 class Cluster:
     """Five nodes with equal rings and all slots in sync. Their etcd does not fail."""
 
-    def __init__(self, seed: int = 1, **changes: object) -> None:
+    def __init__(self, seed: int = 1, version_max: int = CLUSTER_VERSION_MAX, **changes: object) -> None:
         join = tuple(f"n{number}:79" for number in range(1, 6))
         self.simulation = Simulation(seed, settings=replace(SETTINGS, join=join, **changes))
+        self.simulation.version_max = version_max
         self.simulation.tick_etcd(0.5, 600)
         for node_id in IDS:
             self.simulation.start(node_id)

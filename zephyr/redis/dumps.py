@@ -3,7 +3,8 @@
 A payload is a tag of the type, the string or the packed form, and the CRC-32 of both. Redis cannot read it.
 
 COPY and RENAME pass a large collection as a *reference* to its state, which only RESTORE at the start of a block
-understands (`zephyr.replication.large.borrowing`).
+understands (`zephyr.replication.large.borrowing`). They get it from LEND, which no client can send: the owner that runs
+it keeps that state for a while, even if the same update deletes the key.
 """
 
 from __future__ import annotations
@@ -21,11 +22,16 @@ from zephyr.redis.draft import ITEM_WORK, Draft
 from zephyr.redis.kinds import KINDS
 from zephyr.redis.large import LargeMembers
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply
+from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill
-from zephyr.store.record import STEP_BYTES_MIN, ValueType, record_type
+from zephyr.store.record import STEP_BYTES_MIN, VERSION_ZERO, ValueType, record_type
 
 DUMPS: Final = Group("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
+STATE_PASSED: Final = "no owner of the source key has that value any longer"
+LEND: Final = b"lend"
+"""It begins a block, and runs before any change of its round. So its state is one that the round has read."""
+LEND_VERSION: Final = 4
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"
@@ -56,6 +62,20 @@ def reference_to(key: Key, head: bytes) -> bytes:
 def reference_in(block: Sequence[Words]) -> Reference | None:
     """Return the reference that a block begins with."""
     return _reference(block[0][3]) if block and block[0][0] == b"restore" and len(block[0]) > 3 else None
+
+
+def lends(block: Sequence[Words]) -> bool:
+    """Return whether a block begins with LEND."""
+    return len(block) > 0 and block[0][0] == LEND
+
+
+def lend(key: Draft) -> bytes | None:
+    """LEND. The reply is the key's record, without a version."""
+    entry = key.entry()
+    if entry is None:
+        return None
+    key.spend(len(entry.value))
+    return pack_entry(entry, VERSION_ZERO)
 
 
 def _reference(payload: bytes) -> Reference | None:

@@ -1,23 +1,45 @@
 """RENAME and COPY as steps. Each reads one key and then writes another, so neither is atomic as a whole.
 
 A command is a generator that yields requests and is sent their outcomes. The Redis port and the simulator both run it.
+
+RENAME writes the new key before it removes the old one, so that no failure empties both. It then deletes the old key
+if that is unchanged. Otherwise it *takes* it: one update removes the key and returns what it held. Each other update
+of the old key is therefore either in what was taken, or starts a new value.
+
+    the take finds   and the new key                so RENAME
+    a value          still has one                  writes the new key again, and replies OK
+    a value          was removed meanwhile          does the same, but whoever removed it may have the content too *
+    nothing          has expired with its content   replies OK
+    nothing          has only this RENAME's write   deletes it, and replies that there is no such key
+    nothing          has or had any other           leaves it, because another RENAME may have moved the content there *
+
+* The outcome is unknown. So it is after any failure that follows the first write.
+
+Before cluster version 4, an owner keeps no body of a deleted key, and only DUMP can take a value. For a collection that
+is too large for that, RENAME starts again, until it finds the old key unchanged.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.limits import copy_s
-from zephyr.protocol.model import Failure, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.versions import needs_version
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import BUSY, dump, reference_to
+from zephyr.redis.dumps import BUSY, LEND, LEND_VERSION, STATE_PASSED, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
-from zephyr.redis.requests import replies_for, request_for, watch_condition
+from zephyr.redis.requests import request_for, watch_condition
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
+from zephyr.store.record import record_is_tombstone, record_is_valid
+
+ATTEMPTS_MAX: Final = 8
+"""How often a command reads the old key, while that changes too fast to be copied or deleted."""
+NO_SUCH_KEY: Final = "ERR no such key"
 
 Steps: TypeAlias = Generator[Request, Outcome, None]
 """They set `Move.reply`, or raise `CommandError` or `MoveError`."""
@@ -31,10 +53,29 @@ class MoveError(Exception):
         self.outcome = outcome
 
 
+class Content:
+    """What the old key has held at one moment."""
+
+    def __init__(self, payload: bytes, expires_unix_ms: int, size_bytes: int = 0, string: bytes | None = None) -> None:
+        self.payload = payload
+        """For RESTORE. Empty if there is a `string`."""
+        self.expires_unix_ms = expires_unix_ms
+        self.size_bytes = size_bytes
+        """The memory of the body to which the payload refers, if it is a reference."""
+        self.string = string
+        """A string without an expiry. A `put` writes it at any cluster version."""
+
+    def is_same_state(self, other: Content) -> bool:
+        """Return whether the key was not written in between. An equal value may be what another RENAME has moved."""
+        return self.size_bytes > 0 and (self.payload, self.expires_unix_ms) == (other.payload, other.expires_unix_ms)
+
+
 class Move:
     """One RENAME or COPY."""
 
-    def __init__(self, old: Key, new: Key, settings: Settings, now_unix_ms: Callable[[], int]) -> None:
+    def __init__(
+        self, old: Key, new: Key, settings: Settings, cluster_version: int, now_unix_ms: Callable[[], int]
+    ) -> None:
         self.reply: Reply = OK
         self.is_split = False
         """Whether the command has found something to write."""
@@ -43,49 +84,168 @@ class Move:
         self._new = new
         self._is_in_place = (key_database(old), key_name(old)) == (key_database(new), key_name(new))
         self._settings = settings
+        self._cluster_version = cluster_version
         self._now_unix_ms = now_unix_ms
+        self._record = b""
+        """That of the old key, if `_content` is from a plain read."""
+        self._content: Content | None = None
+        """What the old key held when it was last read or taken."""
+        self._written = Outcome()
+        """The outcome of the last write that has succeeded."""
 
     def rename(self) -> Steps:
-        """Read, write, delete. A value that is written to the old key meanwhile stays there."""
-        record = _succeeded((yield ReadRequest(self._old))).record
-        if record is None:
-            raise CommandError("ERR no such key")
+        """Move the old key's value and expiry to the new key."""
+        if self._is_in_place:
+            yield from self._read()
+        else:
+            yield from self._copy(may_replace=True)
+        if self._content is None:
+            raise CommandError(NO_SUCH_KEY)
         if self._is_in_place:
             return
-        yield from self._write(record, may_replace=True)
-        deleted = yield UpdateRequest(self._old, "delete", (watch_condition(record),))
-        if deleted.failure not in (None, Failure.PRECONDITION):
-            detail = f"the new key was written, but the old one may remain: {deleted.detail}"
-            raise MoveError(Outcome(Failure.UNKNOWN, detail))
+        try:
+            yield from self._remove_old()
+        except (CommandError, MoveError) as error:
+            detail = f"the new key was written, but the command could not be completed: {error}"
+            raise MoveError(Outcome(Failure.UNKNOWN, detail)) from None
+        if not self.has_written:
+            raise CommandError(NO_SUCH_KEY)
 
     def copy(self, *, may_replace: bool) -> Steps:
-        """Read and write."""
+        """Give the old key's value and expiry to the new key, unless that keeps a value of its own."""
         if self._is_in_place:
             raise CommandError("ERR source and destination objects are the same")
-        record = _succeeded((yield ReadRequest(self._old))).record
-        if record is not None:
-            yield from self._write(record, may_replace=may_replace)
+        yield from self._copy(may_replace=may_replace)
         self.reply = int(self.has_written)
 
-    def _write(self, record: bytes, *, may_replace: bool) -> Steps:
-        """Give the new key the value and the expiry of a record, unless it keeps a value of its own."""
-        self.is_split = True
-        name, value_max = key_name(self._new), self._settings.value_max
-        old = Draft(unpack_entry(record), self._now_unix_ms(), value_max)
-        if may_replace and old.type_name == "string" and not old.expires_unix_ms:
-            words = [b"set", name, old.string() or b""]  # A plain write needs no round.
+    # --- copying --------------------------------------------------------------------------------------
+
+    def _copy(self, *, may_replace: bool) -> Steps:
+        """Read the old key and write the new one. Start again if the owners no longer have the state that was read."""
+        for attempts_left in range(ATTEMPTS_MAX - 1, -1, -1):
+            yield from self._read()
+            if is_head(self._record) and self._cluster_version >= LEND_VERSION:
+                yield from self._borrow([])
+            if self._content is None:
+                return
+            try:
+                yield from self._write(self._content, may_replace=may_replace)
+            except MoveError as error:
+                if not attempts_left or error.outcome.detail != STATE_PASSED:
+                    raise
+            else:
+                return
+
+    def _read(self) -> Steps:
+        outcome = yield ReadRequest(self._old)
+        self._record = _succeeded(outcome).record or b""
+        self._content = self._content_of(self._record) if self._record else None
+
+    def _borrow(self, then: list[list[bytes]]) -> Steps:
+        """Read the old key in an update, whose owner keeps the body for a while, whatever becomes of the key."""
+        outcome = yield request_for(self._old, [[LEND], *then], self._settings.value_max)
+        record, self._record = _replies(outcome)[0], b""
+        if record is None:
+            self._content = None
+        elif isinstance(record, bytes) and record_is_valid(record) and not record_is_tombstone(record):
+            self._content = self._content_of(record)
         else:
-            payload = reference_to(self._old, record) if is_head(record) else dump(old) or b""
-            words = [b"restore", name, b"%d" % old.expires_unix_ms, payload, b"absttl"]
-            words += [b"replace"] if may_replace else []
-        request = request_for(self._new, [words], value_max)
+            raise CommandError("ERR the key's owner has sent a malformed value")
+
+    def _content_of(self, record: bytes) -> Content:
+        old = Draft(unpack_entry(record), self._now_unix_ms(), self._settings.value_max)
         if is_head(record):
-            request.timeout_s = self._settings.request_timeout + copy_s(body_bytes(record))
-        outcome = _succeeded((yield request))
-        [reply] = replies_for(request, [words], outcome, 0, value_max)
-        if isinstance(reply, Error) and reply.text != BUSY:
-            raise CommandError(reply.text)
-        self.has_written = reply == OK
+            return Content(reference_to(self._old, record), old.expires_unix_ms, body_bytes(record))
+        if old.type_name == "string" and not old.expires_unix_ms:
+            return Content(b"", 0, string=old.string())
+        return Content(dump(old) or b"", old.expires_unix_ms)
+
+    def _write(self, content: Content, *, may_replace: bool) -> Steps:
+        """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""
+        self.is_split = True
+        if content.string is not None:
+            conditions: tuple[Condition, ...] = () if may_replace else (watch_condition(None),)
+            outcome = yield UpdateRequest(self._new, "put", conditions, content.string)
+            if outcome.failure is Failure.PRECONDITION:
+                return
+            _succeeded(outcome)
+        else:
+            words = [b"restore", key_name(self._new), b"%d" % content.expires_unix_ms, content.payload, b"absttl"]
+            request = request_for(self._new, [[*words, b"replace"] if may_replace else words], self._settings.value_max)
+            if content.size_bytes:
+                request.timeout_s = self._settings.request_timeout + copy_s(content.size_bytes)
+            outcome = yield request
+            reply = _replies(outcome)[0]
+            if isinstance(reply, Error):
+                if reply.text == BUSY:
+                    return
+                raise CommandError(reply.text)
+        self._written, self.has_written = outcome, True
+
+    # --- removing the old key -------------------------------------------------------------------------
+
+    def _remove_old(self) -> Steps:
+        """Leave the content under the new name only. If the old key is gone, try to take the write back."""
+        for _ in range(ATTEMPTS_MAX):
+            copied, written = self._content, self._written
+            assert copied is not None
+            if self._record:
+                deleted = yield UpdateRequest(self._old, "delete", (watch_condition(self._record),))
+                if deleted.failure is not Failure.PRECONDITION:
+                    _succeeded(deleted)
+                    return
+            may_take = self._cluster_version >= LEND_VERSION or self._may_dump(copied)
+            if may_take:
+                yield from self._take(copied)
+            else:
+                yield from self._copy(may_replace=True)
+            if self._content is None:
+                yield from self._withdraw(copied)
+                return
+            if self._written is not written and not self._written.existed and not self._has_expired(copied):
+                raise CommandError("another client has removed the new key meanwhile, and may have its content too")
+            if may_take:
+                return
+        raise CommandError(needs_version(LEND_VERSION, "renaming a key of this size while it keeps changing"))
+
+    def _may_dump(self, content: Content) -> bool:
+        """Return whether DUMP will succeed, with room for the key to grow meanwhile."""
+        return self._cluster_version >= 2 and content.size_bytes <= self._settings.value_max // 2
+
+    def _take(self, copied: Content) -> Steps:
+        """Delete the old key and learn what it held, in one update. Write that, unless it is the copied state."""
+        if self._cluster_version >= LEND_VERSION:
+            yield from self._borrow([[b"del", key_name(self._old)]])
+        else:
+            yield from self._dump_and_delete()
+        if self._content is not None and not self._content.is_same_state(copied):
+            yield from self._write(self._content, may_replace=True)
+
+    def _dump_and_delete(self) -> Steps:
+        name = key_name(self._old)
+        block = [[b"dump", name], [b"pexpiretime", name], [b"del", name]]
+        outcome = yield request_for(self._old, block, self._settings.value_max)
+        payload, expires_unix_ms, _ = _replies(outcome)
+        if payload is None:
+            self._content = None
+        elif isinstance(payload, bytes) and isinstance(expires_unix_ms, int):
+            self._content = Content(payload, max(0, expires_unix_ms))
+        else:
+            raise CommandError("the old key has got a value that DUMP cannot move")
+
+    def _withdraw(self, copied: Content) -> Steps:
+        """Take the write back, because the old key has gone since: by another command, or with its expiry."""
+        if self._has_expired(copied):
+            return
+        if self._written.version and not self._written.existed:
+            outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))
+            if outcome.failure is None:
+                self.has_written = False
+                return
+        raise CommandError("another client has removed the old key meanwhile")
+
+    def _has_expired(self, content: Content) -> bool:
+        return 0 < content.expires_unix_ms <= self._now_unix_ms()
 
 
 def advance(steps: Steps, outcome: Outcome | None) -> Request | None:
@@ -100,3 +260,10 @@ def _succeeded(outcome: Outcome) -> Outcome:
     if outcome.failure is not None:
         raise MoveError(outcome)
     return outcome
+
+
+def _replies(outcome: Outcome) -> list[Reply]:
+    replies = _succeeded(outcome).replies
+    if isinstance(replies, Error):
+        raise CommandError(replies.text)
+    return list(replies)

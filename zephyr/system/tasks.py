@@ -13,10 +13,10 @@ from collections.abc import Callable, Coroutine
 from typing import Any, TypeAlias, TypeVar
 
 _T = TypeVar("_T")
-Tasks: TypeAlias = set[asyncio.Task[None]]
+Tasks: TypeAlias = set[asyncio.Task[Any]]
 
 
-def spawn(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None], tasks: Tasks) -> asyncio.Task[None]:
+def spawn(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None], tasks: Tasks) -> asyncio.Task[Any]:
     """Start a task, and keep it in `tasks` until it ends."""
     task = loop.create_task(work)
     tasks.add(task)
@@ -43,6 +43,6 @@ async def in_thread(work: Callable[[], _T]) -> _T:
     return await asyncio.wrap_future(result)
 
 
-def _raise_failure(task: asyncio.Task[None]) -> None:
+def _raise_failure(task: asyncio.Task[Any]) -> None:
     if not task.cancelled():
         task.result()

@@ -12,6 +12,7 @@ from typing import Any, Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
+from zephyr.redis.dumps import STATE_PASSED
 from zephyr.replication.jobs import Context, Job, refused
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Body, Snapshot
@@ -67,7 +68,7 @@ class Borrowing(Job[ReadRequest]):
             self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.state, snapshot.start), now)
             self.wake_at(now.monotonic_s + PAGE_TIMEOUT_S)
         else:
-            self.end(refused("no owner of the source key has that value any longer"), now)
+            self.end(refused(STATE_PASSED), now)
 
     def wake(self, now: Instant) -> None:
         """Pass over a silent owner."""

@@ -123,14 +123,25 @@ class Bodies:
         self._log = _Kept(int(memory_bytes * LOG_SHARE), LOG_MS, lambda held, state: held.log.pop(state, None))
         self._pins: dict[tuple[Holding, bytes], int] = {}
         """Unix ms at which each pinned state was last read, the oldest first."""
+        self._lent: dict[bytes, tuple[Body, int]] = {}
+        """State -> a body that RENAME or COPY will fetch, and the unix ms of its last use. The oldest comes first."""
 
     def find(self, key: Key, state: bytes) -> Body | None:
         """Return the body of a key in a state. It is the same at each node that has it, owner or not."""
         holding = self.holdings.get(key)
-        return (None if holding is None else holding.find(state)) or self.offered.get(state)
+        body = (None if holding is None else holding.find(state)) or self.offered.get(state)
+        return self._lent[state][0] if body is None and state in self._lent else body
+
+    def lend(self, state: bytes, body: Body, now_ms: int) -> None:
+        """Keep a state until `PIN_MS` after its last page, even if its key is deleted."""
+        self._lent.pop(state, None)
+        self._lent[state], self._now_ms = (body, now_ms), now_ms
+        self._trim_lent()
 
     def pin(self, key: Key, state: bytes, body: Body) -> None:
         """Keep a state whose next page will be asked for, for as long as its key has a head."""
+        if state in self._lent:
+            self.lend(state, body, self._now_ms)
         holding = self.holdings.get(key)
         if holding is not None:
             holding.pinned[state] = body
@@ -178,6 +189,7 @@ class Bodies:
         self._past.trim(now_ms)
         self._log.trim(now_ms)
         self._trim_pins()
+        self._trim_lent()
         self._count()
 
     # --- from state to state --------------------------------------------------------------------------
@@ -255,6 +267,14 @@ class Bodies:
                 return
             del pins[holding, state]
             holding.pinned.pop(state, None)
+
+    def _trim_lent(self) -> None:
+        lent = self._lent
+        while lent:
+            state = next(iter(lent))
+            if len(lent) <= PINS_MAX and abs(self._now_ms - lent[state][1]) <= PIN_MS:
+                return
+            del lent[state]
 
     def check_invariants(self, heads: dict[Key, bytes]) -> None:
         """Assert that the holdings are those of the store's heads. For tests."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
 from zephyr.api.resp.run.failures import refusal_of
@@ -14,9 +16,12 @@ from zephyr.redis.replies import CommandError, Reply
 
 
 async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
-    """RENAME key newkey."""
+    """RENAME key newkey. It outlives its connection, because it may hold updates that are in neither key."""
     move = _move(session, old_name, session.key(new_name))
-    return await _run(session, "rename", move, move.rename())
+    task = asyncio.get_running_loop().create_task(_run(session, "rename", move, move.rename()))
+    session.api.listener.tasks.add(task)
+    task.add_done_callback(session.api.listener.tasks.discard)
+    return await asyncio.shield(task)
 
 
 async def copy(session: Session, old_name: bytes, new_name: bytes, *options: bytes) -> Reply:
@@ -36,7 +41,8 @@ async def copy(session: Session, old_name: bytes, new_name: bytes, *options: byt
 
 def _move(session: Session, old_name: bytes, new: Key) -> Move:
     commands = session.commands
-    return Move(session.key(old_name), new, commands.settings, lambda: commands.now().unix_ms)
+    version = commands.served_node().calls.cluster_version()
+    return Move(session.key(old_name), new, commands.settings, version, lambda: commands.now().unix_ms)
 
 
 async def _run(session: Session, name: str, move: Move, steps: Steps) -> Reply:

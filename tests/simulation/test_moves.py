@@ -1,0 +1,264 @@
+"""RENAME and COPY on whole nodes: amid writers, in each order with other commands, and with a failure at each step."""
+
+import itertools
+
+import pytest
+from test_replication import IDS, Cluster
+
+from zephyr.protocol.keys import in_database, key_name
+from zephyr.protocol.model import Failure, Outcome
+from zephyr.redis.dumps import STATE_PASSED
+from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advance
+from zephyr.redis.replies import CommandError
+from zephyr.redis.requests import replies_for, request_for
+from zephyr.store.large import bodies
+
+UNKNOWN = Failure.UNKNOWN
+KINDS = {  # The command that adds an item, and the one that counts the items.
+    "string": (lambda _item: ["incr"], "get"),
+    "hash": (lambda item: ["hset", item, "value"], "hlen"),
+    "set": (lambda item: ["sadd", item], "scard"),
+    "zset": (lambda item: ["zadd", "1", item], "zcard"),
+    "list": (lambda item: ["rpush", item], "llen"),
+}
+FORMS = {"packed": {}, "large": {"packed_max": 1}}
+VERSIONS_AND_FORMS = [(4, "packed"), (4, "large"), (3, "packed"), (3, "large")]
+
+
+class Command:
+    """A RENAME or COPY that runs step by step."""
+
+    def __init__(self, keys, old, new, *, may_replace=None, node_id="n1"):
+        self._keys, self._node_id, self.reply = keys, node_id, None
+        simulation, version = keys.simulation, keys.node(node_id).calls.cluster_version()
+        self._move = move = Move(old, new, simulation.settings, version, lambda: simulation.instant().unix_ms)
+        self._steps = move.rename() if may_replace is None else move.copy(may_replace=may_replace)
+        self.request = advance(self._steps, None)
+
+    def step(self, instead=None, *, is_applied=True):
+        """Run the next request. The command may get another outcome than the real one."""
+        outcome = self._keys.finish(self._node_id, self.request) if is_applied else None
+        self.request = None
+        try:
+            self.request = advance(self._steps, instead or outcome)
+            self.reply = self._move.reply
+        except CommandError as error:
+            self.reply = str(error)
+        except MoveError as error:
+            self.reply = error.outcome.failure
+
+    def finish(self):
+        while self.request is not None:
+            self.step()
+        return self.reply
+
+
+class Keys(Cluster):
+    """A cluster whose keys hold items of one kind."""
+
+    def __init__(self, version=4, form="packed", kind="hash", **changes):
+        super().__init__(version_max=version, redis="6379", **FORMS[form], **changes)
+        self.kind, self._numbers = kind, itertools.count()
+        assert self.node("n1").calls.cluster_version() == version
+
+    def finish(self, node_id, request):
+        result = self.begin(node_id, request)
+        while not (isinstance(result, Outcome) or result in self.simulation.outcomes):
+            self.wait(0.001)
+        return self.ended(result)
+
+    def _request(self, key, name, *words):
+        block = [[name.encode(), key_name(key), *[word.encode() for word in words]]]
+        return request_for(key, block, self.simulation.settings.value_max), block
+
+    def run(self, key, *words):
+        request, block = self._request(key, *words)
+        outcome = self.finish("n2", request)
+        assert outcome.failure is None
+        return replies_for(request, block, outcome, self.simulation.instant().unix_ms, 1 << 20)[0]
+
+    def fresh(self, count=0):
+        key = b"key-%d" % next(self._numbers)
+        for _ in range(count):
+            self.add(key)
+        return key
+
+    def _addition(self):
+        return KINDS[self.kind][0](f"item-{next(self._numbers)}")
+
+    def add(self, key):
+        self.run(key, *self._addition())
+
+    def count(self, key):
+        return int(self.run(key, KINDS[self.kind][1]) or 0)
+
+    def keep_adding(self, key, period_s=0.003):
+        """Return the requests so far, and a function that stops them and returns their number."""
+        sent, running = [], [True]
+
+        def send():
+            if running:
+                sent.append(self.begin(IDS[len(sent) % len(IDS)], self._request(key, *self._addition())[0]))
+                self.simulation.at(self.simulation.now_s + period_s, send)
+
+        def stop():
+            running.clear()
+            self.wait(0.2)
+            assert not any(self.ended(result).failure for result in sent)
+            return len(sent)
+
+        send()
+        self.wait(0.05)
+        return stop
+
+
+def in_each_order(start):
+    """Yield what `start` returns, after its commands have run in each order of their steps."""
+    prefixes = [()]
+    while prefixes:
+        order = prefixes.pop()
+        commands, *rest = start()
+        for at in order:
+            commands[at].step()
+        while ready := [at for at, command in enumerate(commands) if command.request is not None]:
+            prefixes += [(*order, at) for at in ready[1:]]
+            order += (ready[0],)
+            commands[ready[0]].step()
+        yield [command.reply for command in commands], *rest
+
+
+class Other:
+    """Another client's command, as one step."""
+
+    def __init__(self, action):
+        self.request, self.reply = action, None
+
+    def step(self):
+        self.reply, self.request = self.request(), None
+
+
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
+def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
+    keys = Keys(version, form)
+    for keys.kind in KINDS:
+        old, new, collected = keys.fresh(), keys.fresh(), 0
+        stop = keys.keep_adding(old)
+        for node_id in IDS[:3]:
+            assert Command(keys, old, new, node_id=node_id).finish() == "OK"
+            collected += keys.count(new)
+        assert stop() == collected + keys.count(old)
+
+
+@pytest.mark.parametrize("version", [3, 4])
+def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_that_gets_an_error(version):
+    keys = Keys(version, value_max=1024)
+    old, new = keys.fresh(100), keys.fresh()
+    stop = keys.keep_adding(old, 0.002)
+    reply = Command(keys, old, new).finish()
+    total = 100 + stop()
+    if version == 4:
+        assert (reply, keys.count(old) + keys.count(new)) == ("OK", total)
+    else:
+        assert (reply, keys.count(old)) == (UNKNOWN, total)
+        assert (Command(keys, old, new).finish(), keys.count(old), keys.count(new)) == ("OK", 0, total)
+
+
+def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
+    monkeypatch.setattr(bodies, "PAST_SHARE", 0)
+    keys = Keys(form="large")
+    old = keys.fresh(3)
+    keys.run(old, "expire", "100")
+    stop = keys.keep_adding(old)
+    for database, node_id in enumerate(IDS, 1):
+        new = in_database(database, old)
+        assert Command(keys, old, new, may_replace=False, node_id=node_id).finish() == 1
+        assert Command(keys, old, new, may_replace=False, node_id=node_id).finish() == 0
+        assert (keys.count(new) > 3, 95 < keys.run(new, "ttl") <= 100) == (True, True)
+    assert stop() + 3 == keys.count(old)
+
+
+@pytest.mark.parametrize(("passed", "reply"), [(ATTEMPTS_MAX - 1, 1), (ATTEMPTS_MAX, Failure.UNAVAILABLE)])
+def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
+    keys = Keys(3, "large")
+    copy = Command(keys, keys.fresh(2), keys.fresh(), may_replace=True)
+    for _ in range(passed):
+        copy.step()
+        copy.step(Outcome(Failure.UNAVAILABLE, STATE_PASSED), is_applied=False)
+    assert copy.finish() == reply
+
+
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
+def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename(version, form):
+    keys = Keys(version, form)
+
+    def results(*words):
+        def start():
+            old, new = keys.fresh(2), keys.fresh()
+            return [Command(keys, old, new), Other(lambda: keys.run(old, *words))], old, new
+
+        return {
+            (*replies, keys.run(old, "type"), keys.run(new, "type"), keys.run(new, "ttl") > 0)
+            for replies, old, new in in_each_order(start)
+        }
+
+    assert results("set", "x") == {("OK", "OK", "none", "string", False), ("OK", "OK", "string", "hash", False)}
+    assert results("del") == {(NO_SUCH_KEY, 1, "none", "none", False), ("OK", 0, "none", "hash", False)}
+    assert results("expire", "99") == {("OK", 1, "none", "hash", True), ("OK", 0, "none", "hash", False)}
+
+
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
+def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_error(version, form):
+    keys = Keys(version, form)
+
+    def start():
+        old, new = keys.fresh(2), keys.fresh()
+        keys.run(old, "pexpire", "200")
+        return [Command(keys, old, new), Other(lambda: keys.wait(0.2))], old, new
+
+    found = {(reply, keys.count(old), keys.count(new)) for (reply, _), old, new in in_each_order(start)}
+    assert found == {("OK", 0, 0), (NO_SUCH_KEY, 0, 0)}
+
+
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
+def test_no_failure_of_a_step_empties_both_keys_and_after_a_write_it_is_unknown(version, form):
+    keys, found = Keys(version, form), set()
+    for at, is_applied, is_busy in itertools.product(range(5), (False, True), (False, True)):
+        old, new = keys.fresh(2), keys.fresh()
+        rename = Command(keys, old, new)
+        for number in range(at + 1):
+            if rename.request is None:
+                break
+            rename.step(Outcome(UNKNOWN if is_applied else Failure.UNAVAILABLE) if number == at else None,
+                        is_applied=is_applied or number < at)  # fmt: skip
+            if is_busy and number < 2:
+                keys.add(old)
+        found.add((rename.reply, keys.count(old) >= 2, keys.count(new) >= 2))
+    failed = {(Failure.UNAVAILABLE, True, False), (UNKNOWN, True, False), (UNKNOWN, True, True), (UNKNOWN, False, True)}
+    assert found == {*failed, ("OK", False, True)}
+
+
+TWO_RENAMES = {  # Their keys; the items of a, b and c; and the results that Redis can have.
+    "two collectors": ("ab ac", (2, 0, 0), {(0, 2, 0), (0, 0, 2)}),
+    "one target": ("ab ab", (2, 0, 0), {(0, 2, 0)}),
+    "a chain": ("ab bc", (2, 0, 0), {(0, 2, 0), (0, 0, 2)}),
+    "there and back": ("ab ba", (2, 0, 0), {(2, 0, 0), (0, 2, 0)}),
+    "a swap": ("ab ba", (2, 1, 0), {(2, 0, 0), (0, 1, 0)}),
+}
+
+
+@pytest.mark.parametrize("name", TWO_RENAMES)
+@pytest.mark.parametrize(
+    ("version", "form"),
+    [pytest.param(*case, marks=[pytest.mark.thorough] * (case != (4, "packed"))) for case in VERSIONS_AND_FORMS[:3]],
+)
+def test_two_renames_in_any_order_end_as_in_redis_or_say_that_they_do_not_know(version, form, name):
+    (pairs, counts, possible), keys = TWO_RENAMES[name], Keys(version, form, replicas=1)
+
+    def start():
+        names = dict(zip("abc", map(keys.fresh, counts), strict=True))
+        return [Command(keys, names[old], names[new]) for old, new in pairs.split()], names.values()
+
+    for replies, names in in_each_order(start):
+        left = tuple(map(keys.count, names))
+        assert any(left)
+        assert left in possible or (UNKNOWN in replies and name != "two collectors"), replies
