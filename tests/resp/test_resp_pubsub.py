@@ -6,8 +6,13 @@ import pytest
 from resp_wire import serving
 from waiting import until
 
+from zephyr.api import keyspace
+from zephyr.api.resp.commands import subscriptions
+from zephyr.api.resp.wire.encoding import encode
 from zephyr.protocol.model import Failure
+from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX
 from zephyr.protocol.tokens import Role, TokenLine
+from zephyr.redis.globs import TURN_WORK_MAX, Glob
 
 ANNOUNCING = "local n = redis.call('incr', KEYS[1]); redis.call('publish', 'news', n); return n"
 
@@ -218,3 +223,27 @@ async def test_a_monitor_hears_no_message_and_a_revoked_token_hears_no_more():
         served.api.commands.access.load(lines[::2])
         await writer("PUBLISH news 2")
         assert await reader.ended() == b""
+
+
+async def turns_during(awaitable):
+    """Return the result, and the number of turns of the event loop in which other work could run."""
+    task, turns = asyncio.ensure_future(awaitable), 0
+    while not task.done():
+        turns += 1
+        await asyncio.sleep(0)
+    return task.result(), turns
+
+
+async def test_numsub_of_many_names_takes_a_turn_for_each_question(served, listener):
+    [session] = served.api.sessions.values()
+    names = [b"news", b"x" * 1025] * 2500
+    reply, turns = await turns_during(subscriptions.numsub(CHANNEL, session, *names))
+    assert reply.resp2 == encode([item for name in names for item in (name, int(name == b"news"))], 2)
+    assert turns >= len(names) // COUNTED_NAMES_MAX
+
+
+async def test_a_page_of_keys_is_matched_in_slices():
+    glob, names = Glob(b"*" + b"?" * 70 + b"7*"), [b"%200d" % number for number in range(1000)]
+    found, turns = await turns_during(keyspace._matching(glob, names))
+    assert found == [name for name in names if b"7" in name]
+    assert turns > len(names) * glob.work(200) // TURN_WORK_MAX > 3

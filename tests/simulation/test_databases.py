@@ -12,6 +12,7 @@ from zephyr.api.keyspace import Selection
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.redis.globs import Glob
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import ValueType, pack_record, record_value, type_extension
 
@@ -144,7 +145,7 @@ async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(clust
     node = through(cluster, "n3")
     assert await keyspace.scan_slots(*node, Selection(7), 1 << 63, 10) == (0, [])
     assert sorted(await all_keys(*node, Selection(0))) == sorted(NAMES)
-    assert await all_keys(*node, Selection(7, b"1", matches=lambda name: name.endswith(b"99"))) == [b"199"]
+    assert await all_keys(*node, Selection(7, b"1", glob=Glob(b"*99"))) == [b"199"]
 
 
 async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_counted(cluster):

@@ -12,8 +12,10 @@ from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, CensusRequest, Failure, Outcome, PublishRequest, SubscribeRequest
 from zephyr.protocol.peer import Operation
 from zephyr.protocol.posts import CHANNEL
+from zephyr.pubsub.deliveries import RECEIVER_WORK
 from zephyr.pubsub.inbox import Inbox
-from zephyr.pubsub.subscribers import DELIVERIES_PER_TURN_MAX, Subscribers
+from zephyr.pubsub.subscribers import Subscribers
+from zephyr.redis.globs import TURN_WORK_MAX
 
 RECEIVE = Inbox.receive
 OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
@@ -155,7 +157,8 @@ def test_many_subscribers_get_a_burst_over_several_turns(cluster):
         for number in range(first, first + 1000):
             assert cluster.ask(node_id, SubscribeRequest(number, CHANNEL, (b"news",))).existed
     assert cluster.ask("n2", PublishRequest([(CHANNEL, b"news", b"")] * 50)).replies == [2000] * 50
-    assert (turns.total(), max(turns.values())) == (100_000, DELIVERIES_PER_TURN_MAX)
+    assert turns.total() == 100_000
+    assert max(turns.values()) <= TURN_WORK_MAX // RECEIVER_WORK + 1000
 
 
 def test_a_node_without_a_ring_takes_no_subscriber_and_blames_no_version(cluster):

@@ -2,26 +2,55 @@
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
 from functools import partial
 from typing import Annotated, Final
 
 from msgspec import DecodeError, Meta
 from msgspec.msgpack import Decoder, encode
 
+from zephyr.protocol.calls import Later
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.protocol.model import CensusRequest, Failure, Instant, Outcome
-from zephyr.protocol.operations import CountSubscribers, SubscriberCounts, reply_of
+from zephyr.protocol.operations import CountSubscribers, Refusal, SubscriberCounts, reply_of
+from zephyr.protocol.peer import Status
 from zephyr.pubsub.peers import Peers
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.redis.arguments import glob
+from zephyr.redis.globs import TURN_WORK_MAX, Glob
 
 WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""
+SERVED_S: Final = 0.75 * WAIT_S
+"""A node that has not finished counting for a peer by then says so, lest it be left out."""
 CENSUSES_MAX: Final = 256
 NAME_OVERHEAD_BYTES: Final = 8
+NAME_WORK: Final = 512
+"""The work of counting one name, without its test."""
+LISTED_NAME_WORK: Final = 32
+_TOO_BUSY: Final = f"{CENSUSES_MAX} questions about subscribers are open at this node"
+_TOO_SLOW: Final = "the names at one node take too long to match; use a simpler pattern"
 _TOO_MANY: Final = f"the names at one node exceed {SHARED_BYTES_MAX} bytes; use a narrower pattern"
 _COUNTS: Final = Decoder(dict[bytes, Annotated[int, Meta(ge=1, le=1 << 32)]])
+
+
+class _Count:
+    """The answer of this node to one question, while it is made."""
+
+    def __init__(self, question: CountSubscribers, deadline_s: float) -> None:
+        self.question = question
+        self.deadline_s = deadline_s
+        self.counts: dict[bytes, int] = {}
+        self.size_bytes = 0
+        self.untested: list[bytes] | None = None
+        """The names that are left, with the next one last. None before the first turn."""
+        self.glob = None if question.pattern is None else Glob(question.pattern)
+        self.on_done: Callable[[Outcome, float], None] | None = None
+
+    def outcome(self) -> Outcome:
+        is_too_large = self.size_bytes > SHARED_BYTES_MAX
+        return Outcome(Failure.TOO_LARGE, _TOO_MANY) if is_too_large else Outcome(replies=self.counts)
 
 
 class _Open:
@@ -32,52 +61,95 @@ class _Open:
 
 
 class Census:
-    """Asks all peers, and adds up their answers."""
+    """Counts at this node, in as many turns as that needs. Then it asks all peers, and adds up their answers."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers) -> None:
+    def __init__(self, peers: Peers, subscribers: Subscribers, timeout_s: float) -> None:
         self._peers = peers
         self._subscribers = subscribers
+        self._timeout_s = timeout_s
+        self._counting: deque[_Count] = deque()
+        self._work_left = TURN_WORK_MAX
+        """Until the next poll. It is apart from that for messages, which no question may hold up."""
         self._open: dict[int, _Open] = {}
 
-    def serve(self, request: CountSubscribers) -> SubscriberCounts:
+    def serve(self, request: CountSubscribers, now_s: float) -> SubscriberCounts | Refusal | Later[int]:
         """Answer a peer."""
-        counts = self._count(request)
-        return SubscriberCounts(None if counts is None else encode(counts))
-
-    def _count(self, request: CountSubscribers) -> dict[bytes, int] | None:
-        """Return the counts at this node, or None if they do not fit into a frame."""
-        table = self._subscribers.by_name[request.kind]
-        if request.pattern is None:
-            return {name: len(table[name]) for name in request.names if name in table}
-        counts: dict[bytes, int] = {}
-        size_bytes = 0
-        for name in filter(glob(request.pattern), table):
-            counts[name] = len(table[name])
-            size_bytes += len(name) + NAME_OVERHEAD_BYTES
-            if size_bytes > SHARED_BYTES_MAX:
-                return None
-        return counts
+        count = _Count(request, now_s + SERVED_S)
+        outcome = self._start(count, now_s)
+        if outcome is not None:
+            return _answer_of(outcome)
+        ticket = self._peers.calls.next_id()
+        count.on_done = lambda late, _now_s: self._peers.answer(ticket, _answer_of(late))
+        return Later(ticket)
 
     def begin(self, request: CensusRequest, now_s: float) -> Outcome | int:
         """Return the outcome, whose `replies` map names to their numbers of subscribers, or the id of the request."""
+        count = _Count(CountSubscribers(request.kind, request.pattern, request.names), now_s + self._timeout_s)
+        request_id, outcome = self._peers.calls.next_id(), self._start(count, now_s)
+        if outcome is None:
+            count.on_done = partial(self._on_counted, request_id, request)
+            return request_id
+        return self._ask_peers(request_id, request, outcome, now_s) or request_id
+
+    def _start(self, count: _Count, now_s: float) -> Outcome | None:
+        """Return the outcome at this node, or None if `on_done` gets it later."""
+        if (count.glob is None or not self._counting) and self._advance(count):
+            return count.outcome()
+        self._peers.wake_by(now_s)
+        if len(self._counting) >= CENSUSES_MAX:
+            return Outcome(Failure.OVERLOADED, _TOO_BUSY)
+        self._counting.append(count)
+        return None
+
+    def _advance(self, count: _Count) -> bool:
+        """Count until the turn is used up. Return whether that was enough."""
+        table, glob = self._subscribers.by_name[count.question.kind], count.glob
+        if glob is None:  # At most `COUNTED_NAMES_MAX` lookups.
+            count.counts = {name: len(table[name]) for name in count.question.names if name in table}
+            return True
+        if self._work_left <= 0:
+            return False
+        if count.untested is None:
+            self._work_left -= LISTED_NAME_WORK * len(table)
+            count.untested = [*reversed(table)]
+        while count.untested and count.size_bytes <= SHARED_BYTES_MAX:
+            if self._work_left <= 0:
+                return False
+            name = count.untested.pop()
+            self._work_left -= NAME_WORK + glob.work(len(name))
+            if name in table and glob.matches(name):
+                count.counts[name] = len(table[name])
+                count.size_bytes += len(name) + NAME_OVERHEAD_BYTES
+        return True
+
+    def _on_counted(self, request_id: int, request: CensusRequest, own: Outcome, now_s: float) -> None:
+        if outcome := self._ask_peers(request_id, request, own, now_s):
+            self._peers.complete(request_id, outcome)
+
+    def _ask_peers(self, request_id: int, request: CensusRequest, own: Outcome, now_s: float) -> Outcome | None:
+        """Return the outcome if no peer has a part in it."""
         question, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
-        counts = self._count(question)
-        if counts is None:
-            return Outcome(Failure.TOO_LARGE, _TOO_MANY)
-        if request.is_local or not peers.epochs or not peers.calls.supports(CountSubscribers):
-            return Outcome(replies=counts)
+        if (
+            own.failure is not None
+            or request.is_local
+            or not peers.epochs
+            or not peers.calls.supports(CountSubscribers)
+        ):
+            return own
         if len(self._open) >= CENSUSES_MAX:
-            return Outcome(Failure.OVERLOADED, f"{CENSUSES_MAX} questions about subscribers are open at this node")
-        request_id = peers.calls.next_id()
-        self._open[request_id] = _Open(counts, len(peers.epochs), now_s + WAIT_S)
+            return Outcome(Failure.OVERLOADED, _TOO_BUSY)
+        self._open[request_id] = _Open(own.replies, len(peers.epochs), now_s + WAIT_S)
         for node_id in peers.epochs:
             peers.call(node_id, question, now_s + WAIT_S, partial(self._on_answered, request_id))
         peers.wake_by(now_s + WAIT_S)
-        return request_id
+        return None
 
     def _on_answered(self, request_id: int, event: PeerAnswered, _now: Instant) -> None:
         census, reply = self._open.get(request_id), reply_of(event, SubscriberCounts)
         if census is None:
+            return
+        if isinstance(reply, Refusal) and reply.status == Status.OVERLOADED:
+            self._end(request_id, Outcome(Failure.OVERLOADED, _TOO_SLOW))
             return
         if isinstance(reply, SubscriberCounts):
             if reply.counts is None:
@@ -90,7 +162,17 @@ class Census:
             self._end(request_id, Outcome(replies=census.counts))
 
     def poll(self, now_s: float) -> None:
-        """End the requests whose time is over."""
+        """Begin a turn: go on counting, and end the requests whose time is over."""
+        self._work_left = TURN_WORK_MAX
+        while self._counting:
+            count = self._counting[0]
+            is_late = now_s >= count.deadline_s
+            if not is_late and not self._advance(count):
+                self._peers.wake_by(now_s)
+                break
+            self._counting.popleft()
+            assert count.on_done is not None
+            count.on_done(Outcome(Failure.OVERLOADED, _TOO_SLOW) if is_late else count.outcome(), now_s)
         for request_id, census in [*self._open.items()]:
             if now_s >= census.deadline_s:
                 self._end(request_id, Outcome(replies=census.counts))
@@ -100,6 +182,12 @@ class Census:
     def _end(self, request_id: int, outcome: Outcome) -> None:
         del self._open[request_id]
         self._peers.complete(request_id, outcome)
+
+
+def _answer_of(outcome: Outcome) -> SubscriberCounts | Refusal:
+    if outcome.failure is Failure.OVERLOADED:
+        return Refusal(Status.OVERLOADED)
+    return SubscriberCounts(encode(outcome.replies) if outcome.failure is None else None)
 
 
 def _decoded(packed: bytes) -> dict[bytes, int]:

@@ -1,8 +1,9 @@
 """Publish and subscribe at one node.
 
 Each process numbers the messages of its clients, and sends them to every peer (`outbox`). A peer takes them once and
-in order (`inbox`), and knows only its own subscriptions (`subscribers`). A node with subscribers also asks its peers
-what they have seen, and disconnects its subscribers if they may have missed something (`watch`).
+in order (`inbox`), and knows only its own subscriptions (`subscribers`), which it serves in slices (`deliveries`). A
+node with subscribers also asks its peers what they have seen, and disconnects its subscribers if they may have missed
+something (`watch`).
 
 Without subscribers, no node asks. A publisher then hears from a majority that nobody has asked lately, and drops its
 messages for `QUIET_S`. A first subscription therefore waits until such a node has been asked, or that time is over.
@@ -34,10 +35,11 @@ from zephyr.protocol.operations import AskStreams, CountSubscribers, PassPosts, 
 from zephyr.protocol.posts import VERSION
 from zephyr.protocol.versions import needs_version
 from zephyr.pubsub.census import Census
+from zephyr.pubsub.deliveries import Deliveries
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, age_ms
-from zephyr.pubsub.subscribers import DELIVERIES_PER_TURN_MAX, Subscribers
+from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
 
 NO_RING: Final = "this node has no ring yet"
@@ -54,16 +56,17 @@ class Hub:
         self._timeout_s = settings.request_timeout
         self._peers = Peers(member.id, calls, emit, wake_by)
         self.subscribers = Subscribers(memory_shares(settings).bodies, self._peers)
-        self._inbox = Inbox(self._peers, self.subscribers, now.monotonic_s)
-        self._outbox = Outbox(settings, self._peers, self.subscribers, stream, now.monotonic_s)
-        self._watch = Watch(self._peers, self.subscribers, self._inbox, stream)
-        self._census = Census(self._peers, self.subscribers)
+        self._deliveries = deliveries = Deliveries(self._peers, self.subscribers)
+        self._inbox = Inbox(self._peers, self.subscribers, deliveries, now.monotonic_s)
+        self._outbox = Outbox(settings, self._peers, self.subscribers, deliveries, stream=stream, now_s=now.monotonic_s)
+        self._watch = Watch(self._peers, self.subscribers, deliveries, self._inbox, stream)
+        self._census = Census(self._peers, self.subscribers, settings.request_timeout)
 
     def offer(self, services: Services) -> None:
         """Serve the peers."""
         services.add(PassPosts, lambda request, _version, now: self._inbox.receive(request, now.monotonic_s))
         services.add(AskStreams, self._serve_streams)
-        services.add(CountSubscribers, lambda request, _version, _now: self._census.serve(request))
+        services.add(CountSubscribers, lambda request, _version, now: self._census.serve(request, now.monotonic_s))
 
     def _serve_streams(self, _request: AskStreams, _version: RingVersion, now: Instant) -> Streams:
         inbox, outbox, now_s = self._inbox, self._outbox, now.monotonic_s
@@ -88,7 +91,8 @@ class Hub:
             self._poll(now.monotonic_s)
 
     def _poll(self, now_s: float) -> None:
-        self._peers.due_s, self.subscribers.turn_left = inf, DELIVERIES_PER_TURN_MAX
+        self._peers.due_s = inf
+        self._deliveries.poll(now_s)
         self._outbox.poll(now_s)
         self._watch.poll(now_s)
         self._census.poll(now_s)

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.protocol.calls import Later
 from zephyr.protocol.model import NodeId
 from zephyr.protocol.operations import PassPosts, Receivers
+from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import QUIET_S, REPORTED_S, SILENCE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
 
@@ -17,9 +20,12 @@ STREAMS_MAX: Final = 1024
 class Inbox:
     """Takes each peer's messages once and in order."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers, now_s: float) -> None:
+    def __init__(self, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, now_s: float) -> None:
         self._peers = peers
         self._subscribers = subscribers
+        self._deliveries = deliveries
+        self._delivering: set[str] = set()
+        """The streams with a message that waits in `_deliveries`. It has not arrived yet."""
         self._heads: dict[str, tuple[int, float]] = {}
         """Stream -> the number of its last message, and when that arrived. The most recent comes last."""
         self._wanted_until_s = -inf
@@ -36,18 +42,32 @@ class Inbox:
         since_s = now_s - REPORTED_S
         return [(stream, head, age_ms(at_s, now_s)) for stream, (head, at_s) in self._heads.items() if at_s > since_s]
 
-    def receive(self, request: PassPosts, now_s: float) -> Receivers:
-        """Deliver the messages that are new. If they take too long, the sender has to offer the rest again."""
+    def receive(self, request: PassPosts, now_s: float) -> Receivers | Later[int]:
+        """Deliver the new messages, up to the first that outlasts the turn. The sender has to offer the rest again."""
+        if request.stream in self._delivering or len(self._delivering) >= STREAMS_MAX:
+            return Receivers((), is_quiet=False)
         head = self.head(request.stream)
         if request.first > head + 1:
             self._subscribers.missed(now_s - request.previous_age_ms / 1000, f"messages of {request.node_id} are lost")
         counts: list[int] = []
         for post in request.posts:
-            counts.append(self._subscribers.deliver(post, now_s) if request.first + len(counts) > head else 0)
-            if self._subscribers.turn_left <= 0:
-                break
+            result = self._deliveries.deliver(post, now_s) if request.first + len(counts) > head else 0
+            if isinstance(result, Delivery):
+                ticket = self._peers.calls.next_id()
+                result.on_done = partial(self._on_delivered, request, counts, ticket)
+                self._delivering.add(request.stream)
+                return Later(ticket)
+            counts.append(result)
+        return self._take(request, counts, now_s)
+
+    def _on_delivered(self, request: PassPosts, counts: list[int], ticket: int, count: int, now_s: float) -> None:
+        self._delivering.remove(request.stream)
+        self._peers.answer(ticket, self._take(request, [*counts, count], now_s))
+
+    def _take(self, request: PassPosts, counts: list[int], now_s: float) -> Receivers:
+        """Note that the first messages of a request have arrived: one for each count."""
         last = request.first + len(counts) - 1
-        if last > head:
+        if last > self.head(request.stream):
             self._heads.pop(request.stream, None)
             self._heads[request.stream] = last, now_s
             if len(self._heads) > STREAMS_MAX:

@@ -18,7 +18,8 @@ from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, memory_shar
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import PassPosts, Receivers, reply_of
 from zephyr.protocol.posts import Post
-from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, Peers, age_ms
+from zephyr.pubsub.deliveries import Deliveries, Delivery
+from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
 
 POST_BYTES: Final = 256
@@ -66,7 +67,10 @@ class _Request:
 class Outbox:
     """Keeps this node's messages until all peers have them, within limits of time and memory."""
 
-    def __init__(self, settings: Settings, peers: Peers, subscribers: Subscribers, stream: str, now_s: float) -> None:
+    def __init__(
+        self, settings: Settings, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, *, stream: str,
+        now_s: float,
+    ) -> None:  # fmt: skip
         self.stream = stream
         self.head = 0
         """The number of the last message."""
@@ -75,8 +79,11 @@ class Outbox:
         """Until then, a majority vouches that no other node confirms a subscription without asking this one."""
         self._peers = peers
         self._subscribers = subscribers
+        self._deliveries = deliveries
         self._delivered = 0
         """The number of the last message that this node's subscribers have got."""
+        self._is_delivering = False
+        """Whether a message waits in `_deliveries`."""
         self._bytes_max = memory_shares(settings).bodies
         self._timeout_s = settings.request_timeout
         self._kept: dict[int, _Kept] = {}
@@ -128,11 +135,27 @@ class Outbox:
     def _deliver_here(self, now_s: float) -> None:
         first = self._delivered + 1
         counts: list[int] = []
-        while self._delivered < self.head and self._subscribers.turn_left > 0:
-            self._delivered += 1
-            counts.append(self._subscribers.deliver(self._kept[self._delivered].post, now_s))
+        while self._delivered < self.head and not self._is_delivering:
+            result = self._deliveries.deliver(self._kept[self._delivered + 1].post, now_s)
+            if isinstance(result, Delivery):
+                result.on_done, self._is_delivering = partial(self._on_delivered, self._delivered + 1), True
+            else:
+                self._delivered += 1
+                counts.append(result)
         self._add_counts(first, tuple(counts))
+        if self._delivered < self.head and self._is_old(self._delivered + 1, now_s + SPARE_S):
+            self._deliveries.hurry(now_s)
         self._forget(now_s)
+
+    def _on_delivered(self, number: int, count: int, _now_s: float) -> None:
+        """A `poll` follows."""
+        self._delivered, self._is_delivering = max(self._delivered, number), False
+        self._add_counts(number, (count,))
+
+    def _is_old(self, number: int, at_s: float) -> bool:
+        """Return whether a kept message has had its time. One whose request is open has not."""
+        is_awaited = len(self._requests) > 0 and number >= self._requests[0].first
+        return not is_awaited and at_s > self._kept[number].published_s + KEPT_S
 
     def _oldest(self) -> int:
         return self.head - len(self._kept) + 1
@@ -141,11 +164,9 @@ class Outbox:
         """A peer that lacks a forgotten message sees the gap, and disconnects its subscribers."""
         everywhere = min([self._delivered, *[reader.acknowledged for reader in self._readers.values()]])
         bytes_max = max(self._bytes_max, self._requests[-1].size_bytes if self._requests else 0)
-        awaited = self._requests[0].first if self._requests else self.head + 1
         while self._kept:
             number = self._oldest()
-            is_old = number < awaited and now_s > self._kept[number].published_s + KEPT_S
-            if number > everywhere and self._kept_bytes <= bytes_max and not is_old:
+            if number > everywhere and self._kept_bytes <= bytes_max and not self._is_old(number, now_s):
                 return
             forgotten = self._kept.pop(number)
             self._kept_bytes -= post_bytes(forgotten.post)

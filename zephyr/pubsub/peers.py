@@ -7,9 +7,9 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.calls import Calls, OnAnswered
-from zephyr.protocol.events import CompleteRequest, Effect
+from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect
 from zephyr.protocol.model import ClusterView, NodeId, Outcome
-from zephyr.protocol.operations import Message
+from zephyr.protocol.operations import OK, Message, Refusal
 
 ASK_EVERY_S: Final = 0.5
 """A node with subscribers asks each peer this often what has been published."""
@@ -25,7 +25,10 @@ KEPT_S: Final = 5.0
 """A node offers a message to the peers that lack it for this long."""
 REPORTED_S: Final = 10.0
 """A node tells others for this long of a message that it has received."""
+SPARE_S: Final = 0.5
+"""This long before a message counts as missed, a busy node disconnects the subscribers whose patterns hold it up."""
 
+assert SPARE_S < GRACE_S
 assert QUIET_S < SILENCE_S, "a node that is asked stays awake for longer than any promise that crosses the question"
 assert ASK_EVERY_S + GRACE_S < KEPT_S
 assert 2 * SILENCE_S < REPORTED_S, "a node that keeps its subscribers hears each report"
@@ -69,6 +72,11 @@ class Peers:
     def complete(self, request_id: int, outcome: Outcome) -> None:
         """Answer a client's request."""
         self.emit(CompleteRequest(request_id, outcome))
+
+    def answer(self, ticket: int, reply: Message | Refusal) -> None:
+        """Answer the peer for whose request a handler returned `Later(ticket)`."""
+        status, payload = (OK, reply.encode()) if isinstance(reply, Message) else reply
+        self.emit(AnswerPeer(ticket, status, payload))
 
     def wake_by(self, at_s: float) -> None:
         """Have all parts polled by then."""

@@ -19,8 +19,9 @@ from typing import Final
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import AskStreams, Streams, reply_of
+from zephyr.pubsub.deliveries import Deliveries
 from zephyr.pubsub.inbox import STREAMS_MAX, Inbox
-from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, Peers
+from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, SPARE_S, Peers
 from zephyr.pubsub.subscribers import Subscribers
 
 NO_MAJORITY: Final = "this node reaches too few of the others"
@@ -52,9 +53,12 @@ class _Awaited:
 class Watch:
     """Decides when subscriptions may begin, and when they must end."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers, inbox: Inbox, own_stream: str) -> None:
+    def __init__(
+        self, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, inbox: Inbox, own_stream: str
+    ) -> None:
         self._peers = peers
         self._subscribers = subscribers
+        self._deliveries = deliveries
         self._inbox = inbox
         self._own_stream = own_stream
         self._witnesses: dict[NodeId, _Witness] = {}
@@ -143,6 +147,8 @@ class Watch:
                 del self._awaited[stream]
                 self._subscribers.missed(awaited.published_s, f"a message of {stream} has not arrived")
             else:
+                if now_s >= awaited.due_s - SPARE_S:  # A busy node polls in each turn.
+                    self._deliveries.hurry(now_s)
                 self._peers.wake_by(awaited.due_s)
 
     def _ask(self, witness: _Witness, now_s: float) -> None:

@@ -7,9 +7,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
-from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, glob, integer
+from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.collection import Kind, Members
 from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.globs import Glob
 from zephyr.redis.replies import ITEM_BYTES, CommandError, LimitError
 
 PAGE_COUNT: Final = 10
@@ -92,10 +93,10 @@ def scan_page(key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...]) -
     if not members.count():
         return b"0", {}
     pattern, count = _scan_options(words)
-    matches = glob(pattern)
+    glob = Glob(pattern)
     following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
-    key.spend(len(page) * ITEM_WORK + len(pattern) * (4 * ITEM_WORK + sum(map(len, page))))
-    return b"%d" % following, {member: value for member, value in page.items() if matches(member)}
+    key.spend(glob.build_work() + sum([ITEM_WORK + glob.test_work(len(member)) for member in page]))
+    return b"%d" % following, {member: value for member, value in page.items() if glob.matches(member)}
 
 
 def _scan_options(words: tuple[bytes, ...]) -> tuple[bytes, int]:

@@ -18,7 +18,8 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
-from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer
+from zephyr.redis.arguments import SYNTAX_ERROR, integer
+from zephyr.redis.globs import Glob
 from zephyr.redis.kinds import KINDS
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
@@ -53,12 +54,12 @@ async def select_keys(
     is_script: bool = False,
 ) -> Selection:
     """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port."""
-    matches, prefix = glob(pattern), _WILDCARD.split(pattern, 1)[0]
+    glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
     is_prefix = pattern == prefix + b"*"
     others = None if is_script else passed_over(session, is_exact=is_exact)
     return Selection(
-        session.database, prefix, value_type, None if is_prefix else matches, others is not None, others or frozenset()
+        session.database, prefix, value_type, None if is_prefix else glob, others is not None, others or frozenset()
     )
 
 

@@ -6,6 +6,7 @@ names are therefore kept out of the core (`zephyr.pubsub.hub`). Only the pattern
 
 from __future__ import annotations
 
+import asyncio
 import re
 from typing import Final
 
@@ -131,9 +132,13 @@ def _check_request(session: Session, names: tuple[bytes, ...]) -> None:
 
 
 def _confirmation(session: Session, kind: int, word: bytes, name: bytes | None) -> bytes:
+    word = _PREFIXES[kind] + word
     shards = len(session.subscriptions[SHARD_CHANNEL])
     count = shards if kind == SHARD_CHANNEL else session.subscription_count - shards
-    return _encoded([_PREFIXES[kind] + word, name, count], session.protocol)
+    if name is None:
+        return _encoded([word, None, count], session.protocol)
+    mark = b"*" if session.protocol == 2 else b">"
+    return b"%b3\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n:%d\r\n" % (mark, len(word), word, len(name), name, count)
 
 
 def _encoded(items: list[object], protocol: int) -> bytes:
@@ -164,14 +169,15 @@ async def channels(kind: int, session: Session, *patterns: bytes) -> object:
 
 async def numsub(kind: int, session: Session, *names: bytes) -> object:
     """PUBSUB NUMSUB [channel ...], and SHARDNUMSUB."""
-    possible = tuple([name for name in dict.fromkeys(names) if len(name) <= NAME_BYTES_MAX])
-    counts: dict[bytes, int] = {}
-    for start in range(0, len(possible), COUNTED_NAMES_MAX):
-        counts.update(await _census(session, kind, None, possible[start : start + COUNTED_NAMES_MAX]))
-    reply: list[object] = []
-    for name in names:
-        reply += [name, counts.get(name, 0)]
-    return reply
+    pieces = [b"*%d\r\n" % (2 * len(names))]
+    for start in range(0, len(names), COUNTED_NAMES_MAX):
+        if start:
+            await asyncio.sleep(0)  # A node that asks no peer has its answer at once.
+        some = names[start : start + COUNTED_NAMES_MAX]
+        counts = await _census(session, kind, None, tuple([name for name in some if len(name) <= NAME_BYTES_MAX]))
+        pieces.append(b"".join([b"$%d\r\n%b\r\n:%d\r\n" % (len(name), name, counts.get(name, 0)) for name in some]))
+    data = b"".join(pieces)
+    return Encoded(data, data)
 
 
 async def numpat(session: Session) -> object:

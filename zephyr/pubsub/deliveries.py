@@ -1,0 +1,115 @@
+"""The way of a message to this node's subscribers, in as many turns as it needs.
+
+Each test of a pattern and each push is charged to the turn before it runs. A message that the turn cannot finish waits
+here, and all later ones behind it. Its stream takes no further one until then, so the backlog stays at its source.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Iterator
+from math import inf
+from typing import Final
+
+from zephyr.protocol.events import PushMessage
+from zephyr.protocol.posts import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
+from zephyr.pubsub.peers import PATIENCE_S, Peers
+from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
+from zephyr.redis.globs import TEST_WORK, TURN_WORK_MAX
+
+RECEIVER_WORK: Final = 4096
+"""The work of queueing an encoded message for one subscriber."""
+RECEIVERS_PER_PUSH_MAX: Final = 1000
+COPIES_PER_PUSH: Final = 2
+"""A message is encoded for each version of the protocol."""
+
+assert RECEIVERS_PER_PUSH_MAX * RECEIVER_WORK < TURN_WORK_MAX // 2
+
+
+class Delivery:
+    """A message on its way."""
+
+    def __init__(self) -> None:
+        self.count = 0
+        """Its receivers so far."""
+        self.on_done: Callable[[int, float], None] | None = None
+        """Gets the number of receivers and the time, if the message had to wait."""
+
+
+class Deliveries:
+    """Delivers messages one after the other."""
+
+    def __init__(self, peers: Peers, subscribers: Subscribers) -> None:
+        self._peers = peers
+        self._subscribers = subscribers
+        self._waiting: deque[tuple[Delivery, Iterator[int]]] = deque()
+        """At most one message of each stream, with its remaining steps."""
+        self._work_left = TURN_WORK_MAX
+        """Until the next poll, which is due at once when none is left."""
+        self._exhausted_s = -inf
+        """When a turn last ran out of work."""
+
+    def deliver(self, post: Post, now_s: float) -> int | Delivery:
+        """Send a message to its subscribers. Return their number, or the delivery if a later `poll` finishes it."""
+        if not self._subscribers.count:
+            return 0
+        delivery = Delivery()
+        steps = self._steps(delivery, post, now_s)
+        if not self._waiting and self._run(steps, now_s):
+            return delivery.count
+        self._waiting.append((delivery, steps))
+        return delivery
+
+    def poll(self, now_s: float) -> None:
+        """Begin a turn, and go on with the messages that wait."""
+        self._work_left = TURN_WORK_MAX
+        while self._waiting and self._run(self._waiting[0][1], now_s):
+            delivery = self._waiting.popleft()[0]
+            assert delivery.on_done is not None
+            delivery.on_done(delivery.count, now_s)
+
+    def hurry(self, now_s: float) -> None:
+        """Note that a message is about to count as missed. If costly patterns hold it up, only their owners miss it."""
+        if now_s < self._exhausted_s + PATIENCE_S:
+            self._exhausted_s = -inf
+            self._subscribers.drop_costliest()
+
+    def _run(self, steps: Iterator[int], now_s: float) -> bool:
+        """Return whether the turn was enough."""
+        for work in steps:
+            self._work_left -= work
+            if self._work_left < 0:
+                self._exhausted_s = now_s
+                self._peers.wake_by(now_s)
+                return False
+        return True
+
+    def _steps(self, delivery: Delivery, post: Post, arrived_s: float) -> Iterator[int]:
+        """Yield the work of each step before it. Subscriptions may begin and end at each yield."""
+        kind, channel, _ = post
+        subscribers = self._subscribers
+        if kind == LOST:
+            subscribers.missed(arrived_s, "a write that publishes has an unknown outcome")
+            return
+        yield from self._push(delivery, post, CHANNEL if kind == CHANNEL else SHARD_CHANNEL, channel)
+        if kind == CHANNEL:
+            yield subscribers.patterns.lookup_count * TEST_WORK
+            for glob in subscribers.patterns.candidates(channel):
+                is_held = glob.pattern in subscribers.patterns.globs
+                yield glob.work(len(channel)) if is_held else TEST_WORK
+                if is_held and glob.matches(channel):
+                    yield from self._push(delivery, post, PATTERN, glob.pattern)
+
+    def _push(self, delivery: Delivery, post: Post, kind: int, name: bytes) -> Iterator[int]:
+        _, channel, text = post
+        table = self._subscribers.by_name[kind]
+        everyone = [*table[name]] if name in table else []
+        encoding_work = PUSH_WORK + COPIES_PER_PUSH * (len(name) + len(channel) + len(text))
+        for start in range(0, len(everyone), RECEIVERS_PER_PUSH_MAX):
+            some = everyone[start : start + RECEIVERS_PER_PUSH_MAX]
+            yield encoding_work + len(some) * RECEIVER_WORK
+            current = table.get(name, {})
+            receivers = tuple([subscriber for subscriber in some if subscriber in current])
+            if receivers:
+                self._peers.emit(PushMessage(receivers, kind, name, channel, text))
+                delivery.count += len(receivers)
