@@ -247,3 +247,34 @@ async def test_a_page_of_keys_is_matched_in_slices():
     found, turns = await turns_during(keyspace._matching(glob, names))
     assert found == [name for name in names if b"7" in name]
     assert turns > len(names) * glob.work(200) // TURN_WORK_MAX > 3
+
+
+@pytest.mark.parametrize(
+    ("command", "channel", "event"),
+    [
+        ("PSUBSCRIBE *", "+4915112345", "+sdown"),
+        ("PSUBSCRIBE +*", "+4915112345", "+sdown"),
+        ("PSUBSCRIBE -*", "-1", "-sdown"),
+        ("PSUBSCRIBE [-+]*", "-1", "+switch-master"),
+        ("PSUBSCRIBE +*down", "+count:down", "+odown"),
+        ("PSUBSCRIBE +4*", "+4915112345", None),
+        ("SUBSCRIBE +*", "+*", None),
+        ("SUBSCRIBE +sdown*", "+sdown*", None),
+        ("SUBSCRIBE [-+]sdown", "[-+]sdown", None),
+        ("PSUBSCRIBE +switch-master*", None, "+switch-master"),
+        ("SUBSCRIBE +sdown", None, "+sdown"),
+    ],
+)
+async def test_only_a_name_of_sentinels_events_keeps_messages_out(served, redis, command, channel, event):
+    listener = await served.connect()
+    await listener(command)
+    assert await redis(["PUBLISH", channel or event, "message"]) == int(channel is not None)
+    subscriptions.push_event(served.api, (event or "+sdown").encode(), b"event")
+    assert await texts_so_far(listener) == [b"message"] * (channel is not None) + [b"event"] * (event is not None)
+
+
+async def test_patterns_that_get_both_count_among_the_subscriptions_to_events(redis):
+    patterns = [f"+*{first}{second}" for first in "abcdefgh" for second in "abcdefgh"]
+    redis.send(["PSUBSCRIBE", *patterns])
+    await redis.read(len(patterns))
+    assert "at most 64" in await redis("PSUBSCRIBE -*")

@@ -95,5 +95,5 @@ class RedisApi(Shared):
         return {PushMessage: partial(subscriptions.push, self), DropSubscribers: self._drop}
 
     def _drop(self, effect: DropSubscribers) -> None:
-        self._push_events()  # A client of Sentinel with the pattern `*` still learns of the failure.
+        self._push_events()  # A client of Sentinel with a pattern such as `*` still learns of the failure.
         subscriptions.drop(self, effect)

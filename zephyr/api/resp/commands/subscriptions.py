@@ -1,7 +1,7 @@
 """SUBSCRIBE, its relatives and PUBSUB, and the way of a message to this node's connections.
 
 Sentinel's events are not messages of the cluster: each node tells its own clients, also while it is cut off. Their
-names are therefore kept out of the core (`zephyr.pubsub.hub`). Only the pattern `*` gets both.
+names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both.
 """
 
 from __future__ import annotations
@@ -31,11 +31,13 @@ SUBSCRIPTIONS_MAX: Final = 20_000
 EVENTS_MAX: Final = 64
 """Limit of those to Sentinel's events."""
 ATTEMPTS_MAX: Final = 3
-_EVENT: Final = re.compile(
-    rb"(?:[-+]|\[-\+\])(?:[so]down|slave|replica|sentinel|switch-master|failover|reboot|reset-master|tilt|\*)"
-    rb"[-a-z*]{0,32}|switch-master|failover-end"
-)
-"""Sentinel's channels, and the patterns that clients use for them."""
+_EVENT_NAME: Final = rb"(?:[so]down|slave|replica|sentinel|switch-master|failover|reboot|reset-master|tilt)"
+_SIGN: Final = rb"(?:[-+]|\[-\+\])"
+_EVENT_CHANNEL: Final = re.compile(rb"[-+]%b[-a-z]{0,32}|switch-master|failover-end" % _EVENT_NAME)
+_EVENT_PATTERN: Final = re.compile(rb"%b%b[-a-z*]{0,32}|switch-master|failover-end" % (_SIGN, _EVENT_NAME))
+"""The patterns that name one of Sentinel's events."""
+_OPEN_PATTERN: Final = re.compile(rb"\*|%b\*[-a-z*]{0,32}" % _SIGN)
+"""Those that name none, but that clients use for all of them."""
 _PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
 _WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
 """The ends of the names of commands."""
@@ -62,7 +64,11 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
     if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
     shared = tuple([name for name, is_shared in new.items() if is_shared])
-    if len(shared) < len(new) and _event_count(session) + len(new) - len(shared) > EVENTS_MAX:
+    events = _event_count(session, kind, new)
+    if (
+        events
+        and events + sum([_event_count(session, *item) for item in enumerate(session.subscriptions)]) > EVENTS_MAX
+    ):
         raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
     if shared and not await _join(session, SubscribeRequest(session.id, kind, shared)):
         # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
@@ -82,20 +88,29 @@ def _is_event(session: Session, kind: int, name: bytes) -> bool:
     """Return whether a subscription is only for Sentinel's events."""
     if session.is_cluster or kind == SHARD_CHANNEL:
         return False
-    if kind == PATTERN and name == b"*":
+    if kind == CHANNEL:
+        return _EVENT_CHANNEL.fullmatch(name) is not None
+    if _is_open(session, kind, name):
         return session.caller.token.role < Role.READ
-    return _EVENT.fullmatch(name) is not None
+    return _EVENT_PATTERN.fullmatch(name) is not None
 
 
-def _event_count(session: Session) -> int:
-    return sum([not is_shared for held in session.subscriptions for is_shared in held.values()])
+def _is_open(session: Session, kind: int, name: bytes) -> bool:
+    """Return whether a subscription gets Sentinel's events although messages may match it too."""
+    return kind == PATTERN and not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
+
+
+def _event_count(session: Session, kind: int, names: dict[bytes, bool]) -> int:
+    """Return how many of these subscriptions get Sentinel's events."""
+    return sum([not is_shared or _is_open(session, kind, name) for name, is_shared in names.items()])
 
 
 async def _join(session: Session, request: SubscribeRequest) -> bool:
     """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now."""
     commands = session.commands
     objection = "" if commands.node is None else commands.node.hub.version_objection
-    if objection and request.names != (b"*",):  # That may be a client of Sentinel. The upgrade disconnects it.
+    # An open pattern may be that of a client of Sentinel. The upgrade disconnects it.
+    if objection and not all(request.kind == PATTERN and _OPEN_PATTERN.fullmatch(name) for name in request.names):
         raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
     try:
         for _ in range(ATTEMPTS_MAX):
@@ -224,5 +239,5 @@ def push_event(api: Shared, channel: bytes, text: bytes) -> None:
         if channel in session.subscriptions[CHANNEL]:
             session.push(_message(CHANNEL, channel, channel, text, session.protocol))
         for pattern, is_shared in session.subscriptions[PATTERN].items():
-            if (pattern == b"*" or not is_shared) and glob(pattern)(channel):
+            if (not is_shared or _is_open(session, PATTERN, pattern)) and glob(pattern)(channel):
                 session.push(_message(PATTERN, pattern, channel, text, session.protocol))
