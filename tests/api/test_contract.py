@@ -12,7 +12,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.api import errors
-from zephyr.api.admission import Caller
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import batch
@@ -647,7 +646,7 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     write.value = bytes(value_bytes)
     commands = Commands(Settings(id="n1", value_max=64 << 20), FakeNode(), now, Metrics(), Pauses())
     commands.node = a_lonely_node()
-    commands.submit(Caller(commands.admission.heavy, commands.access.anonymous), write, now(), print)
+    commands.submit(commands.admission.new_caller(commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s
 
 

@@ -11,7 +11,6 @@ from http_served import a_lonely_node, reloading, serving, stored, until
 from structlog.testing import capture_logs
 
 from zephyr.api.admin.pages import Pages
-from zephyr.api.admission import Caller
 from zephyr.api.errors import RefusedError
 from zephyr.api.http import openapi
 from zephyr.api.http.roles import ROUTE_ROLES
@@ -155,7 +154,7 @@ async def test_each_operation_of_a_batch_needs_its_role(files):
 async def test_the_command_layer_checks_roles_without_any_front_end(files):
     async with locked(files) as served:
         commands = served.api.commands
-        caller = Caller(commands.admission.light, commands.access.find(SECRETS["monitor"].encode()))
+        caller = commands.admission.new_caller(commands.access.find(SECRETS["monitor"].encode()))
         for command in (
             lambda: commands.outcome(caller, ReadRequest(b"k")),
             lambda: commands.scan(caller, Scan(ScanRequest(b"", 10, BEGINNING), 60)),

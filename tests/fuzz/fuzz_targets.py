@@ -26,7 +26,7 @@ from msgspec import ValidationError
 
 from zephyr import config
 from zephyr.api.access import Access
-from zephyr.api.admission import Admission, Caller
+from zephyr.api.admission import Admission
 from zephyr.api.errors import RefusedError
 from zephyr.api.http.batch import JsonBatch
 from zephyr.api.http.guard import Guard
@@ -150,7 +150,7 @@ def token_file(data: bytes) -> bool:
 TOKEN_SEEDS = [b"\xef\xbb\xbf# tokens\r\napp write 0123456789abcdef # new\n\n'ann';Admin;fedcba9876543210;"]
 ACCESS = Access(is_locked=True)
 ACCESS.load(parse_tokens(TOKEN_SEEDS[0]))
-GATE = Admission(config.Settings(), Counter()).light
+ADMISSION = Admission(config.Settings(), Counter())
 GUARD = Guard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
 CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + base64.b64encode(b"u:0123456789abcdef")]
 
@@ -158,7 +158,7 @@ CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + ba
 def credentials(data: bytes) -> bool:
     """The first line is the `Host` header, and the rest is `Authorization`."""
     host, _, authorization = data.decode("latin-1").partition("\n")
-    caller = Caller(GATE, ACCESS.anonymous)
+    caller = ADMISSION.new_caller(ACCESS.anonymous)
     try:
         GUARD.admit({"Host": host, "Authorization": authorization}, b"/info", caller)
     except RefusedError:

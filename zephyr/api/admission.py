@@ -23,14 +23,11 @@ from zephyr.api import errors
 from zephyr.api.access import Token
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Budget, Gate, Stage, Turn, Waiter, Window
+from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
 from zephyr.protocol.limits import memory_shares
 from zephyr.system.clock import monotonic_s
 
-SMALL_BYTES: Final = 16 << 10
-"""Size of a body or a response that each connection may hold without drawing on a budget."""
-TINY_BYTES: Final = SMALL_BYTES // 32
-"""Size of a reply that never waits, because a few dozen of them are still small."""
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
 """Operations that wait for peers. More would only queue up there, ahead of the light ones."""
@@ -76,10 +73,9 @@ class Admission:
             return True
         return self.are_peers_behind()
 
-    def take_room(self, caller: Caller, size_bytes: int) -> bool:
-        """Count a part of a response. Return False if the caller has to wait until the budget has room for it."""
-        caller.response_bytes += size_bytes
-        return caller.response_bytes <= SMALL_BYTES or caller.is_closed or self.responses.take(caller, size_bytes)
+    def new_caller(self, token: Token, is_reset: Callable[[], bool] | None = None) -> Caller:
+        """Return the caller of a new connection."""
+        return Caller(self.light, token, Reservation(self.responses), is_reset)
 
     def wait_for_room(
         self,
@@ -89,9 +85,10 @@ class Admission:
         resume: Callable[[], None],
         refuse: Callable[[RefusedError], None],
     ) -> None:
-        """Queue for the room that `take_room` did not give."""
+        """Queue for the room that `Reservation.take` did not give."""
         stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
         waiter = caller.waiter(resume, refuse, self.patience_s(stage, timeout_s), size_bytes)
+        waiter.holder = caller.room
         self.responses.wait(stage, waiter)
 
     async def room(self, caller: Caller, size_bytes: int) -> None:
@@ -107,31 +104,10 @@ class Admission:
         """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
         return timeout_s or self._timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
 
-    def settle_room(self, caller: Caller, reserved_bytes: int, size_bytes: int) -> None:
-        """Replace the room that was reserved for a reply, if any, with its real size."""
-        if caller.is_closed:
-            return
-        caller.response_bytes += size_bytes - reserved_bytes
-        if size_bytes < reserved_bytes:
-            self.responses.give_back(caller, reserved_bytes - size_bytes)
-        elif caller.response_bytes > SMALL_BYTES:
-            self.responses.charge(caller, size_bytes - reserved_bytes)
-
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
         responses = self.responses
         return SMALL_BYTES if responses.shared_bytes + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
-
-    def give_back_room(self, caller: Caller, size_bytes: int) -> None:
-        """Free the room of responses that the client has read, while later ones still need theirs."""
-        caller.response_bytes = max(0, caller.response_bytes - size_bytes)
-        beyond_bytes = self.responses.held.get(caller, 0) - caller.response_bytes
-        if beyond_bytes > 0:
-            self.responses.give_back(caller, beyond_bytes)
-
-    def is_in_the_way(self, caller: Caller) -> bool:
-        """Return whether a caller holds room that others wait for. It must finish what it has, and start no more."""
-        return self.responses.waiting > 0 and caller in self.responses.held
 
     def are_responses_short(self) -> bool:
         """Return whether unread responses keep other requests waiting."""
@@ -162,12 +138,12 @@ class Caller:
         "authorization",
         "gate",
         "is_closed",
-        "response_bytes",
+        "room",
         "timeout_s",
         "token",
     )
 
-    def __init__(self, gate: Gate, token: Token, is_reset: Callable[[], bool] | None = None) -> None:
+    def __init__(self, gate: Gate, token: Token, room: Reservation, is_reset: Callable[[], bool] | None) -> None:
         self.token = token
         self.authorization = ""
         """The HTTP header that proved the token."""
@@ -179,14 +155,14 @@ class Caller:
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
-        self.response_bytes = 0
-        """Size of the records and replies since the client last took all of its responses."""
+        self.room = room
         self.is_closed = False
         self._is_reset = is_reset
 
     def close(self) -> None:
         """Note that the connection has ended. Its work that has not begun is dropped."""
         self.is_closed, self._is_reset = True, None
+        self.room.close()
 
     def is_gone(self) -> bool:
         """Return whether no response can reach the client any more."""

@@ -28,9 +28,9 @@ from math import inf
 from typing import Any, Final, Literal, TypeAlias, cast
 
 from zephyr.api import errors
-from zephyr.api.admission import SMALL_BYTES, Caller
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
+from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
 from zephyr.system.pauses import Backlog, descriptor_of
@@ -175,9 +175,7 @@ class ClientSocket:
         self.all = connections
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport
-        self.caller = Caller(
-            connections.commands.admission.light, connections.commands.access.anonymous, self._is_reset
-        )
+        self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self._is_reset)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
@@ -365,16 +363,12 @@ class ClientSocket:
 
     def release_responses(self) -> None:
         """Give back the memory of the responses so far. Call this when they are written and `unread_bytes` is 0."""
-        caller = self.caller
-        caller.response_bytes = 0
-        self.all.commands.admission.responses.release(caller)
+        self.caller.room.release()
 
     def pause_writing(self) -> None:
         """Wait for the client, because it reads more slowly than the node writes."""
         self.unread_bytes = self.transport.get_write_buffer_size()
-        budget = self.all.commands.admission.responses
-        self.caller.response_bytes += self.unread_bytes
-        budget.charge(self.caller, max(0, self.unread_bytes - budget.held.get(self.caller, 0)))
+        self.caller.room.note_unread(self.unread_bytes)
         if self.step not in {"body", "end"}:
             self.enter("answer")
 
@@ -435,4 +429,3 @@ class ClientSocket:
             self._timer.cancel()
         self.caller.close()
         self.all.commands.admission.bodies.release(self.caller)
-        self.release_responses()

@@ -18,6 +18,7 @@ PREFIX = "zephyr."
 SUCCESSORS: dict[str, tuple[str, ...]] = {
     "address_settings": ("text.address_settings",),
     "addresses": ("system.addresses",),
+    "api.admission": ("api.reservation",),
     "api.assets": ("api.admin.assets",),
     "api.batch": ("api.http.batch", "api.errors"),
     "api.cache_control": ("api.http.cache_control",),

@@ -17,11 +17,11 @@ from typing import Final, cast
 
 from zephyr.api import errors
 from zephyr.api.access import Role
-from zephyr.api.admission import TINY_BYTES
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import NAME_OVERHEAD_BYTES, list_keys
 from zephyr.api.limits import checked_key
 from zephyr.api.queues import Stage
+from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.commands import databases
 from zephyr.api.resp.run import many_keys, mass_deletion
 from zephyr.api.resp.session import Session
@@ -54,7 +54,7 @@ async def run(session: Session, words: list[bytes]) -> Reply:
     try:
         reply = await script.run()
         size_bytes = reply_bytes(reply)
-        if size_bytes > TINY_BYTES and not admission.take_room(session.caller, size_bytes):
+        if size_bytes > TINY_BYTES and not session.caller.room.take(size_bytes):
             await admission.room(session.caller, size_bytes)
     except LimitError as error:
         reply = Error(f"{str(error).removesuffix('; nothing was changed')}; {script.progress()}")
@@ -128,14 +128,14 @@ class _Script:
     async def _reply_to(self, words: list[bytes]) -> Reply:
         caller = self._session.caller
         await self._take_turn()
-        before_bytes = caller.response_bytes
+        before_bytes = caller.room.size_bytes
         try:
             return await self._call(words[0].lower(), words)
         except CommandError as error:
             return Error(str(error))
         finally:  # The values go to Lua, within its own limit, and not to the client.
-            if caller.response_bytes > before_bytes:
-                self._session.commands.admission.give_back_room(caller, caller.response_bytes - before_bytes)
+            if caller.room.size_bytes > before_bytes:
+                caller.room.give_back(caller.room.size_bytes - before_bytes)
 
     async def _call(self, name: bytes, words: list[bytes]) -> Reply:
         if name in _DELETIONS and len(words) == 2 and words[1] in self._listed and self._words[0] != EVAL_RO:

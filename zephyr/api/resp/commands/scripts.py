@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zephyr.api.admission import TINY_BYTES
+from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.commands.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
 from zephyr.redis.blocks import SCRIPTS_OFF
@@ -44,7 +44,7 @@ def run_here(session: Session, words: list[bytes]) -> object:
     """Run an EVAL that has no key. Return its reply, `LISTS_KEYS`, or `NoRoom` if the reply has to wait."""
     reply = _run(session, words)
     size_bytes = reply_bytes(reply)
-    is_kept = size_bytes <= TINY_BYTES or session.commands.admission.take_room(session.caller, size_bytes)
+    is_kept = size_bytes <= TINY_BYTES or session.caller.room.take(size_bytes)
     return reply if is_kept else NoRoom(size_bytes)
 
 

@@ -8,11 +8,11 @@ from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NoReturn
 
 from zephyr.api import errors
-from zephyr.api.admission import TINY_BYTES
 from zephyr.api.batch import VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.queues import Stage
+from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.run.failures import UNKNOWN_STATUS, refusal_of, status_of
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
@@ -181,7 +181,7 @@ class Blocks:
                 await session.pass_heavy_gate(self._stage)
             await session.complete(batch)
             more_bytes, admission = sum([share.more_bytes for share in shares]), session.commands.admission
-            if more_bytes and not admission.take_room(session.caller, more_bytes):
+            if more_bytes and not session.caller.room.take(more_bytes):
                 await admission.room(session.caller, more_bytes)
         except RefusedError as refused:
             for share in shares:

@@ -13,8 +13,9 @@ from functools import partial
 from typing import Any, Final
 
 from zephyr.api.access import Role
-from zephyr.api.admission import HEAVY_TURN, SMALL_BYTES
+from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import UNSERVED_STATUSES, RefusedError
+from zephyr.api.reservation import SMALL_BYTES
 from zephyr.api.resp.commands import clearing, monitor, scripts, subscriptions
 from zephyr.api.resp.run import many_keys, mass_deletion, publishing, transactions
 from zephyr.api.resp.run.accounts import Accounts, sent_bytes
@@ -229,7 +230,7 @@ class Pipeline:
     def _encode(self, calls: list[Call]) -> None:
         """Encode replies. Successes of the same command in a row are counted in one step."""
         accounts = self._accounts
-        encoding_s = monotonic_s() if self._session.caller.response_bytes > SMALL_BYTES else 0.0
+        encoding_s = monotonic_s() if self._session.caller.room.size_bytes > SMALL_BYTES else 0.0
         first: Call | None = None
         count = first_bytes = 0
         for call in calls:
@@ -421,5 +422,5 @@ class Pipeline:
     def _append(self, data: bytes) -> int:
         """Add the reply of a barrier, and return its size."""
         self._replies.append(data)
-        self._session.caller.response_bytes += len(data)
+        self._session.caller.room.note_encoded(len(data))
         return len(data)

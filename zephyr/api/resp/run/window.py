@@ -127,11 +127,11 @@ class SlidingWindow:
 
     def _may_start(self) -> bool:
         caller, commands = self._caller, self._commands
-        expected_bytes = caller.response_bytes + self._open_ended * commands.read_bytes
+        expected_bytes = caller.room.size_bytes + self._open_ended * commands.read_bytes
         return (
             self._open_ended < self.open_ended_max
             and expected_bytes < REPLIES_BYTES_USUAL
-            and not commands.admission.is_in_the_way(caller)
+            and not caller.room.is_in_the_way()
         )
 
     # --- starting -----------------------------------------------------------------------------------
@@ -271,7 +271,7 @@ class SlidingWindow:
             first.outcome = Outcome(replies=replies[:1])
         for index, call in enumerate(others):
             if type(first.request) is ReadRequest and isinstance(outcome, Outcome):
-                is_kept = self._caller.response_bytes < REPLIES_BYTES_USUAL
+                is_kept = self._caller.room.size_bytes < REPLIES_BYTES_USUAL
                 if not is_kept or not self._commands.share_read(self._caller, outcome):
                     self._order.lines[first.request.key][:0] = others[index:]  # They read again.
                     return
@@ -304,7 +304,7 @@ class SlidingWindow:
 
 
 def room_bytes(calls: list[Call]) -> int:
-    """Return the part of `Caller.response_bytes` that calls took with their outcomes."""
+    """Return the part of `Caller.room` that calls took with their outcomes."""
     size_bytes = 0
     for call in calls:
         outcome = call.outcome
