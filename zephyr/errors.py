@@ -14,6 +14,8 @@ EXIT_FAULT = 70
 class ZephyrError(Exception):
     """Base of all exceptions that this package raises on purpose."""
 
+    __slots__ = ()  # No weak references: a compiled subclass would keep its `__dict__` in their place.
+
 
 class ConfigError(ZephyrError):
     """A setting is unusable. The text is one line for the author of the setting."""
@@ -39,3 +41,5 @@ class EtcdError(ZephyrError):
 
 class RequestError(ZephyrError):
     """A client's request is malformed or exceeds a limit. Nothing was applied."""
+
+    __slots__ = ()

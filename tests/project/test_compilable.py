@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 from msgspec import Struct
 
+from zephyr.errors import RequestError
+
 ROOT = Path(__file__).parents[2]
 
 
@@ -52,3 +54,13 @@ def test_a_final_tuple_of_floats_declares_no_fixed_length(statements):
         and "..." not in ast.unparse(node.annotation)
     ]
     assert found == []
+
+
+def test_no_compiled_exception_inherits_weak_references_from_an_interpreted_class(classes):
+    """mypyc (2.5.0) puts its `__dict__` in their place, and the garbage collector crashes on a cycle that holds one.
+
+    Give the interpreted base `__slots__ = ()`.
+    """
+    bases = {base for kind in classes if issubclass(kind, BaseException) for base in kind.__mro__} - {*classes}
+    assert RequestError in bases
+    assert [base for base in bases if base.__weakrefoffset__] == []
