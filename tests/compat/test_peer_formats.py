@@ -21,10 +21,11 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.clock_probe import clock_in, clock_questions
+from zephyr.replication.updates.deciding import TAKES_LONG
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import empty_body
-from zephyr.store.large.head import pack_step, without_change
+from zephyr.store.large.head import pack_cut, pack_pair, pack_step, step_of, without_change
 from zephyr.store.record import (
     VERSION_MAX,
     VERSION_ZERO,
@@ -144,7 +145,17 @@ VERSION_3 = {
     "recall": (op.Recall(KEY, BALLOT, (VERSION,)), op.Recalled(VERSION_ZERO, b"", (VERSION,))),
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
+RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
+CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000)], RANKED)
 VERSION_4 = {
+    "write of a cut": (
+        op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),
+        op.Refusal(Status.NO_BODY),
+    ),
+    "update with extra time": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500, b"", 30_000),
+        op.UpdateOutcome("overloaded", TAKES_LONG, None, b"", False, 0, 0, (), b""),
+    ),
     "lend": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[LEND], [b"del", KEY]]), b"", None, 0, None, 1500),
         op.UpdateOutcome("", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(Entry(b"v"), 0, 1)), 1])),

@@ -6,6 +6,7 @@ from zephyr.redis.replies import pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_record
+from zephyr.store.slices import Meter, Sliced
 from zephyr.updates.large_reads import Reading
 from zephyr.updates.updater import Base, Updater
 
@@ -17,6 +18,8 @@ class OneKey:
         self.record, self.body = b"", None
         self.now_unix_ms = 1_700_000_000_000
         self.value_max = value_max
+        self.works = []
+        """The work of each slice of the last block."""
         settings = Settings(value_max=value_max, redis="127.0.0.1:0", **settings)
         self.updater = Updater(settings, lambda _key, _record: False, lambda: cluster_version)
         self._clock = HybridLogicalClock("n1")
@@ -35,13 +38,23 @@ class OneKey:
             base = Base(self.record)
             base.body = self.body if is_head(self.record) else None
             decision = self.updater.apply(base, [request], version, now)
+            self.works = [decision.work]
+            while not decision.is_made:
+                decision.advance()
+                self.works.append(decision.work)
             self.body = decision.body or self.body
             self.record, [outcome] = decision.record or self.record, decision.outcomes
             outcome.replies = unpack_reply(pack_reply(outcome.replies))
         elif request.commands and is_head(self.record):
-            reading = Reading(request, self.record, value_max)
+            reading, self.works = Reading(request, self.record, value_max), []
             while not reading.completes(outcome):
-                reading.add(*reading.next_part(self.body, now))
+                meter = Meter()
+                sliced, before = Sliced(reading.next_part(self.body, now, meter)), 0
+                while not sliced.advance():
+                    self.works.append(meter.work - before)
+                    before = meter.work
+                self.works.append(meter.work - before)
+                reading.add(sliced.result().replies, sliced.result().following)
         if len(block) == 1:
             return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]
         return outcome.failure or replies_for(request, block, outcome, now, value_max)

@@ -3,7 +3,6 @@
 import pytest
 from one_key import KEY, OneKey
 
-from zephyr.redis import draft
 from zephyr.store.large.head import is_head, pairs_in
 
 COUNT = 2000
@@ -25,13 +24,6 @@ def test_removing_most_members_costs_those_that_stay(ranked, kept):
     left = [b"m%d" % number for number in (*range(half), *range(COUNT - half, COUNT))]
     assert ranked(b"zrange", KEY, b"0", b"-1") == left
     assert [ranked(b"ttl", KEY), ranked(b"zadd", KEY, b"-1", b"new"), ranked(b"zrank", KEY, b"m1")] == [100, 1, 2]
-
-
-def test_a_removal_that_would_stall_the_node_is_refused(ranked, monkeypatch):
-    monkeypatch.setattr(draft, "WORK_MAX", 0)
-    assert "too much work" in ranked(b"zremrangebyrank", KEY, b"0", b"999").text
-    assert ranked(b"zremrangebyrank", KEY, b"0", b"99") == 100
-    assert ranked(b"zcard", KEY) == COUNT - 100
 
 
 def test_a_scan_of_long_values_takes_short_pages():

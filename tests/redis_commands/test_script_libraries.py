@@ -9,6 +9,7 @@ from one_key import KEY, OneKey
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.scripts import Scripts
+from zephyr.store.slices import at_once
 
 
 @pytest.fixture(scope="module")
@@ -200,8 +201,8 @@ def test_a_document_of_a_thousand_fields_or_a_long_text_is_within_the_limits(our
 @pytest.mark.parametrize("call", ["cjson.encode(1)", "bit.tohex(1)", "redis.sha1hex('')", "tostring(('a'):find('a'))"])
 def test_the_libraries_come_with_cluster_version_3(call):
     scripts, words = Scripts(), [b"eval", f"return {call}".encode(), b"1", KEY]
-    assert "needs cluster version 3" in scripts.run(Draft(None, 0, 100, cluster_version=2), words).text
-    assert type(scripts.run(Draft(None, 0, 100, cluster_version=3), words)) is bytes
+    assert "needs cluster version 3" in at_once(scripts.running(Draft(None, 0, 100, cluster_version=2), words)).text
+    assert type(at_once(scripts.running(Draft(None, 0, 100, cluster_version=3), words))) is bytes
 
 
 def test_an_error_names_the_command_that_was_refused(ours):

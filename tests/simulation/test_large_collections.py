@@ -324,12 +324,14 @@ def test_dump_gives_only_what_restore_takes():
     assert "--value-max" in scene.run(scene.outsider, [b"dump", KEY])[0].text
 
 
-def test_one_step_changes_a_bounded_amount_but_may_remove_everything(scene):
+def test_one_step_changes_a_bounded_amount_but_may_remove_any_range(scene):
     for batch in range(9):
         names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]
         scene.run(scene.first, [b"zadd", b"z", *[word for name in names for word in (b"1", name)]])
-    assert "one atomic step may change" in scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"44"])[0].text
-    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [90, 0]
+    names = [b"%d-%d" % (batch, number) + bytes(99_000) for batch in range(5) for number in range(10)]
+    assert "one atomic step may change" in scene.run(scene.outsider, [b"zrem", b"z", *names])[0].text
+    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"44"]) == [45]
+    assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [45, 0]
 
 
 def test_collections_stay_packed_before_cluster_version_3():

@@ -28,9 +28,9 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
 
     def run(_scripts, key, words):
         runs.append((words[1], scene.simulation.now_s))
-        key.work += WORK_MAX // 2 if words[1] == b"slow" else 0
+        key.meter.work += WORK_MAX // 2 if words[1] == b"slow" else 0
 
-    monkeypatch.setattr(Scripts, "run", run)
+    monkeypatch.setattr(Scripts, "running", run)
     *slow, quick = keys_of(scene, "n1", 21)
     outcomes = scene.together("n1", *[script(key, b"slow") for key in slow], script(quick, b"quick"), wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 21

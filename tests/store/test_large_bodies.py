@@ -85,10 +85,10 @@ def test_members_with_one_hash_share_a_page_of_a_scan(monkeypatch):
     members = {bytes([first, last]): b"" for first in range(3) for last in (0, 7, 255)}
     body, cursor, pages = empty_body(is_ranked=True).changed(members), 0, []
     while cursor or not pages:
-        cursor, page = body.scan(cursor, 1)
+        cursor, page = body.scan(cursor, 1, 1000)
         pages.append({member[-1] for member in page} if len(page) == 3 else None)
     assert pages == [{0}, {7}, {255}]
-    assert body.scan(1 << 63, 10) == (0, {})
+    assert body.scan(1 << 63, 10, 1000) == (0, {})
 
 
 @pytest.mark.parametrize(

@@ -11,9 +11,14 @@ from typing import Final
 
 from zephyr.redis.replies import ITEM_BYTES, packed_bytes
 from zephyr.store.entry import Entry
+from zephyr.store.large.body import RANKED_VALUE_BYTES
 from zephyr.store.record import ValueType, type_extension
+from zephyr.store.slices import ITEM_WORK, Meter, Work
 
-SCORE_BYTES: Final = 8
+SCORE_BYTES: Final = RANKED_VALUE_BYTES
+PIECE_MEMBERS_MAX: Final = 1500
+PIECE_BYTES_MAX: Final = 256 << 10
+"""Limits of a *piece*: the members that are copied out of a collection at once. A single one may be larger."""
 
 
 class Kind:
@@ -44,13 +49,16 @@ class Kind:
         """Return what a member adds to the packed form."""
         return packed_bytes(member) + packed_bytes(value)
 
-    def load(self, packed: bytes) -> Collection:
+    def loading(self, packed: bytes, meter: Meter) -> Work[Collection]:
         """Like `decode`, for a client's bytes. It checks all that commands rely on, and finds the exact size."""
-        collection = self.decode(packed)
-        if isinstance(collection, Members):
-            items = collection.items()
-            collection.size_bytes = ITEM_BYTES + sum([self.item_bytes(*item) for item in items.items()])
-        return collection
+        members = self.decode(packed)
+        assert isinstance(members, Members)
+        members.size_bytes = ITEM_BYTES
+        for member, value in members.items().items():
+            members.size_bytes += self.item_bytes(member, value)
+            if meter.pauses(ITEM_WORK):
+                yield
+        return members
 
 
 class Collection:
@@ -91,7 +99,24 @@ class Members(Collection):
 
     def some_items(self, start: int, stop: int) -> dict[bytes, bytes]:
         """Like `items`, for the members that `member_at` numbers from `start` to before `stop`."""
-        return self.items() if stop - start == self.count() else dict([*self.items().items()][start:stop])
+        raise NotImplementedError
+
+    def copied_bytes(self, start: int, stop: int, *, by_rank: bool) -> int:  # noqa: ARG002
+        """Return what `some_items` or `Ranked.between` adds to the memory in use."""
+        return 0
+
+    def piece(self, start: int, stop: int, *, by_rank: bool = False, is_reverse: bool = False) -> tuple[int, int]:
+        """Return the first piece of these numbers or ranks, or the last one."""
+        count = min(stop - start, PIECE_MEMBERS_MAX)
+        while True:
+            first = stop - count if is_reverse else start
+            if count <= 1 or self.copied_bytes(first, first + count, by_rank=by_rank) <= PIECE_BYTES_MAX:
+                return first, first + count
+            count //= 2
+
+    def set_work(self) -> int:
+        """Return the work of `set` or `delete` that they do not count themselves."""
+        return ITEM_WORK
 
     def member_at(self, index: int) -> bytes:
         """Return a member by any numbering from 0 that stays the same until the next change."""

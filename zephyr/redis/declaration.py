@@ -14,7 +14,7 @@ from zephyr.redis.replies import Reply
 Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""
 Combine: TypeAlias = Callable[[list[Any]], Reply]
-_Run = TypeVar("_Run", bound=Callable[..., Reply])
+_Run = TypeVar("_Run", bound=Callable[..., object])
 
 EVAL: Final = b"eval"
 EVAL_RO: Final = b"eval_ro"
@@ -35,7 +35,7 @@ class Command:
         name: str,
         arity: int,
         flags: tuple[str, ...],
-        run: Callable[..., Reply],
+        run: Callable[..., object],
         *,
         kind: Kind | None,
         version: int,
@@ -52,7 +52,7 @@ class Command:
         self.flags = flags
         self.is_read = "readonly" in flags
         self.run = run
-        """Takes the `Draft`, and the arguments after the key's name."""
+        """Takes the `Draft`, and the arguments after the key's name. Returns the `Reply`, or `Work` that makes it."""
         self.kind = kind
         """The type of collection on which it works, if any."""
         self.version = version

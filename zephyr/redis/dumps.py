@@ -18,13 +18,15 @@ from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.collection import Collection, Kind
 from zephyr.redis.declaration import GROW, READ, Group, Words
-from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.draft import Draft
 from zephyr.redis.kinds import KINDS
 from zephyr.redis.large import LargeMembers
-from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply
+from zephyr.redis.members import packing
+from zephyr.redis.replies import OK, CommandError, Reply
 from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill
 from zephyr.store.record import STEP_BYTES_MIN, VERSION_ZERO, ValueType, record_type
+from zephyr.store.slices import ITEM_WORK, Work
 
 DUMPS: Final = Group("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
@@ -88,7 +90,7 @@ def _reference(payload: bytes) -> Reference | None:
 
 
 @DUMPS.command("dump", 2, READ, version=2)
-def dump(key: Draft) -> bytes | None:
+def dump(key: Draft) -> Work[bytes | None]:
     """DUMP key."""
     value_type = key.value_type
     if value_type is None:
@@ -99,9 +101,8 @@ def dump(key: Draft) -> bytes | None:
         collection = key.open(KINDS[value_type])
         is_large = isinstance(collection, LargeMembers)
         key.check_size(collection.size_bytes // _UNPACKED_FACTOR_MAX if is_large else 0)
-        key.spend(collection.count() * ITEM_WORK // 4)
-        packed = collection.encode()
-        key.check_size(ITEM_BYTES + len(packed) if is_large else 0)  # RESTORE would refuse it.
+        key.allow(collection.count() * ITEM_WORK // 4)
+        packed = yield from packing(key, collection)
         body = collection.kind.tag + packed
     else:
         raise CommandError("ERR the key holds a type of a later release")
@@ -110,7 +111,7 @@ def dump(key: Draft) -> bytes | None:
 
 
 @DUMPS.command("restore", -4, GROW, version=2, is_brief=True)
-def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
+def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Work[Reply]:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ count]. The last two have no effect."""
     options = _options(words)
     if key.exists and b"replace" not in options:
@@ -120,14 +121,15 @@ def restore(key: Draft, ttl: bytes, payload: bytes, *words: bytes) -> Reply:
     key.spend(len(payload))
     tag, value = payload[:2], payload[2:-4]
     if key.borrowed is not None and key.growth is not None and (reference := _reference(payload)):
-        key.replace_collection(LargeMembers(reference.kind, key.borrowed, reference.step, key.growth))
+        key.replace_collection(LargeMembers(reference.kind, key.borrowed, reference.step, key.growth, key.meter))
         key.borrowed = None
     elif (tag != _STRING_TAG and tag not in _KINDS_BY_TAG) or _sealed(tag + value) != payload:
         raise CommandError(_DAMAGED)
     elif tag == _STRING_TAG:
         key.replace(value)
     else:
-        key.replace_collection(_loaded(key, _KINDS_BY_TAG[tag], value))
+        loaded = yield from _loading(key, _KINDS_BY_TAG[tag], value)
+        key.replace_collection(loaded)
     if ttl_ms:
         key.expire(ttl_ms if b"absttl" in options else key.now_unix_ms + ttl_ms)
     return OK
@@ -148,14 +150,14 @@ def _options(words: tuple[bytes, ...]) -> set[bytes]:
     return options
 
 
-def _loaded(key: Draft, kind: Kind, packed: bytes) -> Collection:
+def _loading(key: Draft, kind: Kind, packed: bytes) -> Work[Collection]:
     key.require(kind.version, f"a {kind.name}")
     key.check_size(len(packed))
     try:
-        collection = kind.load(packed)
+        collection = yield from kind.loading(packed, key.meter)
     except ValueError:
         raise CommandError(_DAMAGED) from None
     if not collection.count():
         raise CommandError(_DAMAGED)
-    key.spend(collection.count() * ITEM_WORK)
+    key.allow(collection.count() * ITEM_WORK)
     return collection

@@ -12,8 +12,9 @@ from fractions import Fraction
 from math import inf, isinf
 from typing import Final
 
-from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError
+from zephyr.store.slices import ITEM_WORK
 
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 TEXT_BYTES_MAX: Final = 5119

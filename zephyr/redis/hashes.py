@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
 
 from msgspec.msgpack import Decoder, encode
 
@@ -12,10 +12,12 @@ from zephyr.redis.collection import Collection, Kind, Members
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
-from zephyr.redis.members import all_items, open_members, put_all, random_options, remove_all, sample, scan_page
+from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all
 from zephyr.redis.packed import PackedMembers
-from zephyr.redis.replies import ITEM_BYTES, OK, Array, CommandError, Reply
+from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, reply_bytes
+from zephyr.redis.scans import scan_page
 from zephyr.store.record import ValueType
+from zephyr.store.slices import ITEM_WORK, Work
 
 _decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
 
@@ -46,51 +48,51 @@ def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
 
 
 @HASHES.command("hset", -4, FAST_GROW, version=2, is_brief=True)
-def hset(key: Draft, *words: bytes) -> int:
+def hset(key: Draft, *words: bytes) -> Work[int]:
     """HSET key field value [field value ...]."""
     changes = _pairs("hset", words)
     return put_all(key, _fields(key), changes)
 
 
 @HASHES.command("hmset", -4, FAST_GROW, version=2, is_brief=True)
-def hmset(key: Draft, *words: bytes) -> Reply:
+def hmset(key: Draft, *words: bytes) -> Work[Reply]:
     """HMSET key field value [field value ...]."""
     changes = _pairs("hmset", words)
-    put_all(key, _fields(key), changes)
+    yield from put_all(key, _fields(key), changes)
     return OK
 
 
 @HASHES.command("hsetnx", 4, FAST_GROW, version=2, is_brief=True)
-def hsetnx(key: Draft, field: bytes, value: bytes) -> int:
+def hsetnx(key: Draft, field: bytes, value: bytes) -> Work[int]:
     """HSETNX key field value."""
     fields = _fields(key)
-    return put_all(key, fields, {field: value}) if fields.get(field) is None else 0
+    return put_all(key, fields, {field: value} if fields.get(field) is None else {})
 
 
 @HASHES.command("hincrby", 4, FAST_GROW, version=2, is_brief=True, counts_as="incr")
-def hincrby(key: Draft, field: bytes, step: bytes) -> int:
+def hincrby(key: Draft, field: bytes, step: bytes) -> Work[int]:
     """HINCRBY key field step."""
     number, fields = integer(step), _fields(key)
     if (old := fields.get(field)) is not None:
         number = add(number, integer(old, "ERR hash value is not an integer"))
-    put_all(key, fields, {field: b"%d" % number})
+    yield from put_all(key, fields, {field: b"%d" % number})
     return number
 
 
 @HASHES.command("hincrbyfloat", 4, FAST_GROW, version=3, counts_as="incr")
-def hincrbyfloat(key: Draft, field: bytes, step: bytes) -> Reply:
+def hincrbyfloat(key: Draft, field: bytes, step: bytes) -> Work[Reply]:
     """HINCRBYFLOAT key field step."""
     if (number := long_double(key, step)) is None:
         raise CommandError("ERR value is NaN or Infinity")
     fields = _fields(key)
     old = fields.get(field)
     value = long_sum(long_double(key, b"0" if old is None else old, "ERR hash value is not a float"), number)
-    put_all(key, fields, {field: value})
+    yield from put_all(key, fields, {field: value})
     return value
 
 
 @HASHES.command("hdel", -3, FAST_WRITE, version=2, is_brief=True)
-def hdel(key: Draft, *names: bytes) -> int:
+def hdel(key: Draft, *names: bytes) -> Work[int]:
     """HDEL key field [field ...]."""
     return remove_all(key, _fields(key), names)
 
@@ -102,10 +104,9 @@ def hget(key: Draft, field: bytes) -> Reply:
 
 
 @HASHES.command("hmget", -3, FAST_READ, version=2)
-def hmget(key: Draft, *names: bytes) -> Reply:
+def hmget(key: Draft, *names: bytes) -> Work[list[Any]]:
     """HMGET key field [field ...]."""
-    fields = _fields(key)
-    return [fields.get(field) for field in names]
+    return each(key, names, _fields(key).get)
 
 
 @HASHES.command("hexists", 3, FAST_READ, version=2, is_brief=True)
@@ -127,36 +128,38 @@ def hlen(key: Draft) -> int:
 
 
 @HASHES.command("hgetall", 2, READ, version=2, is_listing=True)
-def hgetall(key: Draft) -> Reply:
+def hgetall(key: Draft) -> Work[Reply]:
     """HGETALL key."""
-    return all_items(key, _fields(key))
+    items: dict[bytes, bytes] = {}
+    for piece in listed(key, _fields(key)):
+        key.reserve(reply_bytes(piece) - ITEM_BYTES)
+        items.update(piece)
+        if key.pauses(3 * len(piece) * ITEM_WORK):
+            yield
+    return items
 
 
 @HASHES.command("hkeys", 2, READ, version=2, is_listing=True)
-def hkeys(key: Draft) -> Reply:
+def hkeys(key: Draft) -> Work[list[Any]]:
     """HKEYS key."""
-    return [*all_items(key, _fields(key))]
+    return joined(key, listed(key, _fields(key)), list)
 
 
 @HASHES.command("hvals", 2, READ, version=2, is_listing=True)
-def hvals(key: Draft) -> Reply:
+def hvals(key: Draft) -> Work[list[Any]]:
     """HVALS key."""
-    return [*all_items(key, _fields(key)).values()]
+    return joined(key, listed(key, _fields(key)), lambda piece: [*piece.values()])
 
 
 @HASHES.command("hrandfield", -2, READ, version=3, is_random=True)
-def hrandfield(key: Draft, *words: bytes) -> Reply:
+def hrandfield(key: Draft, *words: bytes) -> Work[Reply]:
     """HRANDFIELD key [count [WITHVALUES]]."""
     count, has_values = random_options(words, b"withvalues")
     fields = _fields(key)
-    chosen = sample(key, fields, count)
-    if has_values:
-        return Array([item for field in chosen for item in (field, fields.get(field) or b"")], is_pairs=True)
-    return [*chosen] if words else next(iter(chosen), None)
+    return draw(key, fields, count if words else None, fields.get if has_values else None)
 
 
 @HASHES.command("hscan", -3, READ, version=2)
-def hscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
+def hscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
     """HSCAN key cursor [MATCH pattern] [COUNT count]."""
-    following, page = scan_page(key, HASH, cursor, words)
-    return [following, [item for pair in page.items() for item in pair]]
+    return scan_page(key, HASH, cursor, words, bytes)

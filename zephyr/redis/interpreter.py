@@ -15,7 +15,7 @@ from typing import Any, Final
 from zephyr.installation import HAS_LUA
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.declaration import Words
-from zephyr.redis.replies import CommandError, Error, LimitError, Reply, as_resp2, one_line, reply_bytes
+from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, one_line, reply_bytes
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
@@ -125,7 +125,13 @@ class Interpreter:
     def give(self, reply: Reply, copier: Copier) -> None:
         """Pass the reply to the script's last call. Raises `LimitError`."""
         copier.count(reply_bytes(reply))
-        self._host["give"](to_lua(self._table, as_resp2(reply)))
+        if isinstance(reply, Array) and len(reply.items) > PIECE_ITEMS:  # Writing its scores takes the script's time.
+            self._host["give"](self._lua.table())
+            for start in range(0, len(reply.items), PIECE_ITEMS):
+                self._check_time()
+                self.give_more([*reply.items[start : start + PIECE_ITEMS]])
+        else:
+            self._host["give"](to_lua(self._table, as_resp2(reply)))
 
     def give_more(self, items: list[Reply]) -> None:
         """Append to the list that was passed to `give`. Raises `LimitError`."""
@@ -136,10 +142,17 @@ class Interpreter:
             return self._lua.table_from(items)
         table = self._lua.table()
         for start in range(0, len(items), PIECE_ITEMS):
-            if self.used_s() > CPU_MAX_S:
-                raise LimitError(_TOO_SLOW)
+            self._check_time()
             self._host["extend"](table, self._lua.table_from(items[start : start + PIECE_ITEMS]))
         return table
+
+    def _check_time(self) -> None:
+        if self.used_s() > CPU_MAX_S:
+            raise LimitError(_TOO_SLOW)
+
+    def rewind(self, used_s: float) -> None:
+        """Leave out the CPU time since `used_s` has returned this."""
+        self._host["rewind"](used_s)
 
     def renew(self) -> None:
         """Let the limits of instructions and CPU time count from now."""

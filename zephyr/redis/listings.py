@@ -1,48 +1,10 @@
-"""Reads of a large collection, in parts that each take a few milliseconds.
-
-All parts run on one state of the body, so together they are atomic. A part holds the replies to some of the commands.
-A *listing*, a command whose reply is a range of members, takes as many parts as it has *windows*.
-"""
+"""Listings: commands whose reply is a range of members. A long one runs in *windows* (`Draft.window`)."""
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
-from zephyr.redis.blocks import Block, run_block
-from zephyr.redis.commands import COMMANDS
-from zephyr.redis.draft import Draft
-from zephyr.redis.replies import Array, Error, Listing, Reply, double_text, reply_bytes
-from zephyr.store.large.body import Body
-
-PART_BYTES_USUAL: Final = 256 << 10
-PART_WORK_USUAL: Final = 1 << 20
-"""A part ends with the command that reaches either."""
-WINDOW_MEMBERS_MAX: Final = 1500
-
-
-def run_part(key: Draft, body: Body, block: Block, start: int, bytes_max: int) -> tuple[list[Reply], int]:
-    """Return the replies to the first commands, and where the last of them continues, or 0.
-
-    The first command continues at `start`.
-    """
-    member_bytes = body.entries.size_bytes // max(1, body.count) + 1
-    window_members = min(WINDOW_MEMBERS_MAX, PART_BYTES_USUAL // member_bytes + 1)
-    replies: list[Reply] = []
-    size_bytes = 0
-    for words in block:
-        command = COMMANDS.get(words[0].lower())
-        if command is None or not command.is_read:
-            replies.append(Error("ERR the key's owner does not know this read"))
-            continue
-        key.window_start, key.window_members, key.window_following = start, window_members * command.is_listing, 0
-        result = run_block(key, [words], None, bytes_max)[1]
-        reply: Reply = result if isinstance(result, Error) else result[0]
-        replies.append(reply)
-        size_bytes += reply_bytes(reply)
-        start = 0
-        if key.window_following or size_bytes >= PART_BYTES_USUAL or key.work >= PART_WORK_USUAL:
-            return replies, key.window_following
-    return replies, 0
+from zephyr.redis.replies import Array, Listing, Reply, double_text
 
 
 class Windows:

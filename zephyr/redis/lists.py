@@ -9,10 +9,11 @@ from msgspec.msgpack import encode
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
 from zephyr.redis.collection import Collection, Kind
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, Group
-from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.draft import Draft
 from zephyr.redis.packed import decode_array
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
 from zephyr.store.record import ValueType
+from zephyr.store.slices import ITEM_WORK, Meter, Work
 
 MOVE_WORK: Final = 8
 """The work of moving an item within a list."""
@@ -41,8 +42,10 @@ class _List(Kind):
     def decode(self, packed: bytes) -> Collection:
         return _Items(self, decode_array(packed), ITEM_BYTES + len(packed))
 
-    def load(self, packed: bytes) -> Collection:
+    def loading(self, packed: bytes, meter: Meter) -> Work[Collection]:
         items = decode_array(packed)
+        if meter.pauses(len(items) * ITEM_WORK // 4):
+            yield
         return _Items(self, items, ITEM_BYTES + sum(map(packed_bytes, items)))
 
 
@@ -132,11 +135,13 @@ def ltrim(key: Draft, first: bytes, last: bytes) -> Reply:
 def lrem(key: Draft, count: bytes, item: bytes) -> int:
     """LREM key count item."""
     most = integer(count)
-    removed = set(_positions(key, item, 0, is_reverse=most < 0)[: abs(most) or None])
+    positions = _positions(key, item, 0, is_reverse=most < 0)[: abs(most) or None]
     found = _list(key)
-    found.items = [kept for at, kept in enumerate(found.items) if at not in removed]
-    found.size_bytes -= len(removed) * packed_bytes(item)
-    return key.shrank(len(removed))
+    if positions:
+        start, stop = min(positions[0], positions[-1]), max(positions[0], positions[-1]) + 1
+        found.items[start:stop] = [kept for kept in found.items[start:stop] if kept != item]
+        found.size_bytes -= len(positions) * packed_bytes(item)
+    return key.shrank(len(positions))
 
 
 @LISTS.command("llen", 2, FAST_READ, version=3, is_brief=True)

@@ -1,24 +1,25 @@
-"""What the commands on hashes, sets and sorted sets have in common."""
+"""What the commands on hashes, sets and sorted sets have in common.
+
+Each loop over members is here, as `Work`. It pauses when a slice is full, and counts a reply while that grows.
+"""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, Final
 
-from zephyr.protocol.limits import CLIENT_BATCH_VALUES_BYTES_MAX
+from msgspec.msgpack import encode
+
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
-from zephyr.redis.collection import Kind, Members
-from zephyr.redis.draft import ITEM_WORK, Draft
-from zephyr.redis.globs import Glob
-from zephyr.redis.replies import ITEM_BYTES, CommandError, LimitError
+from zephyr.redis.collection import Collection, Kind, Members, Ranked
+from zephyr.redis.draft import Draft
+from zephyr.redis.large import LargeMembers
+from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes, reply_bytes
+from zephyr.store.record import ValueType
+from zephyr.store.slices import ITEM_WORK, Work
 
-PAGE_COUNT: Final = 10
-PAGE_COUNT_MAX: Final = 1000
-"""A higher COUNT of a scan is lowered to this."""
 DRAW_WORK: Final = 32 * ITEM_WORK
 """The work of choosing one member at random."""
-_CURSOR: Final = re.compile(rb"([-+]?[0-9]{1,20})?")
 
 
 def open_members(key: Draft, kind: Kind) -> Members:
@@ -28,7 +29,10 @@ def open_members(key: Draft, kind: Kind) -> Members:
     return members
 
 
-def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> int:
+# --- changing -----------------------------------------------------------------------------------------
+
+
+def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> Work[int]:
     """Set all of these members, or none if the collection would be too large. Return how many are new."""
     kind, more_bytes, added = members.kind, 0, 0
     for member, value in changes.items():
@@ -36,23 +40,108 @@ def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> int:
         key.check_size(ITEM_BYTES + item_bytes)
         more_bytes += item_bytes - (0 if old is None else kind.item_bytes(member, old))
         added += old is None
+        if key.pauses(ITEM_WORK):
+            yield
     if changes:
         key.grow(more_bytes)
     for member, value in changes.items():
         members.set(member, value)
+        if key.pauses(members.set_work()):
+            yield
+    if isinstance(members, LargeMembers) and members.is_behind():
+        yield from members.settling()
     return added
 
 
-def remove_all(key: Draft, members: Members, names: Sequence[bytes]) -> int:
+def remove_all(key: Draft, members: Members, names: Sequence[bytes]) -> Work[int]:
     """Remove members. Return how many existed."""
-    return key.shrank(sum([members.delete(member) for member in names]))
+    removed = 0
+    for member in names:
+        removed += members.delete(member)
+        if key.pauses(members.set_work()):
+            yield
+    if isinstance(members, LargeMembers) and members.is_behind() and members.count():
+        yield from members.settling()
+    return key.shrank(removed)
 
 
-def all_items(key: Draft, members: Members) -> dict[bytes, bytes]:
-    """Return a copy of all members and their values, or the window of a listing."""
+# --- reading ------------------------------------------------------------------------------------------
+
+
+def each(key: Draft, arguments: Sequence[Any], find: Callable[[Any], Any]) -> Work[list[Any]]:
+    """Make the items of a reply, one for each argument."""
+    items: list[Any] = []
+    for argument in arguments:
+        items.append(find(argument))
+        key.reserve(reply_bytes(items[-1]))
+        if key.pauses(2 * ITEM_WORK):
+            yield
+    return items
+
+
+def joined(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]]) -> Work[list[Any]]:
+    """Make the items of a reply from what it shows of some pieces."""
+    items: list[Any] = []
+    for piece in pieces:
+        more = shown(piece)
+        key.reserve(reply_bytes(more) - ITEM_BYTES)
+        items += more
+        if key.pauses(2 * len(more) * ITEM_WORK):
+            yield
+    return items
+
+
+def item_pieces(members: Members, start: int, stop: int) -> Iterator[dict[bytes, bytes]]:
+    """Yield the members with these numbers and their values, piece by piece."""
+    while start < stop:
+        end = members.piece(start, stop)[1]
+        yield members.some_items(start, end)
+        start = end
+
+
+def rank_pieces(members: Ranked, start: int, stop: int, *, is_reverse: bool = False) -> Iterator[list[bytes]]:
+    """Yield the sort keys with these ranks, piece by piece."""
+    while start < stop:
+        first, end = members.piece(start, stop, by_rank=True, is_reverse=is_reverse)
+        sort_keys = members.between(first, end)
+        yield sort_keys[::-1] if is_reverse else sort_keys
+        start, stop = (start, first) if is_reverse else (end, stop)
+
+
+def listed(key: Draft, members: Members) -> Iterator[dict[bytes, bytes]]:
+    """Return the pieces of all members, or of the window of a listing."""
     start, stop = key.window(0, members.count())
-    key.spend((stop - start) * ITEM_WORK)
-    return members.some_items(start, stop)
+    key.allow((stop - start) * ITEM_WORK)
+    return item_pieces(members, start, stop)
+
+
+def packing(key: Draft, collection: Collection) -> Work[bytes]:
+    """Make the packed form. That of a large collection must fit into a value, or RESTORE would refuse it."""
+    if not isinstance(collection, LargeMembers):
+        return collection.encode()
+    size_bytes = 0
+    sort_keys: list[bytes] = []
+    items: dict[bytes, bytes] = {}
+    if collection.kind.value_type is ValueType.ZSET:
+        for some_keys in rank_pieces(collection, 0, collection.count()):
+            size_bytes += sum(map(packed_bytes, some_keys))
+            key.check_size(size_bytes)
+            sort_keys += some_keys
+            if key.pauses(len(some_keys) * ITEM_WORK):
+                yield
+    else:
+        for some_items in item_pieces(collection, 0, collection.count()):
+            size_bytes += sum([collection.kind.item_bytes(member, value) for member, value in some_items.items()])
+            key.check_size(size_bytes)
+            items.update(some_items)
+            if key.pauses(2 * len(some_items) * ITEM_WORK):
+                yield
+    packed = encode(sort_keys) if sort_keys else collection.kind.encode(items)
+    key.check_size(ITEM_BYTES + len(packed))
+    return packed
+
+
+# --- drawing ------------------------------------------------------------------------------------------
 
 
 def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
@@ -67,45 +156,24 @@ def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
     return count, len(words) == 2
 
 
-def sample(key: Draft, members: Members, count: int) -> list[bytes]:
-    """Return up to `count` different members at random. For a negative count, return that many, with repetitions."""
+def sample(key: Draft, members: Members, count: int) -> Work[list[Any]]:
+    """Draw up to `count` different members at random. For a negative count, draw that many, with repetitions."""
     total = members.count()
     if count >= total or not total:
-        key.spend(total * DRAW_WORK // 4)
-        return list(all_items(key, members))
-    key.spend(abs(count) * DRAW_WORK)
+        return joined(key, listed(key, members), list)
+    key.allow(abs(count) * DRAW_WORK)
+    numbered = 0 if isinstance(members, LargeMembers) else total
+    key.meter.work += 4 * abs(count) * ITEM_WORK + numbered * ITEM_WORK // 16
     indexes = key.random().sample(range(total), count) if count >= 0 else key.random().choices(range(total), k=-count)
-    chosen: list[bytes] = []
-    room_bytes = bytes_max = CLIENT_BATCH_VALUES_BYTES_MAX + key.value_max
-    for index in indexes:  # Each draw from a large collection is a copy.
-        chosen.append(members.member_at(index))
-        room_bytes -= len(chosen[-1])
-        if room_bytes < 0:
-            raise LimitError(f"ERR the replies for one key exceed {bytes_max} bytes; nothing was changed")
-    return chosen
+    return each(key, indexes, members.member_at)
 
 
-def scan_page(key: Draft, kind: Kind, cursor: bytes, words: tuple[bytes, ...]) -> tuple[bytes, dict[bytes, bytes]]:
-    """Return the next cursor and the matching members for `key cursor [MATCH pattern] [COUNT count]`."""
-    if not _CURSOR.fullmatch(cursor) or abs(int(cursor or b"0")) >> 64:
-        raise CommandError("ERR invalid cursor")
-    members = open_members(key, kind)
-    if not members.count():
-        return b"0", {}
-    pattern, count = _scan_options(words)
-    glob = Glob(pattern)
-    following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
-    key.spend(glob.build_work() + sum([ITEM_WORK + glob.test_work(len(member)) for member in page]))
-    return b"%d" % following, {member: value for member, value in page.items() if glob.matches(member)}
-
-
-def _scan_options(words: tuple[bytes, ...]) -> tuple[bytes, int]:
-    pattern, count = b"*", PAGE_COUNT
-    for option, argument in zip(words[::2], words[1::2], strict=False):
-        if option.lower() == b"match":
-            pattern = argument
-        elif option.lower() != b"count" or (count := integer(argument)) < 1:
-            raise CommandError(SYNTAX_ERROR)
-    if len(words) % 2:
-        raise CommandError(SYNTAX_ERROR)
-    return pattern, count
+def draw(key: Draft, members: Members, count: int | None, shown: Callable[[bytes], Any] | None = None) -> Work[Reply]:
+    """Make the reply of SRANDMEMBER or its like. `shown` finds the item that follows a member."""
+    chosen = yield from sample(key, members, 1 if count is None else count)
+    if shown is None:
+        return next(iter(chosen), None) if count is None else chosen
+    values = yield from each(key, chosen, shown)
+    items = chosen + values
+    items[::2], items[1::2] = chosen, values
+    return Array(items, is_pairs=True)

@@ -36,6 +36,7 @@ from zephyr.redis.requests import request_for, watch_condition
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
 from zephyr.store.record import record_is_tombstone, record_is_valid
+from zephyr.store.slices import at_once
 
 ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
@@ -158,7 +159,7 @@ class Move:
             return Content(reference_to(self._old, record), old.expires_unix_ms, body_bytes(record))
         if old.type_name == "string" and not old.expires_unix_ms:
             return Content(b"", 0, string=old.string())
-        return Content(dump(old) or b"", old.expires_unix_ms)
+        return Content(at_once(dump(old)) or b"", old.expires_unix_ms)
 
     def _write(self, content: Content, *, may_replace: bool) -> Steps:
         """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""

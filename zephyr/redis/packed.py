@@ -11,6 +11,7 @@ from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis.collection import SCORE_BYTES, Kind, Members, Ranked
 from zephyr.redis.replies import ITEM_BYTES
+from zephyr.store.slices import ITEM_WORK
 
 decode_array: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decode
 
@@ -46,6 +47,11 @@ class PackedMembers(Members):
     def items(self) -> dict[bytes, bytes]:
         return dict(self._items)
 
+    def some_items(self, start: int, stop: int) -> dict[bytes, bytes]:
+        if stop - start == len(self._items):
+            return self.items()
+        return {member: self._items[member] for member in map(self.member_at, range(start, stop))}
+
     def member_at(self, index: int) -> bytes:
         if self._numbered is None:
             self._numbered = list(self._items)
@@ -66,7 +72,7 @@ class PackedRanked(Ranked):
 
     def _scores(self) -> dict[bytes, bytes]:
         if self._by_member is None:
-            self._by_member = {sort_key[SCORE_BYTES:]: sort_key[:SCORE_BYTES] for sort_key in self._sort_keys}
+            self._by_member = self.items()
         return self._by_member
 
     def count(self) -> int:
@@ -89,7 +95,13 @@ class PackedRanked(Ranked):
         return old is not None
 
     def items(self) -> dict[bytes, bytes]:
-        return {sort_key[SCORE_BYTES:]: sort_key[:SCORE_BYTES] for sort_key in self._sort_keys}
+        return self.some_items(0, len(self._sort_keys))
+
+    def some_items(self, start: int, stop: int) -> dict[bytes, bytes]:
+        return {sort_key[SCORE_BYTES:]: sort_key[:SCORE_BYTES] for sort_key in self._sort_keys[start:stop]}
+
+    def set_work(self) -> int:
+        return 4 * ITEM_WORK + len(self._sort_keys) // 2  # The later sort keys move.
 
     def member_at(self, index: int) -> bytes:
         return self._sort_keys[index][SCORE_BYTES:]

@@ -10,6 +10,8 @@ from zephyr.redis.collection import SCORE_BYTES, Ranked
 from zephyr.redis.floats import lenient_double
 from zephyr.redis.replies import CommandError
 
+WALK_MEMBERS_MAX: Final = 128
+"""Up to this size, Redis finds a range by name by walking through the members."""
 _DOUBLE: Final = Struct(">d")
 _BITS: Final = Struct(">Q")
 _SIGN: Final = 1 << 63
@@ -69,22 +71,60 @@ def _score_limit(text: bytes, *, is_past: bool) -> bytes:
 
 
 class ByLex(Range):
-    """Two of `-`, `+`, `[member` and `(member`. As in Redis, it has a meaning only if all scores are equal."""
+    """Two of `-`, `+`, `[member` and `(member`. As in Redis, it has a meaning only if the names ascend with the ranks.
 
-    def __init__(self, low: bytes, high: bytes) -> None:
+    They do if all scores are equal. For a small set, the result is that of Redis in any case.
+    """
+
+    def __init__(self, low: bytes, high: bytes, *, is_reverse: bool = False) -> None:
         for text in (low, high):
             if text not in (b"-", b"+") and not text.startswith((b"[", b"(")):
                 raise CommandError("ERR min or max not valid string range item")
-        self._low, self._high = low, high
+        self._start = _name_limit(low, is_past=low.startswith(b"("))
+        self._stop = _name_limit(high, is_past=high.startswith(b"["))
+        self._is_reverse = is_reverse
 
     def ranks(self, members: Ranked) -> tuple[int, int]:  # noqa: D102
-        start = _lex_rank(members, self._low, is_past=self._low.startswith(b"("))
-        return start, max(start, _lex_rank(members, self._high, is_past=self._high.startswith(b"[")))
+        count = members.count()
+        if not count:
+            return 0, 0
+        score = members.between(0, 1)[0][:SCORE_BYTES]
+        if members.between(count - 1, count)[0].startswith(score):
+            start = count if self._start is None else members.rank(score + self._start)
+            return start, max(start, count if self._stop is None else members.rank(score + self._stop))
+        if count <= WALK_MEMBERS_MAX and members.piece(0, count, by_rank=True)[1] == count:
+            return self._walk(members.between(0, count))
+        start = _bisect(members, self._start)
+        return start, max(start, _bisect(members, self._stop))
+
+    def _walk(self, sort_keys: list[bytes]) -> tuple[int, int]:
+        """Skip the members before the range, and take those that follow until one is beyond it."""
+        before = [_is_below(sort_key, self._start) for sort_key in sort_keys]
+        beyond = [not _is_below(sort_key, self._stop) for sort_key in sort_keys]
+        if before[-1] or beyond[0]:
+            return 0, 0
+        if self._is_reverse:
+            before, beyond = beyond[::-1], before[::-1]
+        start, count = before.index(False), len(sort_keys)
+        stop = [*beyond, True].index(True, start)
+        return (count - stop, count - start) if self._is_reverse else (start, stop)
 
 
-def _lex_rank(members: Ranked, text: bytes, *, is_past: bool) -> int:
-    if text == b"-" or not members.count():
-        return 0
-    if text == b"+":
-        return members.count()
-    return members.rank(members.between(0, 1)[0][:SCORE_BYTES] + text[1:] + (b"\0" if is_past else b""))
+def _name_limit(text: bytes, *, is_past: bool) -> bytes | None:
+    """Return the lowest name that is not before a limit, or not up to it. None is above all names."""
+    return None if text == b"+" else text[1:] + (b"\0" if is_past else b"")
+
+
+def _is_below(sort_key: bytes, limit: bytes | None) -> bool:
+    return limit is None or sort_key[SCORE_BYTES:] < limit
+
+
+def _bisect(members: Ranked, limit: bytes | None) -> int:
+    low, high = 0, members.count()
+    while low < high:
+        middle = (low + high) // 2
+        if _is_below(members.between(middle, middle + 1)[0], limit):
+            low = middle + 1
+        else:
+            high = middle
+    return low

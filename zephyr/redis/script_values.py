@@ -6,8 +6,9 @@ from typing import Any, Final
 
 from zephyr.installation import HAS_LUA
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
-from zephyr.redis.draft import ITEM_WORK, Draft
+from zephyr.redis.draft import Draft
 from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, Typed, double_text, one_line
+from zephyr.store.slices import ITEM_WORK
 
 if HAS_LUA:
     from lupa.lua51 import lua_type
@@ -41,13 +42,13 @@ class Copier:
     def __init__(self, key: Draft, bytes_max: int) -> None:
         """The work counts as that of the key's block."""
         self._key = key
-        self._bytes_left = bytes_max
+        self.bytes_left = bytes_max
 
     def count(self, size_bytes: int) -> None:
         """Count a copy. Raises `LimitError`, as all methods below do."""
         self._key.spend(size_bytes + 16 * ITEM_WORK)
-        self._bytes_left -= size_bytes
-        if self._bytes_left < 0:
+        self.bytes_left -= size_bytes
+        if self.bytes_left < 0:
             raise LimitError(OUT_OF_MEMORY)
 
     def word(self, value: Any) -> bytes:

@@ -195,6 +195,8 @@ end
 -- Returns the CPU seconds since the script began, or since `renew`.
 function host.used_s() return os.clock() - began_s end
 
+function host.rewind(used_s) began_s = os.clock() - used_s end
+
 -- Like `used_s`, and forgets the script.
 function host.finish(garbage_max_kib)
   debug.sethook(thread)

@@ -2,18 +2,19 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final, cast
 
 from zephyr.protocol.posts import Post
 from zephyr.redis import publishing
 from zephyr.redis.arguments import integer, wrong_arity
-from zephyr.redis.commands import COMMANDS, run_command
-from zephyr.redis.declaration import EVAL_RO, Words
+from zephyr.redis.commands import COMMANDS, finishing, run_command
+from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.missing import why_missing
-from zephyr.redis.replies import CommandError, Error, LimitError, Publishing, Reply, one_line
-from zephyr.redis.script_values import Copier
+from zephyr.redis.replies import CommandError, Error, LimitError, NoRoomError, Publishing, Reply, one_line
+from zephyr.redis.script_values import OUT_OF_MEMORY, Copier
+from zephyr.store.slices import Sliced, Work, is_work
 
 NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""
@@ -47,50 +48,80 @@ def command_name(words: Words) -> str:
 
 
 class Scripts:
-    """Runs scripts, each in one step."""
+    """Runs scripts. One pauses only within a long command, and keeps its interpreter meanwhile."""
 
     def __init__(self) -> None:
-        self._interpreter = Interpreter()
+        self._idle: Interpreter | None = Interpreter()
 
     def compile(self, text: bytes) -> None:
         """Check a script. Raises `CommandError`."""
-        self._interpreter.compile(text)
+        self._idle = self._idle or Interpreter()
+        self._idle.compile(text)
 
-    def run(self, key: Draft, words: Words) -> Reply:
-        """Run `EVAL script numkeys [key] [argument ...]`. Raises `LimitError`."""
+    def running(self, key: Draft, words: Words) -> Work[Reply]:
+        """Run `EVAL script numkeys [key] [argument ...]`. Raises `LimitError`.
+
+        After any other exception, or if the work is dropped, the interpreter is not used again.
+        """
+        interpreter, self._idle = self._idle or Interpreter(), None
         try:
-            return self._run(key, words)
+            reply = yield from _running(interpreter, key, words)
         except LimitError:
+            interpreter.finish()
+            self._idle = interpreter
             raise
-        except Exception:
-            self._interpreter = Interpreter()
-            raise
-
-    def _run(self, key: Draft, words: Words) -> Reply:
-        interpreter, allowance = self._interpreter, allowance_bytes(key.value_max)
-        try:
-            name = script_key(words)
-            interpreter.start(words, allowance, key.cluster_version)
-        except CommandError as error:
-            return Error(str(error))
-        copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
-        posts: list[Post] = []
-        try:
-            while (call := interpreter.next_call(copier)) is not None:
-                if call[0].lower() in publishing.KINDS:
-                    result = publishing.collect(key, words, call, posts) if may_write else Error(READ_ONLY)
-                    interpreter.give(result, copier)
-                else:
-                    interpreter.give(_call(key, name, call, may_write=may_write), copier)
-            reply = interpreter.reply
-        finally:
-            key.work += int(interpreter.finish() / CPU_MAX_S * WORK_MAX / 2)
-        key.spend(0)
-        return Publishing(posts, reply) if posts else reply
+        self._idle = interpreter
+        return reply
 
 
-def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Reply:
-    """Run the command of a `redis.call`."""
+def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
+    allowance = allowance_bytes(key.value_max)
+    try:
+        name = script_key(words)
+        interpreter.start(words, allowance, key.cluster_version)
+    except CommandError as error:
+        return Error(str(error))
+    copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
+    posts: list[Post] = []
+    try:
+        while (call := interpreter.next_call(copier)) is not None:
+            key.room_bytes = copier.bytes_left
+            result: Any
+            if call[0].lower() in publishing.KINDS:
+                result = publishing.collect(key, words, call, posts) if may_write else Error(READ_ONLY)
+            else:
+                result = _call(key, name, call, may_write=may_write)
+            if is_work(result):
+                result = yield from _aside(interpreter, finishing(result))
+            interpreter.give(result, copier)
+    except LimitError as limit:
+        key.meter.work += _work_of(interpreter.used_s())
+        raise LimitError(OUT_OF_MEMORY if isinstance(limit, NoRoomError) else str(limit)) from None
+    reply = interpreter.reply
+    key.spend(_work_of(interpreter.finish()))
+    return Publishing(posts, reply) if posts else reply
+
+
+def _work_of(used_s: float) -> int:
+    return int(used_s / CPU_MAX_S * WORK_MAX / 2)
+
+
+def _aside(interpreter: Interpreter, work: Work[Reply]) -> Work[Reply]:
+    """Run a script's command. From its first pause on, it does not take the script's time."""
+    command = Sliced(work)
+    if not command.advance():
+        used_s = interpreter.used_s()
+        is_done = False
+        while not is_done:
+            yield
+            interpreter.rewind(used_s)  # The command may fail.
+            is_done = command.advance()
+        interpreter.rewind(used_s)
+    return command.result()
+
+
+def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Any:
+    """Like `run_command`, for the command of a `redis.call`."""
     command = COMMANDS.get(words[0].lower())
     if command is None:
         reply = call_without_key(words, key.now_unix_ms)
@@ -99,9 +130,26 @@ def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> R
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
         return Error(READ_ONLY)
-    if words[1] != name or command.has_several_keys(words):
-        return on_other_key(words)
-    return run_command(key, words)
+    if not command.has_several_keys(words):
+        return run_command(key, words) if words[1] == name else on_other_key(words)
+    if (len(words) - 1) % command.key_step:
+        return Error(wrong_arity(command.name))
+    return _repeating(key, command, words) if {*words[1 :: command.key_step]} == {name} else on_other_key(words)
+
+
+def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
+    """Run a command that names the script's key several times. Of MSETNX, only the last pair has an effect."""
+    step, combine = command.key_step, command.combine
+    replies: list[Any] = []
+    for at in range(1 if combine is not None else len(words) - step, len(words), step):
+        reply = run_command(key, [words[0], *words[at : at + step]])
+        if is_work(reply):
+            reply = yield from finishing(reply)
+        if combine is None or isinstance(reply, Error):
+            return cast("Reply", reply)
+        replies.append(reply)
+    assert combine is not None
+    return combine(replies)
 
 
 def on_other_key(words: Words) -> Error:

@@ -11,10 +11,12 @@ from zephyr.redis.arguments import SYNTAX_ERROR, count_of
 from zephyr.redis.collection import Collection, Kind, Members
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
-from zephyr.redis.members import all_items, open_members, put_all, random_options, remove_all, sample, scan_page
+from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all, sample
 from zephyr.redis.packed import PackedMembers, decode_array
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes
+from zephyr.redis.scans import scan_page
 from zephyr.store.record import ValueType
+from zephyr.store.slices import ITEM_WORK, Work
 
 
 class _Set(Kind):
@@ -44,30 +46,36 @@ def _as_set(members: Iterable[Any]) -> Array:
 
 
 @SETS.command("sadd", -3, FAST_GROW, version=3, is_brief=True)
-def sadd(key: Draft, *names: bytes) -> int:
+def sadd(key: Draft, *names: bytes) -> Work[int]:
     """SADD key member [member ...]."""
     members = _members(key)
-    return put_all(key, members, {member: b"" for member in names if members.get(member) is None})
+    new: dict[bytes, bytes] = {}
+    for member in names:
+        if members.get(member) is None:
+            new[member] = b""
+        if key.pauses(ITEM_WORK):
+            yield
+    return (yield from put_all(key, members, new))
 
 
 @SETS.command("srem", -3, FAST_WRITE, version=3, is_brief=True)
-def srem(key: Draft, *names: bytes) -> int:
+def srem(key: Draft, *names: bytes) -> Work[int]:
     """SREM key member [member ...]."""
     return remove_all(key, _members(key), names)
 
 
 @SETS.command("spop", -2, FAST_WRITE, version=3, is_random=True)
-def spop(key: Draft, *words: bytes) -> Reply:
+def spop(key: Draft, *words: bytes) -> Work[Reply]:
     """SPOP key [count]."""
     if len(words) > 1:
         raise CommandError(SYNTAX_ERROR)
     count = count_of(words[0]) if words else 1
     members = _members(key)
-    chosen = sample(key, members, count)
+    chosen = yield from sample(key, members, count)
     if len(chosen) == members.count():
         key.delete()
     else:
-        remove_all(key, members, chosen)
+        yield from remove_all(key, members, chosen)
     return _as_set(chosen) if words else next(iter(chosen), None)
 
 
@@ -84,27 +92,25 @@ def sismember(key: Draft, member: bytes) -> int:
 
 
 @SETS.command("smismember", -3, FAST_READ, version=3)
-def smismember(key: Draft, *names: bytes) -> Reply:
+def smismember(key: Draft, *names: bytes) -> Work[list[Any]]:
     """SMISMEMBER key member [member ...]."""
     members = _members(key)
-    return [int(members.get(member) is not None) for member in names]
+    return each(key, names, lambda member: int(members.get(member) is not None))
 
 
 @SETS.command("srandmember", -2, READ, version=3, is_random=True)
-def srandmember(key: Draft, *words: bytes) -> Reply:
+def srandmember(key: Draft, *words: bytes) -> Work[Reply]:
     """SRANDMEMBER key [count]."""
     if len(words) > 1:
         raise CommandError(SYNTAX_ERROR)
     count, _ = random_options(words, b"")
-    chosen = sample(key, _members(key), count)
-    return [*chosen] if words else next(iter(chosen), None)
+    return draw(key, _members(key), count if words else None)
 
 
 @SETS.command("sscan", -3, READ, version=3)
-def sscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
+def sscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
     """SSCAN key cursor [MATCH pattern] [COUNT count]."""
-    following, page = scan_page(key, SET, cursor, words)
-    return [following, [*page]]
+    return scan_page(key, SET, cursor, words, None)
 
 
 def _union(sets: list[Any]) -> Reply:
@@ -125,6 +131,7 @@ def _difference(sets: list[Any]) -> Reply:
 @SETS.command("sinter", -2, READ, version=3, is_listing=True, key_step=1, combine=_intersection)
 @SETS.command("sunion", -2, READ, version=3, is_listing=True, key_step=1, combine=_union)
 @SETS.command("smembers", 2, READ, version=3, is_listing=True)
-def smembers(key: Draft) -> Reply:
+def smembers(key: Draft) -> Work[Reply]:
     """SMEMBERS key, and one key's share of SUNION, SINTER and SDIFF."""
-    return _as_set(all_items(key, _members(key)))
+    members = yield from joined(key, listed(key, _members(key)), list)
+    return Array(members, is_pairs=False)

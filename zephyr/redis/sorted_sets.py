@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from itertools import pairwise
 from math import isnan
-from typing import Final
+from typing import Any, Final
 
 from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer
 from zephyr.redis.collection import SCORE_BYTES, Collection, Kind, Ranked
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, Group
-from zephyr.redis.draft import CHANGE_WORK, ITEM_WORK, Draft
+from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
-from zephyr.redis.large import LargeMembers
-from zephyr.redis.members import put_all, random_options, remove_all, sample, scan_page
+from zephyr.redis.members import draw, each, joined, put_all, random_options, rank_pieces, remove_all
 from zephyr.redis.packed import PackedRanked, decode_array
+from zephyr.redis.pruning import prune
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
+from zephyr.redis.scans import scan_page
 from zephyr.redis.score_ranges import ByIndex, ByLex, ByScore, Range, pack_score, unpack_score
 from zephyr.store.record import ValueType
+from zephyr.store.slices import ITEM_WORK, Meter, Work
 
 _ADD_OPTIONS: Final = (b"nx", b"xx", b"gt", b"lt", b"ch", b"incr")
 
@@ -36,15 +37,17 @@ class _SortedSet(Kind):
     def item_bytes(self, member: bytes, value: bytes) -> int:
         return packed_bytes(value + member)
 
-    def load(self, packed: bytes) -> Collection:
-        sort_keys = decode_array(packed)
-        if (
-            not all(map(_has_score, sort_keys))
-            or any(one >= other for one, other in pairwise(sort_keys))
-            or len({sort_key[SCORE_BYTES:] for sort_key in sort_keys}) < len(sort_keys)
-        ):
-            raise ValueError("not a sorted set")
-        return super().load(packed)
+    def loading(self, packed: bytes, meter: Meter) -> Work[Collection]:
+        sort_keys, last, size_bytes = decode_array(packed), b"", ITEM_BYTES
+        seen: set[bytes] = set()
+        for sort_key in sort_keys:
+            if not _has_score(sort_key) or sort_key <= last or sort_key[SCORE_BYTES:] in seen:
+                raise ValueError("not a sorted set")
+            seen.add(sort_key[SCORE_BYTES:])
+            last, size_bytes = sort_key, size_bytes + packed_bytes(sort_key)
+            if meter.pauses(6 * ITEM_WORK):
+                yield
+        return PackedRanked(self, sort_keys, size_bytes)
 
 
 def _has_score(sort_key: bytes) -> bool:
@@ -68,46 +71,58 @@ def _score(packed: bytes | None) -> float | None:
     return None if packed is None else unpack_score(packed)
 
 
-def _scored(sort_keys: list[bytes]) -> Array:
+def _names(sort_keys: list[bytes]) -> list[bytes]:
+    return [sort_key[SCORE_BYTES:] for sort_key in sort_keys]
+
+
+def _scored(sort_keys: list[bytes]) -> list[bytes | float]:
     items: list[bytes | float] = []
     for sort_key in sort_keys:
         items.append(sort_key[SCORE_BYTES:])
         items.append(unpack_score(sort_key))
-    return Array(items, is_pairs=True)
+    return items
 
 
 # --- members ------------------------------------------------------------------------------------------
 
 
 @SORTED_SETS.command("zadd", -4, FAST_GROW, version=3, is_brief=True)
-def zadd(key: Draft, *words: bytes) -> Reply:
+def zadd(key: Draft, *words: bytes) -> Work[Reply]:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]."""
     return _add(key, set(), words)
 
 
 @SORTED_SETS.command("zincrby", 4, FAST_GROW, version=3, is_brief=True, counts_as="incr")
-def zincrby(key: Draft, *words: bytes) -> Reply:
+def zincrby(key: Draft, *words: bytes) -> Work[Reply]:
     """ZINCRBY key step member."""
     return _add(key, {b"incr"}, words)
 
 
-def _add(key: Draft, options: set[bytes], words: tuple[bytes, ...]) -> Reply:
+def _add(key: Draft, options: set[bytes], words: tuple[bytes, ...]) -> Work[Reply]:
     at = 0
     while at < len(words) and words[at].lower() in _ADD_OPTIONS:
         options.add(words[at].lower())
         at += 1
     _check_add(options, len(words) - at)
-    scores = [double(text) for text in words[at::2]]
+    scores: list[float] = []
+    for text in words[at::2]:
+        scores.append(double(text))
+        if key.pauses(3 * ITEM_WORK + 16 * len(text)):
+            yield
     members = _members(key)
     changes: dict[bytes, bytes] = {}
-    changed, new = 0, None
-    for score, member in zip(scores, words[at + 1 :: 2], strict=True):
+    changed = 0
+    new: float | None = None
+    for number, score in enumerate(scores):
+        member = words[at + 2 * number + 1]
         old = _score(changes.get(member) or members.get(member))
         new = _new_score(options, old, score)
         if new is not None and new != old:
             changes[member] = pack_score(new)
             changed += 1
-    added = put_all(key, members, changes)
+        if key.pauses(4 * ITEM_WORK):
+            yield
+    added = yield from put_all(key, members, changes)
     return new if b"incr" in options else changed if b"ch" in options else added
 
 
@@ -136,7 +151,7 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
 
 
 @SORTED_SETS.command("zrem", -3, FAST_WRITE, version=3, is_brief=True)
-def zrem(key: Draft, *names: bytes) -> int:
+def zrem(key: Draft, *names: bytes) -> Work[int]:
     """ZREM key member [member ...]."""
     return remove_all(key, _members(key), names)
 
@@ -154,10 +169,10 @@ def zscore(key: Draft, member: bytes) -> Reply:
 
 
 @SORTED_SETS.command("zmscore", -3, FAST_READ, version=3)
-def zmscore(key: Draft, *names: bytes) -> Reply:
+def zmscore(key: Draft, *names: bytes) -> Work[list[Any]]:
     """ZMSCORE key member [member ...]."""
     members = _members(key)
-    return [_score(members.get(member)) for member in names]
+    return each(key, names, lambda member: _score(members.get(member)))
 
 
 @SORTED_SETS.command("zrank", 3, FAST_READ, version=3, is_brief=True)
@@ -176,58 +191,56 @@ def zrevrank(key: Draft, member: bytes) -> int | None:
 
 
 @SORTED_SETS.command("zrandmember", -2, READ, version=3, is_random=True)
-def zrandmember(key: Draft, *words: bytes) -> Reply:
+def zrandmember(key: Draft, *words: bytes) -> Work[Reply]:
     """ZRANDMEMBER key [count [WITHSCORES]]."""
     count, has_scores = random_options(words, b"withscores")
     members = _members(key)
-    chosen = sample(key, members, count)
-    if has_scores:
-        return _scored([(members.get(member) or b"") + member for member in chosen])
-    return [*chosen] if words else next(iter(chosen), None)
+    return draw(
+        key, members, count if words else None, (lambda member: _score(members.get(member))) if has_scores else None
+    )
 
 
 @SORTED_SETS.command("zscan", -3, READ, version=3)
-def zscan(key: Draft, cursor: bytes, *words: bytes) -> Reply:
+def zscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
     """ZSCAN key cursor [MATCH pattern] [COUNT count]."""
-    following, page = scan_page(key, ZSET, cursor, words)
-    return [following, [item for member, score in page.items() for item in (member, double_text(unpack_score(score)))]]
+    return scan_page(key, ZSET, cursor, words, lambda score: double_text(unpack_score(score)))
 
 
 # --- reading ranges -----------------------------------------------------------------------------------
 
 
 @SORTED_SETS.command("zrange", -4, READ, version=3, is_listing=True)
-def zrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZRANGE key first last [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words))
 
 
 @SORTED_SETS.command("zrevrange", -4, READ, version=3, is_listing=True)
-def zrevrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrevrange(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZREVRANGE key first last [WITHSCORES]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byindex", is_reverse=True))
 
 
 @SORTED_SETS.command("zrangebyscore", -4, READ, version=3, is_listing=True)
-def zrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore"))
 
 
 @SORTED_SETS.command("zrevrangebyscore", -4, READ, version=3, is_listing=True)
-def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrevrangebyscore(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"byscore", is_reverse=True))
 
 
 @SORTED_SETS.command("zrangebylex", -4, READ, version=3, is_listing=True)
-def zrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZRANGEBYLEX key min max [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex"))
 
 
 @SORTED_SETS.command("zrevrangebylex", -4, READ, version=3, is_listing=True)
-def zrevrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Reply:
+def zrevrangebylex(key: Draft, first: bytes, last: bytes, *words: bytes) -> Work[Reply]:
     """ZREVRANGEBYLEX key max min [LIMIT offset count]."""
     return _read_range(key, first, last, _RangeOptions(words, b"bylex", is_reverse=True))
 
@@ -264,7 +277,11 @@ class _RangeOptions:
         low, high = (last, first) if self.is_reverse else (first, last)
         if self.by == b"byscore":
             return ByScore(low, high)
-        return ByLex(low, high) if self.by == b"bylex" else ByIndex(first, last, is_reverse=self.is_reverse)
+        return (
+            ByLex(low, high, is_reverse=self.is_reverse)
+            if self.by == b"bylex"
+            else ByIndex(first, last, is_reverse=self.is_reverse)
+        )
 
     def limited(self, start: int, stop: int) -> tuple[int, int]:
         """Return the ranks that LIMIT leaves."""
@@ -276,19 +293,15 @@ class _RangeOptions:
         return start, start + count
 
 
-def _read_range(key: Draft, first: bytes, last: bytes, options: _RangeOptions) -> Reply:
+def _read_range(key: Draft, first: bytes, last: bytes, options: _RangeOptions) -> Work[Reply]:
     written, members = options.range(first, last), _members(key)
     start, stop = written.ranks(members)
     start, stop = options.limited(start, stop)
-    start, stop = key.window(start, stop, is_reverse=options.is_reverse)
-    sort_keys = _between(key, members, start, stop, is_reverse=options.is_reverse)
-    return _scored(sort_keys) if options.has_scores else [sort_key[SCORE_BYTES:] for sort_key in sort_keys]
-
-
-def _between(key: Draft, members: Ranked, start: int, stop: int, *, is_reverse: bool = False) -> list[bytes]:
-    key.spend((stop - start) * ITEM_WORK)
-    sort_keys = members.between(start, stop)
-    return sort_keys[::-1] if is_reverse else sort_keys
+    start, stop = key.window(start, stop, by_rank=True, is_reverse=options.is_reverse)
+    key.allow((stop - start) * ITEM_WORK)
+    pieces = rank_pieces(members, start, stop, is_reverse=options.is_reverse)
+    items = yield from joined(key, pieces, _scored if options.has_scores else _names)
+    return Array(items, is_pairs=True) if options.has_scores else items
 
 
 @SORTED_SETS.command("zcount", 4, FAST_READ, version=3, is_brief=True)
@@ -309,64 +322,50 @@ def zlexcount(key: Draft, low: bytes, high: bytes) -> int:
 
 
 @SORTED_SETS.command("zremrangebyrank", 4, WRITE, version=3, is_brief=True)
-def zremrangebyrank(key: Draft, first: bytes, last: bytes) -> int:
+def zremrangebyrank(key: Draft, first: bytes, last: bytes) -> Work[int]:
     """ZREMRANGEBYRANK key first last."""
     return _remove_range(key, ByIndex(first, last))
 
 
 @SORTED_SETS.command("zremrangebyscore", 4, WRITE, version=3, is_brief=True)
-def zremrangebyscore(key: Draft, low: bytes, high: bytes) -> int:
+def zremrangebyscore(key: Draft, low: bytes, high: bytes) -> Work[int]:
     """ZREMRANGEBYSCORE key min max."""
     return _remove_range(key, ByScore(low, high))
 
 
 @SORTED_SETS.command("zremrangebylex", 4, WRITE, version=3, is_brief=True)
-def zremrangebylex(key: Draft, low: bytes, high: bytes) -> int:
+def zremrangebylex(key: Draft, low: bytes, high: bytes) -> Work[int]:
     """ZREMRANGEBYLEX key min max."""
     return _remove_range(key, ByLex(low, high))
 
 
-def _remove_range(key: Draft, written: Range) -> int:
+def _remove_range(key: Draft, written: Range) -> Work[int]:
     members = _members(key)
     start, stop = written.ranks(members)
-    _remove(key, members, start, stop)
+    yield from prune(key, members, start, stop)
     return stop - start
 
 
-def _remove(key: Draft, members: Ranked, start: int, stop: int) -> None:
-    """Remove a range. It costs the members that go, or those that stay if they are fewer."""
-    removed, kept = stop - start, members.count() - (stop - start)
-    if isinstance(members, LargeMembers):
-        key.spend(min(removed, kept) * CHANGE_WORK)
-    if not kept:
-        key.delete()
-    elif kept < removed:
-        left = _between(key, members, 0, start) + _between(key, members, stop, members.count())
-        key.keep_only(PackedRanked(ZSET, left, ITEM_BYTES + sum([packed_bytes(sort_key) for sort_key in left])))
-    else:
-        sort_keys = _between(key, members, start, stop, is_reverse=True)  # Fewer items move up that way.
-        remove_all(key, members, [sort_key[SCORE_BYTES:] for sort_key in sort_keys])
-
-
 @SORTED_SETS.command("zpopmin", -2, FAST_WRITE, version=3)
-def zpopmin(key: Draft, *words: bytes) -> Reply:
+def zpopmin(key: Draft, *words: bytes) -> Work[Reply]:
     """ZPOPMIN key [count]."""
     return _pop(key, words, is_reverse=False)
 
 
 @SORTED_SETS.command("zpopmax", -2, FAST_WRITE, version=3)
-def zpopmax(key: Draft, *words: bytes) -> Reply:
+def zpopmax(key: Draft, *words: bytes) -> Work[Reply]:
     """ZPOPMAX key [count]."""
     return _pop(key, words, is_reverse=True)
 
 
-def _pop(key: Draft, words: tuple[bytes, ...], *, is_reverse: bool) -> Reply:
+def _pop(key: Draft, words: tuple[bytes, ...], *, is_reverse: bool) -> Work[Reply]:
     if len(words) > 1:
         raise CommandError(SYNTAX_ERROR)
     count = count_of(words[0]) if words else 1
     members = _members(key)
     count = min(count, members.count())
     start = members.count() - count if is_reverse else 0
-    popped = _scored(_between(key, members, start, start + count, is_reverse=is_reverse))
-    _remove(key, members, start, start + count)
-    return popped if words else [*popped.items]
+    key.allow(count * ITEM_WORK)
+    popped = yield from joined(key, rank_pieces(members, start, start + count, is_reverse=is_reverse), _scored)
+    yield from prune(key, members, start, start + count)
+    return Array(popped, is_pairs=True) if words else popped

@@ -67,6 +67,11 @@ class Sliced(Generic[T]):
         return self._results[0]
 
 
+def is_work(result: object) -> bool:
+    """Return whether a function has returned `Work` instead of its result. Compiled generators share no class."""
+    return hasattr(result, "__next__")
+
+
 def at_once(work: Work[T]) -> T:
     """Return the result of work that is known to be short."""
     sliced = Sliced(work)

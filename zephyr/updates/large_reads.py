@@ -1,20 +1,68 @@
-"""The commands of a read on a large collection, part by part (`zephyr.redis.listings`), and their replies so far."""
+"""The commands of a read on a large collection, part by part, and their replies so far.
+
+All parts run on one state of the body, so together they are atomic. A part holds the replies to some of the commands.
+A listing takes as many parts as it has windows (`zephyr.redis.listings`). Any other long command is one part, which
+runs in slices.
+"""
 
 from __future__ import annotations
+
+from typing import Final
 
 from msgspec.msgpack import encode
 
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import Outcome, ReadRequest
 from zephyr.protocol.operations import BodyReplies, ReadBody
+from zephyr.redis.blocks import Block, replies_exceed, reply_bytes_max, running
+from zephyr.redis.commands import COMMANDS
 from zephyr.redis.draft import Draft
-from zephyr.redis.listings import PART_BYTES_USUAL, Windows, run_part
+from zephyr.redis.listings import Windows
 from zephyr.redis.replies import Error, Reply, pack_reply, reply_bytes, unpack_reply
-from zephyr.redis.requests import reply_bytes_max
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import without_change
+from zephyr.store.slices import Meter, Work
 from zephyr.updates.codec import decode_block
+
+PART_BYTES_USUAL: Final = 256 << 10
+PART_WORK_USUAL: Final = 3 << 20
+"""A part ends with the command that reaches either."""
+PART_COMMANDS_MAX: Final = 1024
+"""More than a part runs."""
+
+
+class Part:
+    """The replies to some commands."""
+
+    def __init__(self, replies: list[Reply], following: int) -> None:
+        self.replies = replies
+        self.following = following
+        """Where the last of them continues, or 0."""
+
+    def message(self) -> BodyReplies:
+        """Return the part as an answer to a peer."""
+        return BodyReplies(pack_reply(self.replies), self.following)
+
+
+def part_of(key: Draft, block: Block, start: int, bytes_max: int) -> Work[Part]:
+    """Make the replies to the first commands. The first of all continues at `start`."""
+    replies: list[Reply] = []
+    size_bytes = 0
+    for words in block:
+        command = COMMANDS.get(words[0].lower())
+        if command is None or not command.is_read:
+            replies.append(Error("ERR the key's owner does not know this read"))
+            continue
+        key.window_start, key.window_following = start if command.is_listing else -1, 0
+        result = yield from running(key, [words], bytes_max)
+        reply: Reply = result if isinstance(result, Error) else result[0]
+        replies.append(reply)
+        size_bytes += reply_bytes(reply)
+        start = 0
+        if key.window_following or size_bytes >= PART_BYTES_USUAL or key.meter.work >= PART_WORK_USUAL:
+            return Part(replies, key.window_following)
+    return Part(replies, 0)
 
 
 class Reading:
@@ -31,24 +79,32 @@ class Reading:
         self._replies: list[Reply] = []
         self._windows: Windows | None = None
 
+    def next_commands(self) -> Block:
+        """Return the commands of the next part, and more if there are any: its owner then keeps the state."""
+        commands, size_bytes = self._request.commands, 0
+        done = stop = len(self._replies)
+        while stop < min(len(commands), done + PART_COMMANDS_MAX) and size_bytes < PART_BYTES_USUAL:
+            size_bytes += sum(map(len, commands[stop])) if stop > done else 0
+            stop += 1
+        return commands[done:stop]
+
     def message(self) -> ReadBody:
         """Return the question for the next part."""
         request, done = self._request, len(self._replies)
-        return ReadBody(request.key, self.head, encode(request.commands[done:]), request.seed ^ done, self.start)
+        return ReadBody(request.key, self.head, encode(self.next_commands()), request.seed ^ done, self.start)
 
-    def next_part(self, body: Body, now_unix_ms: int) -> tuple[list[Reply], int]:
-        """Return the next replies, and where the last of them continues, or 0."""
+    def next_part(self, body: Body, now_unix_ms: int, meter: Meter) -> Work[Part]:
+        """Make the next replies."""
         request, done, entry = self._request, len(self._replies), unpack_entry(self.head)
         assert entry is not None
         key = Draft(entry.with_body(body), now_unix_ms, self._value_max, request.seed ^ done)
+        key.meter = meter
         bytes_max = min(reply_bytes_max(self._value_max), PAYLOAD_BYTES_MAX - PART_BYTES_USUAL)
-        return run_part(key, body, request.commands[done:], self.start, bytes_max)
+        return part_of(key, self.next_commands(), self.start, bytes_max)
 
-    def answer(self, body: Body, now_unix_ms: int) -> tuple[BodyReplies, bool]:
-        """Return the next part as a message, and whether it is the last."""
-        replies, following = self.next_part(body, now_unix_ms)
-        is_last = not following and len(replies) == len(self._request.commands)
-        return BodyReplies(pack_reply(replies), following), is_last
+    def is_last(self, part: Part) -> bool:
+        """Return whether the next part is the last."""
+        return not part.following and len(self._replies) + len(part.replies) == len(self._request.commands)
 
     def takes(self, message: BodyReplies) -> bool:
         """Add the part in a peer's answer. Return False if it is malformed, which makes this reading useless."""
@@ -88,7 +144,7 @@ class Reading:
         if len(self._replies) >= (1 if request.protocol else len(request.commands)):
             outcome.replies = self._replies
         elif not request.protocol and self.size_bytes > bytes_max:
-            outcome.replies = Error(f"ERR the replies for one key exceed {bytes_max} bytes; nothing was changed")
+            outcome.replies = replies_exceed(bytes_max)
         outcome.record = self.head
         return outcome.replies is not None
 

@@ -15,19 +15,21 @@ from typing import TYPE_CHECKING, Final
 
 from zephyr.config import Settings
 from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
-from zephyr.redis.blocks import has_script, objection, run_block
+from zephyr.redis.blocks import BlockRun, has_script, is_one_command, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.large import Growth
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES
+from zephyr.store.slices import SLICE_WORK
 from zephyr.updates.http import run_http
 
 if TYPE_CHECKING:
     from zephyr.redis.scripts import Scripts
 
-ROUND_WORK_MAX: Final = 16 << 20
+ROUND_WORK_MAX: Final = SLICE_WORK
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
 SLOW_SCRIPTS_MAX: Final = 64
 ROUND_STEP_BYTES_USUAL: Final = 256 << 10
@@ -54,11 +56,23 @@ class Base:
         entry = unpack_entry(self.record)
         return entry if entry is None or self.body is None else entry.with_body(self.body)
 
+    def is_like(self, other: Base) -> bool:
+        """Return whether updates come to the same on both. It does not matter which deletion a key is absent by."""
+        if self.is_ghost != other.is_ghost or self.applied != other.applied:
+            return False
+        if self.record[:VERSION_BYTES] == other.record[:VERSION_BYTES]:
+            return True
+        return not self.applied and unpack_entry(self.record) is None and unpack_entry(other.record) is None
+
 
 class Decision:
-    """What the updates of a round come to."""
+    """What the updates of a round come to. One of them may take several slices, and is then the last."""
 
-    def __init__(self) -> None:
+    def __init__(
+        self, updater: Updater, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int
+    ) -> None:
+        self.is_made = False
+        """Whether the last slice has run. Until then, only `work` and `count` have a meaning."""
         self.record = b""
         """The record to write. Empty without a change."""
         self.body: Body | None = None
@@ -66,9 +80,122 @@ class Decision:
         self.outcomes: list[Outcome] = []
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
-        """In the unit of `zephyr.redis.draft.WORK_MAX`."""
+        """That of the last slice, in the unit of `zephyr.store.slices`."""
         self.fault = ""
         """Describes an unexpected exception in one of the updates, which has failed alone."""
+        self._updater = updater
+        self._base = base
+        self._requests = requests
+        self._version = version
+        self._now_unix_ms = now_unix_ms
+        self._entry = base.entry()
+        self._must_write = base.is_ghost
+        self._last_change: Outcome | None = None
+        self._paused: BlockRun | None = None
+
+    def count(self) -> int:
+        """Return how many of the updates the round takes."""
+        return len(self.outcomes) if self.is_made else len(self._requests)
+
+    def anew(self) -> Decision:
+        """Return the same decision before its first slice, when it holds no memory."""
+        return Decision(self._updater, self._base, self._requests, self._version, self._now_unix_ms)
+
+    def holds_for(self, base: Base, requests: Sequence[UpdateRequest], version: Version) -> bool:
+        """Return whether a later read leads to the same decision. If so, the record gets that read's version."""
+        count = self.count()
+        if len(requests) < count or any(requests[at] is not self._requests[at] for at in range(count)):
+            return False
+        if not base.is_like(self._base):
+            return False
+        if self.record:
+            self.record = pack_entry(self._entry, version, base.origin)
+        if self._last_change is not None:
+            self._last_change.version = version
+        return True
+
+    def advance(self) -> None:
+        """Run the next slice."""
+        outcomes, requests, run = self.outcomes, self._requests, self._paused
+        self.work = 0
+        if run is not None and not self._runs(run, requests[len(outcomes)]):
+            return
+        while len(outcomes) < len(requests):
+            if self.work > ROUND_WORK_MAX or (self.body and len(self.record) > ROUND_STEP_BYTES_USUAL):
+                break
+            if not self._begins(requests[len(outcomes)]):
+                self._requests = requests[: len(outcomes) + 1]
+                return
+        if self._last_change is not None:
+            self._last_change.version = self._version
+        elif self._must_write:
+            self.record, self.body = pack_entry(self._entry, self._version, self._base.origin), self._base.body
+        self.is_made = True
+
+    def _begins(self, request: UpdateRequest) -> bool:
+        """Start the next update. Return whether it has ended."""
+        entry, base, change = self._entry, self._base, self._last_change
+        if request.sent_version or request.conditions:
+            etag = base.record[:VERSION_BYTES] if change is None else change.version
+            if request.sent_version in base.applied and request.sent_version != etag:
+                self.outcomes.append(Outcome(version=request.sent_version))
+                self._must_write = True
+                return True
+            if not _are_met(request.conditions, None if entry is None else etag):
+                found = "the key has no value" if entry is None else "the key has another value"
+                self.outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
+                return True
+        draft = self._updater.draft(entry, request, self._version, self._now_unix_ms)
+        if request.kind == "commands":
+            return self._runs(self._updater.block_run(draft, request), request)
+        try:
+            outcome = run_http(draft, request)
+        except Exception as error:  # noqa: BLE001  # only the draft has changed
+            self._fail(draft, error)
+        else:
+            self._end(draft, request, draft.entry(), outcome)
+        return True
+
+    def _runs(self, run: BlockRun, request: UpdateRequest) -> bool:
+        """Run a slice of a block. Return whether it has ended."""
+        draft = run.key
+        work_before = draft.meter.work
+        has_ended = run.advance()
+        self.work += draft.meter.work - work_before
+        self._paused = None if has_ended else run
+        if work_before <= ROUND_WORK_MAX < draft.meter.work:
+            self._updater.note_slow(request)
+        if has_ended:
+            outcome = Outcome()
+            outcome.replies = run.replies()
+            self._end(draft, request, run.entry, outcome)
+        return has_ended
+
+    def _fail(self, draft: Draft, error: Exception) -> None:
+        self.fault = draft.abandon(error)
+        self.outcomes.append(Outcome(Failure.UNAVAILABLE, self.fault))
+
+    def _end(self, draft: Draft, request: UpdateRequest, changed: Entry | None, outcome: Outcome) -> None:
+        entry = self._entry
+        try:
+            is_change = changed is not entry or request.kind == "delete"
+            packed = pack_entry(changed, self._version, self._base.origin) if is_change else b""
+        except Exception as error:  # noqa: BLE001
+            self._fail(draft, error)
+            return
+        self.work += len(packed)
+        self.fault = draft.fault or self.fault
+        self._must_write = self._must_write or (draft.has_removed and entry is None)
+        if packed:
+            if changed is not None and self._updater.is_too_large(request.key, packed):
+                outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
+            else:
+                outcome.existed = entry is not None
+                outcome.record = packed if request.kind == "increment" else None
+                outcome.version = unstored_version(self._version, len(self.outcomes))
+                self._entry, self.record, self._last_change = changed, packed, outcome
+                self.body = None if changed is None else changed.body
+        self.outcomes.append(outcome)
 
 
 class Updater:
@@ -82,7 +209,7 @@ class Updater:
     ) -> None:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
-        self._is_too_large = is_too_large
+        self.is_too_large = is_too_large
         self._cluster_version = cluster_version
         self._growth = Growth(settings)
         self._slow_scripts: set[int] = set()
@@ -102,61 +229,30 @@ class Updater:
         return bool(self._slow_scripts) and not self._slow_scripts.isdisjoint(_script_hashes(request))
 
     def apply(self, base: Base, requests: Sequence[UpdateRequest], version: Version, now_unix_ms: int) -> Decision:
-        """Run the updates of a round. The new record gets this version."""
-        entry, etag, must_write = base.entry(), base.record[:VERSION_BYTES], base.is_ghost
-        decision, cluster_version = Decision(), self._cluster_version()
-        self._growth.state, outcomes = version, decision.outcomes
-        growth = self._growth if cluster_version >= 3 else None
-        last_change: Outcome | None = None
-        for request in requests:
-            if decision.work > ROUND_WORK_MAX or (decision.body and len(decision.record) > ROUND_STEP_BYTES_USUAL):
-                break
-            if request.sent_version in base.applied and request.sent_version != etag:
-                outcomes.append(Outcome(version=request.sent_version))
-                must_write = True
-                continue
-            if request.conditions and not _are_met(request.conditions, None if entry is None else etag):
-                found = "the key has no value" if entry is None else "the key has another value"
-                outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
-                continue
-            draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
-            draft.growth, draft.borrowed = growth, request.borrowed
-            try:
-                changed, outcome = self._run(draft, request)
-                is_change = changed is not entry or request.kind == "delete"
-                packed = pack_entry(changed, version, base.origin) if is_change else b""
-            except Exception as error:  # noqa: BLE001  # only the draft has changed
-                changed, outcome, packed = entry, Outcome(Failure.UNAVAILABLE, draft.abandon(error)), b""
-            decision.work += draft.work + len(packed)
-            decision.fault = draft.fault or decision.fault
-            must_write = must_write or (draft.has_removed and entry is None)
-            if packed:
-                if changed is not None and self._is_too_large(request.key, packed):
-                    outcome = Outcome(Failure.TOO_LARGE, "the item is larger than the memory bound")
-                else:
-                    outcome.existed = entry is not None
-                    outcome.record = packed if request.kind == "increment" else None
-                    etag = outcome.version = unstored_version(version, len(outcomes))
-                    entry, decision.record, last_change = changed, packed, outcome
-                    decision.body = None if entry is None else entry.body
-            outcomes.append(outcome)
-        if last_change is not None:
-            last_change.version = version
-        elif must_write:
-            decision.record, decision.body = pack_entry(entry, version, base.origin), base.body
+        """Run the first slice of a round's updates. The new record gets this version."""
+        decision = Decision(self, base, requests, version, now_unix_ms)
+        decision.advance()
         return decision
 
-    def _run(self, draft: Draft, request: UpdateRequest) -> tuple[Entry | None, Outcome]:
-        if request.kind != "commands":
-            outcome = run_http(draft, request)
-            return draft.entry(), outcome
-        outcome = Outcome()
-        entry, outcome.replies = run_block(draft, request.commands, self._scripts)
-        if draft.work > ROUND_WORK_MAX:
-            if len(self._slow_scripts) >= SLOW_SCRIPTS_MAX:
-                self._slow_scripts.clear()
-            self._slow_scripts.update(_script_hashes(request)[:SLOW_SCRIPTS_MAX])
-        return entry, outcome
+    def draft(self, entry: Entry | None, request: UpdateRequest, version: Version, now_unix_ms: int) -> Draft:
+        """Return the working copy for an update in the round with this version."""
+        cluster_version = self._cluster_version()
+        draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
+        draft.growth = self._growth if cluster_version >= 3 else None
+        draft.state, draft.borrowed = version, request.borrowed
+        return draft
+
+    def block_run(self, draft: Draft, request: UpdateRequest) -> BlockRun:
+        """Return the run of an update's commands. Before cluster version 3, peers may read only short frames."""
+        is_long = draft.cluster_version >= 3 and is_one_command(request.commands)
+        bytes_max = min(reply_bytes_max(self._value_max), PAYLOAD_BYTES_MAX) if is_long else 0
+        return BlockRun(draft, request.commands, self._scripts, bytes_max)
+
+    def note_slow(self, request: UpdateRequest) -> None:
+        """Remember the scripts of an update that has taken the work of a whole round."""
+        if len(self._slow_scripts) >= SLOW_SCRIPTS_MAX:
+            self._slow_scripts.clear()
+        self._slow_scripts.update(_script_hashes(request)[:SLOW_SCRIPTS_MAX])
 
 
 def unstored_version(version: Version, position: int) -> Version:

@@ -3,37 +3,98 @@
 They run on exactly the state that the head names, so it does not matter which node has it, or what was written since.
 This node comes first, and then the owners in the order of reads. If none has the state, because all are catching up or
 have moved on, the key is read again.
+
+The first slices of all parts at one node share a budget, and wait for it in order. Further ones take turns with other
+long work (`zephyr.replication.slicing`).
 """
 
 from __future__ import annotations
 
+from collections import deque
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
-from zephyr.protocol.calls import Services
+from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, RingVersion
 from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, bad_request, call_of
+from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context, Job, refused
 from zephyr.replication.large.catch_up import NO_BODY
 from zephyr.replication.reads import Read
+from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.replication.slicing import Slicer, Task
+from zephyr.replication.updates.budget import TURN_WORK_MAX, Budget
+from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import record_is_valid
-from zephyr.updates.large_reads import Reading, reading_for
+from zephyr.store.slices import Meter, Sliced
+from zephyr.updates.large_reads import Part, Reading, reading_for
 
 PATIENCE_S: Final = 0.05
 """Least time for which an owner may take to answer before the next one is asked too."""
 PAUSE_S: Final = 0.002
 PAUSE_MAX_S: Final = 0.1
 """The pause before the key is read again doubles from the first value to the second."""
+WORD_S: Final = 20e-6
+"""Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
+DEADLINE_FACTOR: Final = 10
+TASKS_MAX: Final = REQUESTS_MAX
+"""Limit of the parts that wait for their slices."""
+_TOO_MANY: Final = "too many long reads of large collections are waiting"
+
+
+class _PartTask(Task):
+    """One part of a reading, on a body of this node."""
+
+    def __init__(self, reading: Reading, body: Body, now_unix_ms: int) -> None:
+        self.reading = reading
+        self.body = body
+        self.work = 0
+        """That of the last slice. 0 before the first."""
+        self._meter = Meter()
+        self.on_turn: Callable[[Instant], bool] = _always
+        """Returns whether the part is still wanted."""
+        self.on_part: Callable[[Part, Instant], None] | None = None
+        self._now_unix_ms = now_unix_ms
+        self._sliced: Sliced[Part] | None = None
+
+    def next_slice(self) -> Part | None:
+        """Run a slice. Return the part after the last."""
+        meter, work_before = self._meter, self._meter.work
+        sliced = self._sliced = self._sliced or Sliced(self.reading.next_part(self.body, self._now_unix_ms, meter))
+        has_ended = sliced.advance()
+        self.work = meter.work - work_before
+        return sliced.result() if has_ended else None
+
+    def is_wanted(self, now: Instant) -> bool:
+        return self.on_turn(now)
+
+    def advance(self, now: Instant) -> bool:
+        part = self.next_slice()
+        if part is not None and self.on_part is not None:
+            self.on_part(part, now)
+        return part is not None
+
+    def forget(self) -> None:
+        self._meter, self._sliced = Meter(), None
+
+
+def _always(_now: Instant) -> bool:
+    return True
 
 
 class BodyReads:
     """What the reads of one node share, and its answers to those of others."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, slicer: Slicer) -> None:
         self.context = context
         self._bodies = context.replica.store.bodies
+        self._budget = Budget(context.settings)
+        self._slicer = slicer
+        self._stalled: deque[_PartTask] = deque()
         self._listing: dict[BodyRead, int] = {}
         """The reads that need further parts -> the size of their replies so far. The oldest comes first."""
         self._listed_bytes = 0
@@ -41,35 +102,76 @@ class BodyReads:
 
     def offer(self, services: Services) -> None:
         """Register the operation that reads a body."""
-        services.add(ReadBody, self._serve)
+        services.add(ReadBody, self._serve, partial(self._serve, is_in_batch=True))
 
-    def runs_part(self, key: Key, reading: Reading, now: Instant) -> bool:
-        """Run the next part of a reading here. Return False without the body."""
-        state = state_of(reading.head)
-        body = self._bodies.find(key, state)
-        if body is None:
+    def deadline(self) -> float:
+        """Return the monotonic second at which `end_turn` must be called."""
+        return self._budget.deadline()
+
+    def end_turn(self, now: Instant) -> None:
+        """Renew the budget, and start the parts that have waited for it."""
+        if not self._budget.work:
+            return
+        self._budget.end_turn(now.monotonic_s)
+        while self._stalled and self._budget.has_work:
+            task = self._stalled.popleft()
+            if task.is_wanted(now):
+                if not task.advance(now):
+                    self._slicer.add(task, now)
+                self._budget.spend(task.work, now.monotonic_s)
+        self.context.requests.wake_by(self._budget.deadline())
+
+    def task(self, key: Key, reading: Reading, now: Instant) -> _PartTask | None:
+        """Return the task that runs the next part of a reading here, or None without the body."""
+        body = self._bodies.find(key, state_of(reading.head))
+        return None if body is None else _PartTask(reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+
+    def first_slice(self, task: _PartTask, now: Instant) -> Part | None:
+        """Return the part, if the budget has room for a slice and that completes it."""
+        if not self._budget.has_work:
+            return None
+        part = task.next_slice()
+        self._budget.spend(task.work, now.monotonic_s)
+        if self._budget.work > TURN_WORK_MAX // 4:
+            self.context.requests.is_turn_open = True
+        return part
+
+    def continues(self, task: _PartTask, now: Instant) -> bool:
+        """Let a task have further slices. Return False if too many wait."""
+        if len(self._slicer.tasks) + len(self._stalled) >= TASKS_MAX:
             return False
-        replies, following = reading.next_part(body, self.context.clock.now_unix_ms(now.unix_ms))
-        try:
-            reading.add(replies, following)
-        except ValueError:  # A peer has sent the parts before.
-            return False
-        if reading.size_bytes:
-            self._bodies.pin(key, state, body)
+        if task.work:
+            self._slicer.add(task, now)
+        else:
+            self._stalled.append(task)
         return True
 
-    def _serve(self, message: ReadBody, _version: RingVersion, now: Instant) -> BodyReplies | Refusal:
+    def pin(self, key: Key, reading: Reading, body: Body) -> None:
+        """Keep the body for the next part of a reading."""
+        self._bodies.pin(key, state_of(reading.head), body)
+
+    def _serve(
+        self, message: ReadBody, _version: RingVersion, now: Instant, *, is_in_batch: bool = False
+    ) -> BodyReplies | Refusal | Later[int]:
         if not (record_is_valid(message.head) and is_head(message.head)):
             return bad_request("not a head")
-        context, state = self.context, state_of(message.head)
-        body = self._bodies.find(message.key, state)
-        if body is None:
+        context = self.context
+        task = self.task(message.key, reading_for(message, context.settings.value_max), now)
+        if task is None:
             return NO_BODY
-        reading = reading_for(message, context.settings.value_max)
-        part, is_last = reading.answer(body, context.clock.now_unix_ms(now.unix_ms))
-        if not is_last:
-            self._bodies.pin(message.key, state, body)
-        return part
+        part = self.first_slice(task, now)
+        if part is not None:
+            return self._answer(message.key, task.reading, task.body, part)
+        if is_in_batch:
+            return Refusal(Status.ALONE)
+        ticket, answer = context.calls.next_id(), partial(self._answer, message.key, task.reading, task.body)
+        task.on_part = lambda last, _now: context.requests.answer_later(ticket, answer(last))
+        return Later(ticket) if self.continues(task, now) else Refusal(Status.OVERLOADED, (_TOO_MANY,))
+
+    def _answer(self, key: Key, reading: Reading, body: Body, part: Part) -> BodyReplies:
+        if not reading.is_last(part):
+            self.pin(key, reading, body)
+        return part.message()
 
     def has_room(self, read: BodyRead, size_bytes: int) -> bool:
         """Count the replies of an unfinished read. Return whether it may go on, as the oldest always may."""
@@ -110,8 +212,9 @@ class BodyRead(Job[ReadRequest]):
         context = self.context
         if context.id not in self._lacking:
             self._lacking += (context.id,)
-            if self._reads.runs_part(self.request.key, self._reading, now):
-                self._go_on(now)
+            task = self._reads.task(self.request.key, self._reading, now)
+            if task is not None:
+                self._run_here(task, now)
                 return
         self.placement = context.placements.of(self.slot)
         owners = (self._source, *context.routes.read_order(self.placement, now), *self.placement.peers)
@@ -120,17 +223,47 @@ class BodyRead(Job[ReadRequest]):
             self._lacking += (owner,)
             self.state = "asking"
             message = self._reading.message()
+            work_s = WORD_S * max(map(len, self._reading.next_commands()))
+            self.deadline_s += DEADLINE_FACTOR * work_s if work_s > PAUSE_S and not self._attempts else 0.0
             if message.start:
                 self.ask_alone(owner, message, now)
             else:
                 self.ask(owner, call_of(message), len(message.key) + len(message.head) + len(message.commands), now)
-            self.wake_at(now.monotonic_s + max(PATIENCE_S, context.routes.latencies.hedge_delay_s((owner,))))
+            self.wake_at(now.monotonic_s + work_s + max(PATIENCE_S, context.routes.latencies.hedge_delay_s((owner,))))
         elif self.waiting:
             self.wake_at(self.deadline_s)
         else:
             self.state, self._is_stale = "idle", True
             self._attempts += 1
             self.wake_at(now.monotonic_s + min(PAUSE_S * (1 << min(self._attempts - 1, 8)), PAUSE_MAX_S))
+
+    def _run_here(self, task: _PartTask, now: Instant) -> None:
+        part = self._reads.first_slice(task, now)
+        if part is not None:
+            self._on_part(task.body, part, now)
+        elif self._reads.continues(task, now):
+            task.on_turn, task.on_part = self._on_turn, partial(self._on_part, task.body)
+            self.state = "idle"
+            self._on_turn(now)
+        else:
+            self.end(refused(_TOO_MANY, Failure.OVERLOADED), now)
+
+    def _on_turn(self, now: Instant) -> bool:
+        """Move the deadline while this node works through its parts."""
+        if self.outcome is None:
+            self.deadline_s = max(self.deadline_s, now.monotonic_s + self.context.settings.request_timeout)
+            self.wake_at(self.deadline_s)
+        return self.outcome is None
+
+    def _on_part(self, body: Body, part: Part, now: Instant) -> None:
+        try:
+            self._reading.add(part.replies, part.following)
+        except ValueError:  # A peer has sent the parts before.
+            self._ask_next(now)
+            return
+        if self._reading.size_bytes:
+            self._reads.pin(self.request.key, self._reading, body)
+        self._go_on(now)
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Take a part, or ask the next node."""

@@ -55,9 +55,11 @@ class Body:
         keys, values = self.entries.between(start, min(stop, self.count))
         return {keys[at][_MEMBER_AT:]: values[at] for at in range(len(keys))}
 
-    def scan(self, cursor: int, count: int) -> tuple[int, dict[bytes, bytes]]:
-        """Return the next cursor, which is 0 at the end, and at least `count` members from a cursor on."""
+    def scan(self, cursor: int, count: int, bytes_max: int) -> tuple[int, dict[bytes, bytes]]:
+        """Return the next cursor, which is 0 at the end, and `count` members from a cursor on, or as many as fit."""
         start = self._number_at(cursor)
+        while count > 1 and self.items_bytes(start, start + count) > bytes_max:
+            count //= 2
         if start + count >= self.count:
             return 0, self.items(start, self.count)
         last = self.entries.between(start + count - 1, start + count)[0][0]

@@ -1,0 +1,201 @@
+"""Commands that take many slices, on whole nodes, and what may happen between two slices."""
+
+import pytest
+from test_large_collections import FIELDS, Large, block, held, hset
+from test_update_rounds import KEY
+
+from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.redis.replies import Error
+from zephyr.replication import slicing
+from zephyr.replication.updates import budget, dispatch
+from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
+from zephyr.store import slices
+from zephyr.store.record import record_value
+from zephyr.updates.updater import Decision
+
+MORE = {b"more-%d" % number: b"value" for number in range(300)}
+SLICE_WORK = 100_000
+
+
+class Slow(Large):
+    """Each slice is short, and takes a time that the test chooses. Replicas apply a step at once."""
+
+    def __init__(self, monkeypatch, slice_s=0.002, **changes):
+        super().__init__(**changes)
+        self.slices = 0
+        advance = Decision.advance
+
+        def counted(decision):
+            self.slices += 1
+            with monkeypatch.context() as patch:
+                patch.setattr(slices, "SLICE_WORK", SLICE_WORK)
+                advance(decision)
+
+        monkeypatch.setattr(Decision, "advance", counted)
+        monkeypatch.setattr(budget, "REST_S", slice_s / 2)
+
+    def slicer(self, node_id):
+        return self.updates(node_id).rounds.slicer
+
+    def version(self):
+        return self.node(self.first).coordinator.replica.version
+
+    def begin_long(self, node_id, *commands):
+        """Return when the first owner is in the middle of the commands."""
+        result = self.begin(node_id, block(*commands))
+        self.until(lambda: self.slicer(self.first).slice_count >= 3 * SHORT_TURNS_MAX + 3)
+        assert self.slicer(self.first).tasks
+        return result
+
+    def end_of(self, result):
+        for _ in range(1000):
+            if result not in self.simulation.outcomes:
+                self.wait(0.05)
+        outcome = self.ended(result)
+        return outcome.failure or outcome.replies
+
+
+@pytest.fixture
+def scene(monkeypatch):
+    return Slow(monkeypatch)
+
+
+@pytest.mark.parametrize("role", ["first", "second", "outsider"])
+def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behind_it(monkeypatch, role):
+    scene = Slow(monkeypatch, slice_s=0.1)
+    began_s, long = scene.simulation.now_s, scene.begin_long(getattr(scene, role), hset(MORE))
+    behind = [scene.begin(node_id, block([b"hincrby", KEY, b"n", b"1"])) for node_id in scene.simulation.nodes]
+    assert scene.run(scene.outsider, [b"hlen", KEY]) == [len(FIELDS)]
+    assert scene.run(scene.first, [b"incr", b"other"]) == [1]
+    assert scene.end_of(long) == [len(MORE)]
+    assert scene.simulation.now_s > began_s + 1.5 * scene.node(scene.first).settings.request_timeout
+    assert sorted(scene.end_of(result) for result in behind) == [[number + 1] for number in range(len(behind))]
+    scene.fields |= MORE | {b"n": b"%d" % len(behind)}
+    scene.assert_replicated()
+    assert not any(scene.updates(node_id).fitness.unfit for node_id in scene.simulation.nodes)
+
+
+def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_it_would_be_late(monkeypatch):
+    for slice_s, offers in (0.002, 1), (0.1, 2):
+        with monkeypatch.context() as patch:
+            scene, seen, decode = Slow(patch, slice_s), [], dispatch.decode_update
+            patch.setattr(dispatch, "decode_update", lambda message: seen.append(message.key) or decode(message))  # noqa: B023
+            for node_id in scene.simulation.nodes:
+                scene.node(node_id).calls.cluster_version = lambda: 3
+            assert scene.end_of(scene.begin_long(scene.outsider, hset(MORE))) == [len(MORE)]
+            assert seen.count(KEY) == offers
+
+
+def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
+    monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
+    scene = Slow(monkeypatch, slice_s=0.1)
+    long = scene.begin_long(scene.first, hset(MORE))
+    http = scene.begin(scene.first, UpdateRequest(KEY, "delete", timeout_s=0.5))
+    assert [scene.end_of(http), scene.end_of(long)] == [Failure.UNAVAILABLE] * 2
+    scene.wait(1)
+    assert not scene.slicer(scene.first).tasks
+    scene.assert_replicated()
+
+
+@pytest.mark.parametrize("role", ["first", "outsider"])
+def test_a_plain_write_between_two_slices_comes_first(scene, role):
+    long = scene.begin_long(getattr(scene, role), hset(MORE))
+    assert scene.finish(scene.second, WriteRequest(KEY, b"text")).failure is None
+    [reply] = scene.end_of(long)
+    assert reply.text.startswith("WRONGTYPE")
+    assert record_value(scene.ask(scene.third, ReadRequest(KEY)).record) == b"text"
+
+
+def test_deletions_between_all_slices_do_not_starve_a_command(scene):
+    long = scene.begin_long(scene.outsider, hset(FIELDS | MORE))
+    scene.keep_sending([scene.second], WriteRequest(KEY, None), 0.02)
+    assert scene.end_of(long) == [len(FIELDS | MORE)]
+
+
+def test_a_flush_between_two_slices_leaves_only_the_new_members(scene):
+    long = scene.begin_long(scene.outsider, hset(MORE))
+    version = scene.finish(scene.second, WriteRequest(b"other", None)).version
+    assert scene.finish(scene.second, FlushRequest(b"", version, 5)).failure is None
+    assert scene.slicer(scene.first).tasks
+    assert scene.end_of(long) == [len(MORE)]
+    assert scene.run(scene.outsider, [b"hgetall", KEY]) == [MORE]
+
+
+def test_a_key_that_expires_between_two_slices_does_not_return(scene):
+    scene.run(scene.first, [b"pexpire", KEY, b"60"])
+    assert scene.end_of(scene.begin_long(scene.first, [b"persist", KEY], hset(MORE))) == [0, len(MORE)]
+    assert scene.run(scene.outsider, [b"hgetall", KEY]) == [MORE]
+
+
+def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
+    long = scene.begin_long(scene.first, hset(MORE))
+    scene.updates(scene.second).fitness.unfit.add(scene.first)
+    scene.change(1, by=scene.second)
+    assert scene.slicer(scene.first).tasks
+    assert scene.end_of(long) == [len(MORE)]
+    scene.fields |= MORE
+    scene.assert_replicated()
+
+
+def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_command(scene):
+    began_s, long = scene.simulation.now_s, scene.begin_long(scene.outsider, hset(MORE))
+    scene.simulation.crash(scene.first)
+    assert scene.end_of(long) is Failure.UNKNOWN
+    assert scene.simulation.now_s < began_s + 10
+    assert scene.run(scene.outsider, [b"hgetall", KEY]) == [FIELDS]
+
+
+@pytest.mark.parametrize("role", ["first", "outsider"])
+def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkeypatch, role):
+    scene = Slow(monkeypatch, slice_s=0.3)
+    long, version = scene.begin_long(getattr(scene, role), [b"hincrby", KEY, b"n", b"1"], hset(MORE)), scene.version()
+    scene.simulation.crash(scene.third)
+    while scene.version() == version:
+        scene.wait(0.1)
+    assert scene.slicer(scene.first).tasks
+    assert scene.end_of(long) == [1, len(MORE)]
+    scene.wait(1)
+    assert held(scene.node(scene.outsider)) == held(scene.node(scene.first)) == FIELDS | MORE | {b"n": b"1"}
+
+
+def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
+    monkeypatch.setattr(slicing, "UNDER_WAY_MAX", 2)
+    keys = [b"{%b}%d" % (KEY, number) for number in range(5)]
+    results = [scene.begin(scene.outsider, block(hset(FIELDS, key))) for key in keys]
+    scene.until(lambda: len(scene.slicer(scene.first).tasks) == len(keys))
+    tasks = scene.slicer(scene.first).tasks
+    assert [task.decision._paused is not None for task in tasks].count(True) == 2
+    assert [scene.end_of(result) for result in results] == [[len(FIELDS)]] * len(keys)
+
+
+@pytest.mark.parametrize("role", ["first", "outsider"])
+def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
+    monkeypatch.setattr(slices, "SLICE_WORK", 4 * SLICE_WORK)
+    names = [*FIELDS, b"n"]
+    commands = [b"hmget", KEY, *names], [b"hget", KEY, b"field-1"], [b"hrandfield", KEY, b"-500"]
+    every, one, drawn = (scene.begin(getattr(scene, role), block(words)) for words in commands)
+    scene.until(lambda: any(scene.slicer(node_id).tasks for node_id in scene.simulation.nodes))
+    assert scene.run(scene.first, [b"hset", KEY, b"n", b"1"]) == [1]
+    assert every not in scene.simulation.outcomes
+    assert scene.ended(one).replies == [FIELDS[b"field-1"]]
+    assert scene.end_of(every) == [[*FIELDS.values(), None]]
+    assert [len(reply) for reply in scene.end_of(drawn)] == [500]
+
+
+def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
+    monkeypatch.setattr(budget, "TURN_WORK_MAX", SLICE_WORK)
+    for node_id in scene.first, scene.outsider:
+        results = [scene.begin(node_id, block([b"hget", KEY, name])) for name in [*FIELDS][:100]]
+        scene.until(lambda: any(scene.node(owner).coordinator._body_reads._stalled for owner in scene.owners(KEY)))
+        scene.wait(0.5)
+        assert [scene.ended(result).replies[0] for result in results] == [*FIELDS.values()][:100]
+
+
+def test_one_command_may_change_4_mib_through_any_node(scene):
+    long = {b"long-%d" % number: bytes(1_000_000) for number in range(4)}
+    assert scene.run(scene.outsider, hset(long)) == [4]
+    [refusal] = scene.run(scene.outsider, hset({b"long-%d" % number: b"x" * 1_000_000 for number in range(8)}))
+    assert refusal == Error("ERR one atomic step may change 4194304 bytes of members; nothing was changed")
+    scene.fields |= long
+    scene.wait(0.5)
+    scene.assert_replicated()

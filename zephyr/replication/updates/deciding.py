@@ -1,0 +1,63 @@
+"""A round that decides in slices (docs/decisions/0065-long-work-in-slices.md).
+
+For its first turns, it is like one that waits for the budget: it keeps its promises, and its updates their deadlines.
+After that, it is *long*:
+
+- Each turn moves the deadlines of the key's updates, so a node that pauses or loses its quorum still ends them in time.
+- It reads the key again before it writes, under a new version. If it finds another value, it decides again.
+
+A coordinator waits only until the deadline that it has sent. So the owner returns its update as `TAKES_LONG`, without
+any effect, and the coordinator offers it again with `EXTRA_S`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.protocol.model import Instant
+from zephyr.replication.slicing import Task
+from zephyr.updates.updater import Decision
+
+SHORT_TURNS_MAX: Final = 3
+EXTRA_S: Final = 30.0
+"""The most by which long rounds move the deadline of an update."""
+WRITE_FACTOR: Final = 3
+"""The write gets this many times as long as the slices took, because each replica needs as many for the step."""
+TAKES_LONG: Final = "a long command on this key needs more time"
+"""The detail of `Failure.OVERLOADED`."""
+
+
+class Deciding(Task):
+    """The decision of one round, from its first pause to the end of the round."""
+
+    def __init__(
+        self,
+        decision: Decision,
+        now: Instant,
+        on_turn: Callable[[Deciding, Instant], bool],
+        on_slice: Callable[[Deciding, Instant], None],
+    ) -> None:
+        """`on_turn` returns whether the round still needs the decision."""
+        self.decision = decision
+        self.began_s = now.monotonic_s
+        self._turns = 0
+        self._on_turn = on_turn
+        self._on_slice = on_slice
+
+    @property
+    def is_long(self) -> bool:
+        """Whether the round has outlasted a usual wait."""
+        return self._turns > SHORT_TURNS_MAX
+
+    def is_wanted(self, now: Instant) -> bool:  # noqa: D102
+        self._turns += 1
+        return self._on_turn(self, now)
+
+    def advance(self, now: Instant) -> bool:  # noqa: D102
+        self.decision.advance()
+        self._on_slice(self, now)
+        return self.decision.is_made
+
+    def forget(self) -> None:  # noqa: D102
+        self.decision = self.decision.anew()
