@@ -18,6 +18,7 @@ class OneKey:
         self.record, self.body = b"", None
         self.now_unix_ms = 1_700_000_000_000
         self.value_max = value_max
+        self.between_slices = lambda: None
         self.works = []
         """The work of each slice of the last block."""
         settings = Settings(value_max=value_max, redis="127.0.0.1:0", **settings)
@@ -40,6 +41,7 @@ class OneKey:
             decision = self.updater.apply(base, [request], version, now)
             self.works = [decision.work]
             while not decision.is_made:
+                self.between_slices()
                 decision.advance()
                 self.works.append(decision.work)
             self.body = decision.body or self.body

@@ -13,6 +13,7 @@ import re
 from typing import Final
 
 from zephyr.redis.replies import CommandError
+from zephyr.store.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
 TURN_WORK_MAX: Final = 16 << 20
@@ -26,6 +27,8 @@ NARROW_BYTES_MAX: Final = 60
 NARROW_STEP_WORK: Final = 32
 WIDE_STEP_WORK: Final = 384
 """The work of an automaton for one byte of a name."""
+STRETCH_BYTES: Final = 8192
+"""An automaton can pause after this many bytes of a name."""
 _ANY_BYTE: Final = (1 << 256) - 1
 _SPECIAL: Final = re.compile(rb"[?\[\\]")
 _TOKEN: Final = re.compile(rb"\[(\^?)((?:\\.|[^\]]-.|[^\]])*+)\]?|\\?.", re.DOTALL)
@@ -63,10 +66,26 @@ class Glob:
 
     def matches(self, name: bytes) -> bool:
         """Return whether the pattern matches all of a name."""
+        return self._built().matches(name)
+
+    def matching(self, name: bytes, meter: Meter) -> Work[bool]:
+        """Like `matches`, for a name above `STRETCH_BYTES`."""
+        matcher = self._built()
+        if isinstance(matcher, _Texts) or not self._searches:
+            meter.work += self.test_work(len(name))
+            return matcher.matches(name)
+        state = 1
+        for start in range(0, len(name), STRETCH_BYTES):
+            state = matcher.after(state, name[start : start + STRETCH_BYTES])
+            if meter.pauses(self.test_work(STRETCH_BYTES)):
+                yield
+        return matcher.accepts(state)
+
+    def _built(self) -> _Texts | _Automaton:
         matcher = self._matcher
         if matcher is None:
             matcher = self._matcher = _Texts(self.pattern) if self._is_plain else _Automaton(self.pattern)
-        return matcher.matches(name)
+        return matcher
 
 
 class _Texts:
@@ -121,18 +140,24 @@ class _Automaton:
             self._entered.append(states)
 
     def matches(self, name: bytes) -> bool:
-        size, loops, classes, entered = self._size, self._loops, self._classes, self._entered
+        size, loops = self._size, self._loops
         if len(name) < size or (len(name) > size and not loops):
             return False
         if loops and not loops & (loops - 1):  # A single star takes all between the ends.
             before = loops.bit_length() - 1
             name = name[:before] + name[len(name) - size + before :]
-        state = 1
-        for byte in name:
+        return self.accepts(self.after(1, name))
+
+    def after(self, state: int, text: bytes) -> int:
+        loops, classes, entered = self._loops, self._classes, self._entered
+        for byte in text:
             state = ((state + state) & entered[classes[byte]]) | (state & loops)
             if not state:
-                return False
-        return state >> size == 1
+                break
+        return state
+
+    def accepts(self, state: int) -> bool:
+        return state >> self._size == 1
 
 
 def _edges_of(token: re.Match[bytes]) -> list[int]:

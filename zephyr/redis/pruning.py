@@ -50,7 +50,7 @@ def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
         key.shrank(stop - start)
     else:
         try:
-            if 0 < kept_bytes < removed_bytes:
+            if 0 < kept_bytes < removed_bytes - (stop - start) * SCORE_BYTES:  # A removal names no score.
                 yield from _keeping(key, members, start, stop)
             else:
                 yield from _removing(key, members, start, stop)

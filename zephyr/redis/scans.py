@@ -9,7 +9,7 @@ from typing import Final
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.collection import Kind
 from zephyr.redis.draft import Draft
-from zephyr.redis.globs import Glob
+from zephyr.redis.globs import STRETCH_BYTES, Glob
 from zephyr.redis.members import open_members
 from zephyr.redis.replies import CommandError, Reply
 from zephyr.store.slices import ITEM_WORK, Work
@@ -35,10 +35,14 @@ def scan_page(
     following, page = members.scan(int(cursor or b"0") % (1 << 64), min(count, PAGE_COUNT_MAX))
     key.allow(glob.build_work() + sum([ITEM_WORK + glob.test_work(len(member)) for member in page]))
     for member, value in page.items():
-        work = 2 * ITEM_WORK + glob.work(len(member))
-        if glob.matches(member):
+        if len(member) > STRETCH_BYTES:
+            is_match = yield from glob.matching(member, key.meter)
+        else:
+            key.meter.work += glob.work(len(member))
+            is_match = glob.matches(member)
+        if is_match:
             items += [member] if shown is None else [member, shown(value)]
-        if key.pauses(work):
+        if key.pauses(2 * ITEM_WORK):
             yield
     return [b"%d" % following, items]
 

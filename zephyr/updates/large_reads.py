@@ -55,6 +55,7 @@ def part_of(key: Draft, block: Block, start: int, bytes_max: int) -> Work[Part]:
             replies.append(Error("ERR the key's owner does not know this read"))
             continue
         key.window_start, key.window_following = start if command.is_listing else -1, 0
+        key.renew()
         result = yield from running(key, [words], bytes_max)
         reply: Reply = result if isinstance(result, Error) else result[0]
         replies.append(reply)
