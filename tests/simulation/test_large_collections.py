@@ -24,8 +24,9 @@ from zephyr.replication.large.catch_up import STALLED_MAX_S
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
-from zephyr.store.large import bodies, body
+from zephyr.store.large import body, holding
 from zephyr.store.large.head import is_head, state_of
+from zephyr.store.large.states import PIN_MS
 
 VALUE_MAX = Settings().value_max
 FIELDS = {b"field-%d" % number: b"%040d" % number for number in range(2000)}
@@ -172,7 +173,7 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
 
 
 def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, monkeypatch):
-    monkeypatch.setattr(bodies, "PATH_STEPS_MAX", 3)
+    monkeypatch.setattr(holding, "PATH_STEPS_MAX", 3)
     scene.drop(Operation.PULL_SNAPSHOT)
     scene.simulation.tcp_stalled[scene.third] = True
     scene.change(5)
@@ -354,7 +355,7 @@ def test_a_reference_copies_one_state_to_the_owners_of_another_key(scene):
     scene.wait(0.5)
     scene.assert_replicated(target)
     scene.finish(scene.first, WriteRequest(KEY, None))
-    scene.wait(0.1)
+    scene.wait(PIN_MS / 1000 + 2)
     assert scene.run(scene.first, [*restore, b"replace"]) is Failure.UNAVAILABLE
     scene.assert_replicated(target)
 

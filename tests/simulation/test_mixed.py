@@ -63,12 +63,12 @@ def repeats_a_contested_write(write, setbacks, now):
     return write._restamp(now)
 
 
-def applies_a_change_to_the_latest_body(bodies, key, step):
+def applies_a_change_to_the_latest_body(bodies, key, step, snapshot=None):
     holding = bodies.holdings[key]
     if holding.body is None or base_of(step) == NO_STATE:
-        return APPLY_STEP(bodies, key, step)
-    bodies.install(key, state_of(step), holding.body.changed(changes_in(step)), 1)
-    return True
+        return APPLY_STEP(bodies, key, step, snapshot)
+    bodies.install(key, state_of(step), holding.body.changed(changes_in(step)))
+    return None
 
 
 def asks_no_third_owner(_read, _now):

@@ -34,7 +34,7 @@ def copied(body):
     while following != 0:
         page, following = body.page(snapshot.start)
         assert snapshot.takes(page, following)
-    return snapshot.finish()
+    return snapshot.body()
 
 
 def assert_like(body, model, rng):
@@ -180,12 +180,13 @@ def test_the_log_and_past_states_stay_within_their_share_and_end():
     store, writer = make_store(1 << 20), Writer()
     for number in range(500):
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(100)}), NOW_MS)
+        store.bodies.end_turn()
         assert 0 < store.bodies.kept_bytes == store.bytes_used - store.values.bytes_used <= store.bytes_max / 32
     holding = store.bodies.holdings[KEY]
     assert holding.body.count == 500
-    assert len(holding.past) < len(holding.log) < 50
+    assert len(holding.states(100)) < len(holding.log) < 50
     store.expire(NOW_MS + LOG_MS + 1, 100)
-    assert (store.bodies.kept_bytes, holding.past, holding.log) == (0, {}, {})
+    assert (store.bodies.kept_bytes, holding.states(2), holding.log) == (0, [writer.state], {})
     store.check_invariants()
 
 
@@ -203,3 +204,28 @@ def test_a_full_store_makes_room_for_a_body_in_slices_before_it_arrives():
     while store.memory.evict_slice():
         pass
     assert store.bytes_used <= store.bytes_max
+
+
+def alive_bytes(trees):
+    """Return the length of all leaves that some trees keep alive."""
+    return sum({id(leaf): len(leaf) for tree in trees for leaf, _ in tree.leaves(0)}.values())
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
+    """Some members are far above the average, and one in a while above the whole share of past states."""
+    store, writer, rng, states = make_store(4 << 20), Writer(), random.Random(seed), []
+    store.apply(SLOT, KEY, writer.head({b"%d" % number: b"" for number in range(1000)}), NOW_MS)
+    for turn in range(150):
+        value = rng.choice([None, b"small", bytes(20_000), bytes(20_000), bytes(100_000)])
+        store.apply(SLOT, KEY, writer.head({b"%d" % rng.randrange(5): value}), NOW_MS + turn)
+        store.bodies.end_turn()
+        states.append(writer.state)
+        if seed % 2 and rng.random() < 0.05:
+            store.bodies.pin(writer.state)
+        trees = [found.entries for state in states if (found := store.bodies.find(KEY, state))]
+        log_bytes = sum(map(len, store.bodies.holdings[KEY].log.values()))
+        kept_bytes = alive_bytes(trees) - alive_bytes(trees[-1:]) + log_bytes
+        assert kept_bytes <= store.bodies.kept_bytes <= kept_bytes + 5000 * len(trees) + 250_000
+        assert seed % 2 or store.bodies.kept_bytes <= store.bytes_max / 32
+        store.check_invariants()

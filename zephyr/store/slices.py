@@ -31,6 +31,8 @@ class Meter:
 
     def __init__(self) -> None:
         self.work = 0
+        self.replaced_bytes = 0
+        """Memory of the leaves that it has made again. Until its result is published, they exist twice."""
         self._slice_end = SLICE_WORK
 
     def is_full(self) -> bool:

@@ -105,7 +105,7 @@ class StateWriter:
         """
         store, bodies = self._store, self._store.bodies
         for key in [key for key in part.entries if key in bodies.lacking]:
-            head = bodies.holdings[key].last_head
+            head = bodies.lacking[key].last_head
             if head and bodies.find(key, state_of(head)) is not None and store.after_flushes(key, head) == head:
                 part.entries[key] = head
             else:
@@ -265,7 +265,7 @@ class StateReader:
         if not snapshot.takes(block[_SNAPSHOT_HEAD.size :], 0):
             return
         if is_last:
-            self._keep_body(state, snapshot.finish())
+            self._keep_body(state, snapshot.body())
             self._size_bytes += size_bytes + len(block)
         else:
             self._snapshot, self._snapshot_bytes = snapshot, size_bytes + len(block)

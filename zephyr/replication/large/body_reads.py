@@ -22,7 +22,7 @@ from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, bad_request, call_of
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context, Job, refused
-from zephyr.replication.large.catch_up import NO_BODY
+from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.reads import Read
 from zephyr.replication.requests import REQUESTS_MAX
 from zephyr.replication.slicing import Slicer, Task
@@ -140,15 +140,16 @@ class BodyReads:
         """Let a task have further slices. Return False if too many wait."""
         if len(self._slicer.tasks) + len(self._stalled) >= TASKS_MAX:
             return False
+        self.pin(task.reading)
         if task.work:
             self._slicer.add(task, now)
         else:
             self._stalled.append(task)
         return True
 
-    def pin(self, key: Key, reading: Reading, body: Body) -> None:
-        """Keep the body for the next part of a reading."""
-        self._bodies.pin(key, state_of(reading.head), body)
+    def pin(self, reading: Reading) -> None:
+        """Keep and count the body for the next slice or part of a reading."""
+        self._bodies.pin(state_of(reading.head))
 
     def _serve(
         self, message: ReadBody, _version: RingVersion, now: Instant, *, is_in_batch: bool = False
@@ -161,16 +162,16 @@ class BodyReads:
             return NO_BODY
         part = self.first_slice(task, now)
         if part is not None:
-            return self._answer(message.key, task.reading, task.body, part)
+            return self._answer(task.reading, part)
         if is_in_batch:
             return Refusal(Status.ALONE)
-        ticket, answer = context.calls.next_id(), partial(self._answer, message.key, task.reading, task.body)
+        ticket, answer = context.calls.next_id(), partial(self._answer, task.reading)
         task.on_part = lambda last, _now: context.requests.answer_later(ticket, answer(last))
         return Later(ticket) if self.continues(task, now) else Refusal(Status.OVERLOADED, (_TOO_MANY,))
 
-    def _answer(self, key: Key, reading: Reading, body: Body, part: Part) -> BodyReplies:
+    def _answer(self, reading: Reading, part: Part) -> BodyReplies:
         if not reading.is_last(part):
-            self.pin(key, reading, body)
+            self.pin(reading)
         return part.message()
 
     def has_room(self, read: BodyRead, size_bytes: int) -> bool:
@@ -240,9 +241,9 @@ class BodyRead(Job[ReadRequest]):
     def _run_here(self, task: _PartTask, now: Instant) -> None:
         part = self._reads.first_slice(task, now)
         if part is not None:
-            self._on_part(task.body, part, now)
+            self._on_part(part, now)
         elif self._reads.continues(task, now):
-            task.on_turn, task.on_part = self._on_turn, partial(self._on_part, task.body)
+            task.on_turn, task.on_part = self._on_turn, self._on_part
             self.state = "idle"
             self._on_turn(now)
         else:
@@ -255,14 +256,14 @@ class BodyRead(Job[ReadRequest]):
             self.wake_at(self.deadline_s)
         return self.outcome is None
 
-    def _on_part(self, body: Body, part: Part, now: Instant) -> None:
+    def _on_part(self, part: Part, now: Instant) -> None:
         try:
             self._reading.add(part.replies, part.following)
         except ValueError:  # A peer has sent the parts before.
             self._ask_next(now)
             return
         if self._reading.size_bytes:
-            self._reads.pin(self.request.key, self._reading, body)
+            self._reads.pin(self._reading)
         self._go_on(now)
 
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:

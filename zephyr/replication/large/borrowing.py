@@ -2,6 +2,8 @@
 
 The node that runs the update first borrows that state from the owners of the source key. The round then writes a head
 like any other, and the owners of the new key fetch the body. It appears there as a whole, or not at all.
+
+The body counts as this node's memory from before its first page (`zephyr.store.large.loans`).
 """
 
 from __future__ import annotations
@@ -10,15 +12,17 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
 from zephyr.redis.dumps import STATE_PASSED
 from zephyr.replication.jobs import Context, Job, refused
 from zephyr.ring.slots import key_slot
-from zephyr.store.large.body import Body, Snapshot
-from zephyr.store.large.head import is_ranked, state_of
+from zephyr.store.large.body import Snapshot
+from zephyr.store.large.head import body_bytes, is_ranked, state_of
+from zephyr.store.large.loans import Loan
 
 PAGE_TIMEOUT_S: Final = 0.5
+ROOM_WAIT_S: Final = 0.005
 
 
 class Borrowing(Job[ReadRequest]):
@@ -28,7 +32,10 @@ class Borrowing(Job[ReadRequest]):
         self, context: Context, key: Key, step: bytes, deadline_s: float, done: Callable[[Any, Outcome, Instant], None]
     ) -> None:
         super().__init__(context, ReadRequest(key), key_slot(key), deadline_s, done)
-        self.body: Body | None = None
+        found = context.replica.store.bodies.find(key, state_of(step))
+        self.loan = Loan(body_bytes(step) if found is None else 0)
+        """It has the body at the end. The caller closes it."""
+        self.loan.body = found
         self._step = step
         self._sources: list[NodeId] = []
         self._snapshot = Snapshot(state_of(self._step), is_ranked=is_ranked(self._step))
@@ -38,13 +45,14 @@ class Borrowing(Job[ReadRequest]):
         context = self.context
         self.placement = context.placements.of(self.slot)
         self._sources = sorted(self.placement.peers, key=context.routes.is_suspected)
-        self.body = context.replica.store.bodies.find(self.request.key, self._snapshot.state)
+        if self.loan.body is not None:
+            context.replica.store.bodies.lend(self._snapshot.state)
         self.advance(now)
 
     def take(self, _node_id: NodeId, reply: Message | Refusal, _now: Instant) -> None:
         """Add a page."""
         if isinstance(reply, SnapshotPage) and self._snapshot.takes(reply.leaves, reply.following):
-            self.body = None if reply.following else self._snapshot.finish()
+            self.loan.body = None if reply.following else self._snapshot.body()
         else:
             self._pass_over()
 
@@ -61,7 +69,12 @@ class Borrowing(Job[ReadRequest]):
 
     def advance(self, now: Instant) -> None:
         """Ask for the next page, or end."""
-        if self.body is not None:
+        store = self.context.replica.store
+        self.state = "asking"
+        if not store.bodies.loans.grants(self.loan) or (self.loan.body is None and store.memory.awaits_room()):
+            self.state = "idle"
+            self.wake_at(now.monotonic_s + ROOM_WAIT_S)
+        elif self.loan.body is not None:
             self.end(Outcome(), now)
         elif self._sources and self.context.calls.supports(PullSnapshot):
             snapshot = self._snapshot
@@ -71,8 +84,13 @@ class Borrowing(Job[ReadRequest]):
             self.end(refused(STATE_PASSED), now)
 
     def wake(self, now: Instant) -> None:
-        """Pass over a silent owner."""
-        if now.monotonic_s >= self.deadline_s:
+        """Look for room again, or pass over a silent owner."""
+        if self.state == "idle":
+            if now.monotonic_s < self.deadline_s:
+                self.advance(now)
+            else:
+                self.end(refused("other copies have left no room for this one in time", Failure.OVERLOADED), now)
+        elif now.monotonic_s >= self.deadline_s:
             self.end(refused("the source key could not be copied in time"), now)
         else:
             self._pass_over()

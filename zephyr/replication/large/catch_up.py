@@ -1,10 +1,14 @@
 """Catching up: however a head has arrived without its body, this node fetches the body in the background.
 
-1. It takes the steps of its own log, as far as they lead. The log also has the heads that arrive meanwhile, so a
-   replica catches up with a collection that keeps changing.
+1. It takes the steps that it has, as far as they lead. Those of the heads that arrive meanwhile wait in a backlog.
 2. It shows its head to the writer, which need not be an owner, and then to the other owners. One that has the base of
    the head can make the body from it.
-3. An owner with the body sends the missing steps from its log. Failing that, this node fetches a snapshot by pages.
+3. A source with the body sends the missing steps from its log. Failing that, this node fetches a snapshot by pages.
+
+A snapshot *moves* with its collection. When the backlog has grown, the source pins its latest state, the part that has
+arrived takes the steps to that state, and the pages continue from there. So no page is fetched twice, neither node
+keeps more than a few steps, and any source can continue what another began. If a step is lost for good, the snapshot
+stays with its state, and the source slows the writers for the next one (`zephyr.replication.large.sources`).
 
 A head whose body no owner has is evicted. So is one that makes no progress, because the owners that may have the body
 are out of reach; but not while this node is healing, because others would then take it for a copy and drop their own.
@@ -13,59 +17,64 @@ An eviction can cause a miss, but brings back no older value.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from collections.abc import Callable
 from functools import partial
 from heapq import heappop, heappush
 from math import inf
 from typing import Final
 
-from zephyr.protocol.calls import Services
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import PAYLOAD_BYTES_MAX, transfer_s
-from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.limits import transfer_s
+from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import (
     STATES_MAX,
     BodyNews,
     PullBody,
     PullSnapshot,
-    Refusal,
     Repaired,
     RepairRecord,
     SnapshotPage,
-    bad_request,
     reply_of,
 )
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
-from zephyr.store.large.head import is_head, state_of
-from zephyr.store.memory import OVERDRAFT_MAX
-from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES, record_is_valid, record_value
+from zephyr.store.large.head import NO_STATE, base_of, is_head, state_of
+from zephyr.store.large.holding import Holding, Lack
+from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES
 
-CALLS_MAX: Final = 4
-"""Limit of calls in flight, and of the keys that one slice works on."""
+FETCHES_MAX: Final = 4
+"""Limit of the keys that have a call in flight, or are between two calls of a snapshot."""
+SLICE_TASKS_MAX: Final = 64
+REST_S: Final = 0.001
+"""Pause after a slice, so that the events of one turn do not get one each."""
 CALL_TIMEOUT_S: Final = 1.0
 GAP_WAIT_S: Final = 0.01
 """Time for which a missing step may still be on its way, because a read's repair has overtaken it."""
 ROOM_WAIT_S: Final = 0.002
 RETRY_S: Final = 0.1
-"""Pause after all owners were asked in vain."""
+"""Pause after all sources were asked in vain."""
 DENIALS_MAX: Final = 3
-"""A body is lost when all other owners have denied having it this many times in a row."""
+"""A body is lost when all sources have denied having it this many times in a row."""
+MOVE_SHARE: Final = 1 / 128
+MOVE_STEPS: Final = 1024
+"""A snapshot moves when its backlog has this share of the store, or this many steps."""
+FAILED_MOVES_MAX: Final = 3
 NEAR_S: Final = 1.0
 """Updates wait this long for the body of their first owner, unless that is healing."""
 STALLED_MAX_S: Final = 15.0
-NO_BODY: Final = Refusal(Status.NO_BODY)
 
 
 class _Task:
     """The search for one body."""
 
-    def __init__(self, key: Key, ask_s: float) -> None:
+    def __init__(self, key: Key, lack: Lack, ask_s: float) -> None:
         self.key = key
         self.slot = key_slot(key)
+        self.lack = lack
         self.ask_first_s = self.ask_s = ask_s
         """Monotonic second before which no peer is asked."""
         self.due_s = inf
@@ -73,15 +82,21 @@ class _Task:
         """Monotonic second of the last progress, or of the first question."""
         self.call_id = 0
         self.source: NodeId = ""
-        self.snapshot: Snapshot | None = None
+        self.fetched = b""
+        """The state to which the last fetched step leads."""
+        self.pinned = b""
+        """The state whose pages the source has offered."""
+        self.asked_at: tuple[bytes, int] | None = None
+        """What this node had at its last question: a state, and the entries of a snapshot. None after a page."""
+        self.failed_moves = 0
         self.failed: dict[NodeId, bool] = {}
-        """The owners that were asked in vain since the last pause -> whether they have denied having the body."""
+        """The sources that were asked in vain since the last pause -> whether they have denied having the body."""
         self.denied_state = b""
         self.denials = 0
 
 
 class CatchUp:
-    """The searches of one node, and its answers to those of others."""
+    """The searches of one node."""
 
     def __init__(self, context: Context) -> None:
         self.steps_taken = self.snapshots_taken = self.pages_taken = self.lost = 0
@@ -91,17 +106,17 @@ class CatchUp:
         self._store = context.replica.store
         self._bodies = self._store.bodies
         self._bodies.on_lacking = self.hurry
-        self._news: dict[Key, None] = {}
+        self._bodies.on_work = lambda: context.requests.wake_by(-inf)
         self._tasks: dict[Key, _Task] = {}
+        self._news: dict[Key, None] = {}
         self._queue: list[tuple[float, int, _Task]] = []
         """A heap of the tasks without a call. An entry counts only if it has its task's `due_s`."""
-        self._calling: dict[_Task, float] = {}
-        """Task -> monotonic second at which its call has failed."""
-
-    def offer(self, services: Services) -> None:
-        """Register the operations that copy bodies."""
-        services.add(PullBody, self._serve_pull)
-        services.add(PullSnapshot, self._serve_snapshot)
+        self._fetching: dict[_Task, float] = {}
+        """Task -> monotonic second at which its call has failed; infinite between two calls."""
+        self._parked: OrderedDict[_Task, None] = OrderedDict()
+        """The tasks that wait for a place among those."""
+        self._rested_s = -inf
+        """Monotonic second at which the rest ends. Infinite until a later clock reading shows when it began."""
 
     def hurry(self, key: Key) -> None:
         """Begin the search for a body. If it has begun, the key is in use, and goes before those that are not."""
@@ -118,37 +133,62 @@ class CatchUp:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
-        if self._news:
+        if self._rested_s == inf:
             return -inf
-        due_s = self._queue[0][0] if self._queue and len(self._calling) < CALLS_MAX else inf
-        return min(due_s, *self._calling.values()) if self._calling else due_s
+        if self._news or self._bodies.has_work() or (self._parked and len(self._fetching) < FETCHES_MAX):
+            return self._rested_s
+        due_s = self._queue[0][0] if self._queue else inf
+        return max(self._rested_s, min(due_s, *self._fetching.values()) if self._fetching else due_s)
 
     def poll(self, now: Instant) -> None:
         """Do a slice of the work."""
-        now_s = now.monotonic_s
+        now_s, bodies = now.monotonic_s, self._bodies
         if now_s < self.deadline():
             return
-        news, self._news = self._news, {}
-        for key in news:
-            task = self._tasks.get(key)
-            if task is None and key in self._bodies.lacking:
-                has_gap = self._bodies.holdings[key].body is not None
-                task = self._tasks[key] = _Task(key, now_s + GAP_WAIT_S if has_gap else now_s)
-                self._schedule(task, -inf if has_gap else now_s)
-            elif task is not None and not task.call_id:
-                self._schedule(task, -inf)
-        for task in [task for task, until_s in self._calling.items() if until_s <= now_s]:
+        if self._rested_s == inf:
+            self._rested_s = now_s + REST_S
+            return
+        if bodies.has_work():
+            bodies.work_slice()
+            self._store.memory.evict_slice()
+        self._take_news(now_s)
+        for task in [task for task, until_s in self._fetching.items() if until_s <= now_s]:
             self._end_call(task)
             self._give_up_source(task, has_denied=False)
             self._schedule(task, -inf)
-        due: list[_Task] = []
-        while self._queue and self._queue[0][0] <= now_s and len(due) + len(self._calling) < CALLS_MAX:
+        for _ in range(SLICE_TASKS_MAX):
+            due = self._next_task(now_s) if bodies.has_time() else None
+            if due is None:
+                break
+            self._advance(due, now)
+        if bodies.has_work() or not bodies.has_time():
+            self._rested_s = inf
+
+    def _take_news(self, now_s: float) -> None:
+        news, self._news = self._news, {}
+        for key in news:
+            task, lack = self._tasks.get(key), self._bodies.lacking.get(key)
+            if task is None and lack is not None:
+                has_gap = self._bodies.holdings[key].body is not None
+                task = self._tasks[key] = _Task(key, lack, now_s + GAP_WAIT_S if has_gap else now_s)
+                self._schedule(task, -inf if has_gap else now_s)
+            elif task is not None and not task.call_id:
+                if task in self._parked:
+                    self._parked.move_to_end(task, last=False)
+                self._schedule(task, -inf)
+
+    def _next_task(self, now_s: float) -> _Task | None:
+        if self._parked and len(self._fetching) < FETCHES_MAX:
+            parked = next(iter(self._parked))
+            del self._parked[parked]
+            parked.due_s = inf
+            return parked
+        while self._queue and self._queue[0][0] <= now_s:
             due_s, _, task = heappop(self._queue)
             if due_s == task.due_s:
                 task.due_s = inf
-                due.append(task)
-        for task in due:
-            self._advance(task, now)
+                return task
+        return None
 
     def _schedule(self, task: _Task, due_s: float) -> None:
         if due_s < task.due_s:
@@ -159,48 +199,100 @@ class CatchUp:
     # --- one search -----------------------------------------------------------------------------------
 
     def _advance(self, task: _Task, now: Instant) -> None:
-        """End a task, or let it make a call or wait."""
-        key, bodies, memory = task.key, self._bodies, self._store.memory
+        """End a task, or let it take a step, make a call or wait."""
+        key, lack, bodies = task.key, task.lack, self._bodies
         head = self._store.stored(task.slot, key)
-        if head is None or key not in bodies.lacking:
-            del self._tasks[key]
+        if head is None or bodies.lacking.get(key) is not lack:
+            self._end(task)
             return
         holding = bodies.holdings[key]
-        if task.snapshot is not None:
-            if memory.evict_slice() and memory.bytes_used() > memory.limit_bytes * (1 + OVERDRAFT_MAX / 2):
-                self._schedule(task, now.monotonic_s + ROOM_WAIT_S)
-            else:
-                self._call(task, PullSnapshot(key, task.snapshot.state, task.snapshot.start), len(head), now)
-        elif self._takes_step(task, bodies.bridge(key, holding.wanted, {*holding.states()}) or record_value(head), now):
+        if lack.snapshot is None:
+            self._fetching.pop(task, None)
+        if bodies.is_building(key):
+            task.progress_s = inf
+        elif self._takes_step(task, holding):
+            self.steps_taken += 1
+            task.progress_s, task.denials = inf, 0
             self._schedule(task, -inf)
         elif now.monotonic_s < task.ask_s:
             self._schedule(task, task.ask_s)
+        elif task not in self._fetching and len(self._fetching) >= FETCHES_MAX:
+            self._parked[task], task.progress_s = None, inf
+        elif lack.snapshot is None or lack.snapshot.state != task.pinned or self._should_move(task):
+            self._ask(task, holding, head, now)
+        elif self._store.memory.awaits_room():
+            self._schedule(task, now.monotonic_s + ROOM_WAIT_S)
         else:
-            self._ask(task, head, now)
+            self._call(task, PullSnapshot(key, task.pinned, lack.snapshot.start), 0, now)
 
-    def _ask(self, task: _Task, head: bytes, now: Instant) -> None:
-        """Ask the next owner, pause after the last one, or give the head up."""
-        context, key = self._context, task.key
-        placement = context.placements.of(task.slot)
+    def _end(self, task: _Task) -> None:
+        del self._tasks[task.key]
+        self._fetching.pop(task, None)
+        self._parked.pop(task, None)
+        if task.key in self._bodies.lacking:
+            self.hurry(task.key)
+
+    def _takes_step(self, task: _Task, holding: Holding) -> bool:
+        """Begin a step towards the head. A snapshot goes no further than the state of its next page."""
+        bodies, snapshot = self._bodies, task.lack.snapshot
+        step = bodies.next_step(task.key, holding.wanted)
+        if step or snapshot is None:
+            step = step or (task.fetched and bodies.next_step(task.key, task.fetched))
+            snapshot = None
+        elif path := _path(holding, snapshot, task.pinned) or _path(holding, snapshot, task.fetched):
+            step = holding.first_step(path)
+        if not step:
+            task.fetched = b""
+            return False
+        bodies.apply(task.key, step, snapshot)
+        return True
+
+    def _should_move(self, task: _Task) -> bool:
+        """Return whether the backlog is long, or has a gap. A move needs a page since the last question."""
+        lack = task.lack
+        is_long = lack.backlog_bytes > self._store.bytes_max * MOVE_SHARE or len(lack.backlog) > MOVE_STEPS
+        return (is_long or lack.has_gap) and task.asked_at is None and task.failed_moves < FAILED_MOVES_MAX
+
+    def _ask(self, task: _Task, holding: Holding, head: bytes, now: Instant) -> None:
+        """Ask the source again, or else the next one."""
+        context, snapshot = self._context, task.lack.snapshot
+        own = holding.states(STATES_MAX // 2 - 1) if snapshot is None else [snapshot.state]
+        position = (own[0] if own else NO_STATE, -1 if snapshot is None else snapshot.start)
+        if position == task.asked_at:  # Its last answer has not helped.
+            self._give_up_source(task, has_denied=False)
         task.progress_s = min(task.progress_s, now.monotonic_s)
-        sources = (context.routes.writer_of(head[:VERSION_BYTES]), *placement.peers) if self._may_call() else ()
+        peers = context.placements.of(task.slot).peers
+        sources = (context.routes.writer_of(head[:VERSION_BYTES]), *peers) if self._may_call() else ()
         left = [source for source in sources if source and source not in task.failed]
-        if left:
-            if task.source not in left:
-                task.source = min(left, key=context.routes.is_suspected)
-            states = self._bodies.holdings[key].states()
-            self._call(task, PullBody(key, head, (states[0], *states[1:][1 - STATES_MAX :])), len(head), now)
+        if not left:
+            self._pause(task, head, now)
             return
-        is_denied = not placement.unreachable and all(task.failed.values())
+        if task.source not in left:
+            task.source, task.pinned = min(left, key=context.routes.is_suspected), b""
+        states = [*own, *holding.reachable(own)[-STATES_MAX // 2 :]]
+        if snapshot is None:
+            states.insert(0, NO_STATE)
+        elif task.pinned == snapshot.state and _path(holding, snapshot, holding.wanted):
+            states = []  # No step is missing.
+        task.asked_at, task.lack.has_gap, task.lack.is_fetching = position, False, True
+        self._call(task, PullBody(task.key, head, tuple(states)), len(head), now)
+
+    def _pause(self, task: _Task, head: bytes, now: Instant) -> None:
+        """Wait after the last source, or give the head up."""
+        is_denied = not self._context.placements.of(task.slot).unreachable and all(task.failed.values())
         task.denials = (task.denials if task.denied_state == state_of(head) else 0) + 1 if is_denied else 0
         task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + RETRY_S
+        task.lack.is_fetching = task.lack.snapshot is not None
+        self._fetching.pop(task, None)
         is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self.is_healing()
         if task.denials < DENIALS_MAX and not is_stalled:
             self._schedule(task, task.ask_s)
             return
         self.lost += 1
-        self._store.lose(task.slot, key)
-        del self._tasks[key]
+        self._store.lose(task.slot, task.key)
+        self._end(task)
+
+    # --- calls ----------------------------------------------------------------------------------------
 
     def _may_call(self) -> bool:
         return self._context.calls.supports(PullBody)
@@ -212,100 +304,84 @@ class CatchUp:
             self._schedule(task, -inf)
             return
         until_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(size_bytes + context.settings.value_max)
-        call = context.calls.open(task.source, request, until_s, partial(self._on_answered, task), is_control=False)
-        task.call_id, self._calling[task] = call.call_id, until_s
+        on_answered = partial(self._on_answered, task, task.lack.snapshot if type(request) is PullSnapshot else None)
+        call = context.calls.open(task.source, request, until_s, on_answered, is_control=False)
+        task.call_id, task.due_s, self._fetching[task] = call.call_id, inf, until_s
+        self._parked.pop(task, None)
         context.requests.emit(call)
         context.requests.wake_by(until_s)
 
     def _end_call(self, task: _Task) -> None:
-        task.call_id = 0
-        del self._calling[task]
+        task.call_id, self._fetching[task] = 0, inf
 
     def _give_up_source(self, task: _Task, *, has_denied: bool) -> None:
-        task.failed[task.source], task.snapshot = has_denied, None
+        task.failed[task.source], task.pinned, task.asked_at = has_denied, b"", None
 
-    def _on_answered(self, task: _Task, event: PeerAnswered, now: Instant) -> None:
+    def _on_answered(self, task: _Task, snapshot: Snapshot | None, event: PeerAnswered, now: Instant) -> None:
         if event.call_id != task.call_id:
             return
         self._end_call(task)
-        snapshot = task.snapshot
-        if task.key in self._bodies.lacking:
-            news = reply_of(event, BodyNews) if snapshot is None else None
-            page = None if snapshot is None else reply_of(event, SnapshotPage)
-            if isinstance(news, BodyNews):
-                is_taken = self._takes_news(task, news, now)
-            else:
-                is_taken = (
-                    snapshot is not None
-                    and isinstance(page, SnapshotPage)
-                    and self._takes_page(task, snapshot, page, now)
-                )
-            if not is_taken:
-                self._give_up_source(task, has_denied=snapshot is None and event.status == Status.NO_BODY)
-        if task.snapshot is not None and task.key in self._bodies.lacking:
+        is_lacking = self._bodies.lacking.get(task.key) is task.lack
+        if is_lacking and snapshot is None:
+            news = reply_of(event, BodyNews)
+            if not (isinstance(news, BodyNews) and self._takes_news(task, news, now)):
+                self._give_up_source(task, has_denied=event.status == Status.NO_BODY)
+        elif is_lacking and snapshot is not None and snapshot is task.lack.snapshot:
+            self._take_page(task, snapshot, event, now)
+        if task.lack.snapshot is not None and self._bodies.has_time():
             self._advance(task, now)  # A timer would take longer than the page.
         else:
-            task.snapshot = None
             self._schedule(task, -inf)
 
     def _takes_news(self, task: _Task, news: BodyNews, now: Instant) -> bool:
-        key, replica = task.key, self._context.replica
+        key, lack, bodies, replica = task.key, task.lack, self._bodies, self._context.replica
         if news.head:
             is_stored = is_head(news.head) and isinstance(
                 replica.serve_repair(RepairRecord(key, news.head), replica.version, now), Repaired
             )
-            if not is_stored or key not in self._bodies.lacking:
+            if not is_stored or bodies.lacking.get(key) is not lack:
                 return is_stored
-        if news.step:
-            return len(news.step) >= STEP_BYTES_MIN and self._takes_step(task, news.step, now)
-        if self._bodies.find(key, news.state) is not None:
+        snapshot, step = lack.snapshot, news.step
+        if step:
+            if len(step) < STEP_BYTES_MIN or base_of(step) == state_of(step):
+                return False
+            bodies.add_to_backlog(key, step)
+            task.fetched, task.pinned = state_of(step), news.state
+        elif snapshot is not None and (
+            news.state == snapshot.state or _path(bodies.holdings[key], snapshot, news.state)
+        ):
+            task.pinned, task.failed_moves = news.state, 0
+        elif snapshot is not None and task.pinned == snapshot.state:
+            task.failed_moves, lack.has_gap = task.failed_moves + 1, True
+            if task.failed_moves == FAILED_MOVES_MAX:
+                bodies.drop_backlog(key)
+        elif bodies.find(key, news.state) is not None:
             return False  # Newer heads have come meanwhile, and this source does not have them.
-        task.snapshot = Snapshot(news.state, is_ranked=news.is_ranked)
+        elif not bodies.is_building(key) and not bodies.next_step(key, news.state):
+            bodies.begin_snapshot(key, Snapshot(news.state, is_ranked=news.is_ranked))
+            task.pinned, task.failed_moves, task.asked_at = news.state, 0, (news.state, 0)
+        else:
+            task.fetched = news.state
         return True
 
-    def _takes_step(self, task: _Task, step: bytes, now: Instant) -> bool:
-        if not step or not self._bodies.apply(task.key, step):
-            return False
-        self.steps_taken += 1
-        task.progress_s, task.denials = now.monotonic_s, 0
-        return True
+    def _take_page(self, task: _Task, snapshot: Snapshot, event: PeerAnswered, now: Instant) -> None:
+        key, bodies, page = task.key, self._bodies, reply_of(event, SnapshotPage)
+        if event.status == Status.NO_BODY:
+            task.pinned = b""
+        elif not isinstance(page, SnapshotPage):
+            self._give_up_source(task, has_denied=False)
+        elif not snapshot.takes(page.leaves, page.following):
+            bodies.begin_snapshot(key, None)
+            self._give_up_source(task, has_denied=False)
+        else:
+            self.pages_taken += 1
+            task.progress_s, task.denials, task.asked_at = now.monotonic_s, 0, None
+            if page.following:
+                bodies.count_snapshot(key)
+            else:
+                self.snapshots_taken += 1
+                bodies.install(key, snapshot.state, snapshot.body())
 
-    def _takes_page(self, task: _Task, snapshot: Snapshot, page: SnapshotPage, now: Instant) -> bool:
-        if not snapshot.takes(page.leaves, page.following):
-            return False
-        self.pages_taken += 1
-        task.progress_s, task.denials = now.monotonic_s, 0
-        if not page.following:
-            self.snapshots_taken += 1
-            task.snapshot = None
-            self._bodies.install(task.key, snapshot.state, snapshot.finish(), 0)
-        return True
 
-    # --- answers to peers; a state is the same everywhere, so they depend on no ring -----------------
-
-    def _serve_pull(self, request: PullBody, _version: RingVersion, now: Instant) -> BodyNews | Refusal:
-        key, head, bodies, replica = request.key, request.head, self._bodies, self._context.replica
-        if not (record_is_valid(head) and is_head(head)):
-            return bad_request("not a head")
-        if key in bodies.holdings:
-            replica.serve_repair(RepairRecord(key, head), replica.version, now)
-        own = self._store.stored(key_slot(key), key) or b""
-        is_ahead = is_head(own) and key not in bodies.lacking and own[:VERSION_BYTES] > head[:VERSION_BYTES]
-        state = state_of(own if is_ahead else head)
-        body = bodies.find(key, state)
-        if body is None:
-            return NO_BODY
-        step = bodies.bridge(key, state, {*request.states}) if key in bodies.holdings else b""
-        if not step or len(step) + len(own) > PAYLOAD_BYTES_MAX:
-            step = b""
-            bodies.pin(key, state, body)
-        return BodyNews(state, body.is_ranked, step, own if is_ahead else b"")
-
-    def _serve_snapshot(self, request: PullSnapshot, _version: RingVersion, _now: Instant) -> SnapshotPage | Refusal:
-        body = self._bodies.find(request.key, request.state)
-        if body is None:
-            return NO_BODY
-        leaves, following = body.page(request.start)
-        if following:
-            self._bodies.pin(request.key, request.state, body)
-        return SnapshotPage(leaves, following)
+def _path(holding: Holding, snapshot: Snapshot, goal: bytes) -> list[bytes]:
+    return holding.path(goal, lambda state: state == snapshot.state)

@@ -100,7 +100,7 @@ class Rebalancing:
         self._is_shrinking = False
         """Whether the slots that are being examined get fewer owners."""
         self._has_fetched = False
-        """Whether slots were fetched since the store last had the bodies of all its heads."""
+        """Whether slots were being fetched at the last call of `follow_bodies`."""
 
     def _new_source(self, node_id: NodeId) -> Source:
         return Source(self.transfers, self.owns, self.holders, node_id)
@@ -146,15 +146,19 @@ class Rebalancing:
     @property
     def awaits_bodies(self) -> bool:
         """Whether fetched slots may have heads whose bodies are still on their way (`zephyr.store.large`)."""
-        return self._has_fetched and bool(self.transfers.store.bodies.lacking)
+        bodies = self.transfers.store.bodies
+        return bool(bodies.awaited) or (self._has_fetched and bool(bodies.lacking))
 
     def missing_bodies(self) -> list[Key]:
         """Return the keys of those heads."""
-        return [*self.transfers.store.bodies.lacking] if self._has_fetched else []
+        bodies = self.transfers.store.bodies
+        return [*bodies.lacking] if self._has_fetched else [*bodies.awaited]
 
     def follow_bodies(self) -> None:
-        """Stop waiting for bodies once none is missing. Those that go missing later hold nothing up."""
-        self._has_fetched = self.is_copying or self.awaits_bodies
+        """After the last slot, wait for the states that are missing then. Later writes have their own quorums."""
+        if self._has_fetched and not self.is_copying:
+            self.transfers.store.bodies.await_lacking()
+        self._has_fetched = self.is_copying
 
     def is_ready_for(self, ring: Ring) -> bool:
         """Return whether the ring may change now.

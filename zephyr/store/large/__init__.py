@@ -6,7 +6,11 @@ handles records therefore handles heads, and the *body* with that content is kep
     ordered   an immutable ordered map with ranks, whose versions share what they have in common
     body      the members of a collection in such a map
     head      the format of heads and changes
-    bodies    the bodies of one store, their recent states, and the log of their changes
+    sharing   the memory that a map has for itself
+    states    the earlier states that a store keeps
+    holding   what it has of one collection
+    loans     memory for bodies that COPY and RENAME bring
+    bodies    the bodies of one store, their changes, and their account
 
 `zephyr.replication.large` fetches missing bodies, and runs reads where the body is.
 """

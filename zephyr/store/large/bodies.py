@@ -1,13 +1,17 @@
 """The bodies of one store. Each stored head has a *holding* here, which comes and goes with it.
 
 A holding is *complete* if it has the body in the state that its head names. A new head usually brings the step from the
-state before, and completes it at once. Otherwise the key is *lacking*, until `zephyr.replication.large.catch_up` has
-found the missing steps or a snapshot. A body is replaced as a whole, so no replica ever holds half a change.
+state before, and completes it at once. Otherwise the key is *lacking*: until a long step has had its slices, or until
+`zephyr.replication.large.catch_up` has found the missing steps or a snapshot. A body is replaced as a whole, so no
+replica ever holds half a change.
 
-Two things are kept for a while, within a share of the store. Both count as its memory.
+The head counts its body. All else counts here, by its real bytes:
 
-    past states   for reads that a write has overtaken, and to undo a step that was accepted but has lost its round
+    kept states   recent, pinned and lent ones (`zephyr.store.large.states`)
     the log       the steps of all heads that came by, for replicas that have missed them, and for this one
+    backlogs      the steps that lacking keys have yet to take
+    new leaves    those of a step that is being taken, or of a round whose head this node has not stored
+    loans         `zephyr.store.large.loans`
 """
 
 from __future__ import annotations
@@ -17,7 +21,8 @@ from collections.abc import Callable, Container
 from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.store.large.body import Body, empty_body
+from zephyr.store import slices
+from zephyr.store.large.body import Body, Snapshot, empty_body
 from zephyr.store.large.head import (
     NO_STATE,
     applying,
@@ -25,82 +30,35 @@ from zephyr.store.large.head import (
     body_bytes,
     is_head,
     is_ranked,
-    join_steps,
-    pairs_in,
     state_of,
     without_change,
 )
+from zephyr.store.large.holding import BRIDGE_BYTES_MAX, Holding, Lack
+from zephyr.store.large.loans import Loans
+from zephyr.store.large.ordered import EMPTY
+from zephyr.store.large.sharing import Unfreed, unshared_bytes
+from zephyr.store.large.states import KEPT_BYTES, Link, States
 from zephyr.store.record import record_value
-from zephyr.store.slices import Meter, at_once
+from zephyr.store.slices import Meter, Sliced
 
-PAST_SHARE: Final = 1 / 64
-PAST_MS: Final = 3000
 LOG_SHARE: Final = 1 / 64
 LOG_MS: Final = 60_000
-KEPT_BYTES: Final = 240
-"""Memory of a past state or a step beside its content."""
-TOUCHED_BYTES: Final = 6 << 10
-"""About what a past state keeps alive for each entry that has changed since: a leaf, and the nodes above it."""
-PATH_STEPS_MAX: Final = 20_000
-"""Limit of steps that a search through the log follows, in about 5 ms. A replica further behind gets a snapshot."""
-BRIDGE_PAIRS_MAX: Final = 500
-BRIDGE_BYTES_MAX: Final = 256 << 10
-"""Limits of the steps that are joined into one, which takes about 5 ms to apply."""
-PINS_MAX: Final = 256
-PIN_MS: Final = 3000
-"""Time for which a state that is being read in pages outlives its last page."""
+BACKLOG_SHARE: Final = 1 / 8
+"""Once all backlogs have this share of the store, they take no further step."""
+TURN_SLICES_MAX: Final = 2
+"""No step begins in a turn that has had the work of this many slices."""
 
 
-class Holding:
-    """What a store has of one large collection."""
+class _Build:
+    """A step that is being taken, by a body or by the snapshot of one."""
 
-    def __init__(self) -> None:
-        self.wanted = NO_STATE
-        """The state that the head names."""
-        self.state = NO_STATE
-        self.body: Body | None = None
-        """The latest state that was complete here, and its body."""
-        self.last_head = b""
-        """While the key is lacking, the last head that was complete, without its change. Empty if none was."""
-        self.past: dict[bytes, Body] = {}
-        self.pinned: dict[bytes, Body] = {}
-        self.log: dict[bytes, bytes] = {}
-        """State -> the step that has led to it."""
-
-    def find(self, state: bytes) -> Body | None:
-        """Return the body in a state."""
-        return self.body if state == self.state else self.past.get(state) or self.pinned.get(state)
-
-    def states(self) -> list[bytes]:
-        """Return the states that a step may start from, the latest last."""
-        return [NO_STATE, *self.past, self.state]
-
-
-class _Kept:
-    """A queue of past states or of steps, with limits of age and memory."""
-
-    def __init__(self, bytes_max: int, age_ms_max: int, forget: Callable[[Holding, bytes], object]) -> None:
-        self.bytes_used = 0
-        self._bytes_max = bytes_max
-        self._age_ms_max = age_ms_max
-        self._forget = forget
-        self._queue: deque[tuple[Holding, bytes, int, int]] = deque()
-
-    def add(self, holding: Holding, state: bytes, size_bytes: int, now_ms: int) -> None:
-        size_bytes += KEPT_BYTES
-        if size_bytes > self._bytes_max:
-            self._forget(holding, state)
-            return
-        self._queue.append((holding, state, size_bytes, now_ms))
-        self.bytes_used += size_bytes
-        self.trim(now_ms)
-
-    def trim(self, now_ms: int) -> None:
-        queue = self._queue
-        while queue and (self.bytes_used > self._bytes_max or abs(now_ms - queue[0][3]) > self._age_ms_max):
-            holding, state, size_bytes, _ = queue.popleft()
-            self.bytes_used -= size_bytes
-            self._forget(holding, state)
+    def __init__(self, step: bytes, base: Body, snapshot: Snapshot | None) -> None:
+        self.step = step
+        self.base = base
+        self.snapshot = snapshot
+        self.meter = Meter()
+        self.work = Sliced(applying(step, base, self.meter, is_prefix=snapshot is not None))
+        self.size_bytes = 0
 
 
 class Bodies:
@@ -108,46 +66,73 @@ class Bodies:
 
     def __init__(self, memory_bytes: int) -> None:
         self.holdings: dict[Key, Holding] = {}
-        self.lacking: dict[Key, int] = {}
-        """The keys that are not complete -> the memory that is counted for their bodies, but not yet in use."""
-        self.owed_bytes = 0
-        """The sum of those."""
+        self.lacking: dict[Key, Lack] = {}
+        """The keys that are not complete."""
+        self.awaited: dict[Key, bytes] = {}
+        """The keys that lacked their bodies at `await_lacking`, until they have that state or a later one."""
         self.kept_bytes = 0
-        """Memory of past states and of the log."""
+        """Memory beside what the heads count."""
+        self.owed_bytes = 0
+        """Memory for which the store may make room in slices: it is not in use yet, or only for a short time."""
         self.offered: dict[bytes, Body] = {}
         """State -> a body whose head may arrive soon: from a round of this node, or from its state file."""
         self.on_lacking: Callable[[Key], None] = lambda _key: None
-        """Hears of each key that is no longer complete, or may have got nearer to it."""
+        """Hears of each key that begins or ends to be lacking, or may have got nearer to its body."""
+        self.on_work: Callable[[], None] = lambda: None
+        """Hears that `work_slice` or `end_turn` should be called."""
+        self.turn_work = 0
+        self.loans = Loans(memory_bytes, self._count)
+        self.unfreed = Unfreed(self._note_work)
+        self._states = States(memory_bytes, self.unfreed)
         self._now_ms = 0
-        self._past = _Kept(int(memory_bytes * PAST_SHARE), PAST_MS, lambda held, state: held.past.pop(state, None))
-        self._log = _Kept(int(memory_bytes * LOG_SHARE), LOG_MS, lambda held, state: held.log.pop(state, None))
-        self._pins: dict[tuple[Holding, bytes], int] = {}
-        """Unix ms at which each pinned state was last read, the oldest first."""
-        self._lent: dict[bytes, tuple[Body, int]] = {}
-        """State -> a body that RENAME or COPY will fetch, and the unix ms of its last use. The oldest comes first."""
+        self._log: deque[tuple[Holding, bytes, int, int]] = deque()
+        """(holding, state, size, unix ms) for each step, the oldest first."""
+        self._log_bytes = self._backlog_bytes = self._new_bytes = self._unused_bytes = 0
+        self._log_bytes_max = int(memory_bytes * LOG_SHARE)
+        self._backlog_bytes_max = int(memory_bytes * BACKLOG_SHARE)
+        self._builds: dict[Key, _Build] = {}
+        """The long steps. They take turns, so that only the first has decoded changes and new leaves."""
+        self._offered_bytes: dict[bytes, int] = {}
 
     def find(self, key: Key, state: bytes) -> Body | None:
         """Return the body of a key in a state. It is the same at each node that has it, owner or not."""
         holding = self.holdings.get(key)
-        body = (None if holding is None else holding.find(state)) or self.offered.get(state)
-        return self._lent[state][0] if body is None and state in self._lent else body
+        link = None if holding is None else holding.latest
+        if link is None or link.state != state:
+            link = self._states.kept.get(state)
+        return self.offered.get(state) if link is None else link.body
 
-    def lend(self, state: bytes, body: Body, now_ms: int) -> None:
-        """Keep a state until `PIN_MS` after its last page, even if its key is deleted."""
-        self._lent.pop(state, None)
-        self._lent[state], self._now_ms = (body, now_ms), now_ms
-        self._trim_lent()
+    def pin(self, state: bytes) -> None:
+        """Keep a state that `find` has returned, because its next page will be asked for."""
+        self._states.pin(state)
+        self._count()
 
-    def pin(self, key: Key, state: bytes, body: Body) -> None:
-        """Keep a state whose next page will be asked for, for as long as its key has a head."""
-        if state in self._lent:
-            self.lend(state, body, self._now_ms)
-        holding = self.holdings.get(key)
-        if holding is not None:
-            holding.pinned[state] = body
-            self._pins.pop((holding, state), None)
-            self._pins[holding, state] = self._now_ms
-            self._trim_pins()
+    def lend(self, state: bytes) -> None:
+        """Keep such a state for RENAME or COPY."""
+        self._states.pin(state, is_lent=True)
+        self._count()
+
+    def offer(self, key: Key, state: bytes, body: Body) -> None:
+        """Keep the body that a round has made, for this node's replica and for the owners that cannot make it."""
+        holding, size_bytes = self.holdings.get(key), 0
+        if self.loans.of(body) is None:
+            latest = None if holding is None else holding.body
+            size_bytes = unshared_bytes(body.entries, EMPTY if latest is None else latest.entries)
+        self.offered[state], self._offered_bytes[state] = body, size_bytes
+        self._new_bytes += size_bytes
+        self._count()
+
+    def withdraw(self, state: bytes) -> None:
+        """End an offer. The body stays for an owner that is still fetching it."""
+        body = self.offered.pop(state, None)
+        if body is not None and state in self._offered_bytes:
+            self._new_bytes -= self._offered_bytes.pop(state)
+            self._states.end(Link(state, body))
+            self._count()
+
+    def await_lacking(self) -> None:
+        """Note the states that are missing now. A busy key may never be complete, but gets there."""
+        self.awaited = {key: self.holdings[key].wanted for key in self.lacking}
 
     # --- what the store reports -----------------------------------------------------------------------
 
@@ -156,130 +141,296 @@ class Bodies:
         holding = self.holdings.get(key)
         if holding is None:
             holding = self.holdings[key] = Holding()
-        step, self._now_ms = record_value(head), now_ms
+        self._set_clock(now_ms)
+        step, lack = record_value(head), holding.lack
+        if lack is not None:
+            lack.has_gap = lack.has_gap or base_of(step) != holding.wanted
+            self._put_off(key, lack, lack.head)
+            lack.head = head
         state = holding.wanted = state_of(step)
         self._note(holding, step)
         if (body := self.find(key, state)) is not None:
-            self.install(key, state, body, pairs_in(step))
-        elif is_copy or not self.apply(key, step):
-            if key not in self.lacking:
-                holding.last_head = without_change(replaced) if is_head(replaced) else b""
-            in_use_bytes = 0 if holding.body is None else holding.body.entries.size_bytes
-            owed_bytes = max(0, body_bytes(step) - in_use_bytes)
-            self.owed_bytes += owed_bytes - self.lacking.get(key, 0)
-            self.lacking[key] = owed_bytes
+            self.install(key, state, body)
+        elif not is_copy and self.has_time():
+            self.apply(key, step)
+        if holding.latest is None or holding.latest.state != state:
+            if lack is None:
+                lack = holding.lack = self.lacking[key] = Lack(without_change(replaced) if is_head(replaced) else b"")
+                lack.head = head
+            self._owe(holding)
             self.on_lacking(key)
+        self._count()
 
     def overhear(self, key: Key, head: bytes) -> None:
-        """Log the step of a head that came too late to be stored. It may be the one that is missing."""
-        if key in self.lacking:
+        """Keep the step of a head that came too late to be stored. It may be the one that is missing."""
+        if (lack := self.lacking.get(key)) is not None:
             self._note(self.holdings[key], record_value(head))
+            self._put_off(key, lack, head)
+            self._count()
             self.on_lacking(key)
 
     def detach(self, key: Key) -> None:
         """Forget a key whose head is gone."""
         holding = self.holdings.pop(key)
-        holding.body = None
-        holding.past, holding.pinned, holding.log = {}, {}, {}
-        self.owed_bytes -= self.lacking.pop(key, 0)
+        self._end_lack(key, holding)
+        self._end_chain(holding)
+        holding.log = {}
+        self._count()
 
     def expire(self, now_ms: int) -> None:
         """Forget what was kept for long enough."""
-        self._now_ms = now_ms
-        self._past.trim(now_ms)
-        self._log.trim(now_ms)
-        self._trim_pins()
-        self._trim_lent()
+        self._set_clock(now_ms)
         self._count()
+
+    def give_way(self, excess_bytes: int) -> int:
+        """Drop the states that are worth less than values, because the store is too full. Return their memory."""
+        before_bytes = self.kept_bytes
+        if self._states.pinned_bytes:
+            self._states.give_way(excess_bytes)
+            self._count()
+        return before_bytes - self.kept_bytes
 
     # --- from state to state --------------------------------------------------------------------------
 
-    def apply(self, key: Key, step: bytes) -> bool:
-        """Take a step, if its base is here and it is well-formed. Return whether it was taken."""
-        base = base_of(step)
-        body = empty_body(is_ranked=is_ranked(step)) if base == NO_STATE else self.find(key, base)
-        if body is None:
-            return False
-        try:
-            changed = at_once(applying(step, body, Meter()))
-        except ValueError:
-            self.holdings[key].log.pop(state_of(step), None)
-            return False
-        self.install(key, state_of(step), changed, pairs_in(step))
-        return True
+    def has_time(self) -> bool:
+        """Return whether another step may begin in this turn."""
+        return self.turn_work < TURN_SLICES_MAX * slices.SLICE_WORK
 
-    def install(self, key: Key, state: bytes, body: Body, changed_count: int) -> None:
-        """Make a body the latest of its key. It differs from the one before in about that many members."""
-        holding = self.holdings[key]
-        before, state_before = holding.body, holding.state
-        holding.body, holding.state = body, state
-        if before is not None and state_before != state:
-            size_bytes = before.entries.size_bytes
-            touched_bytes = changed_count * max(TOUCHED_BYTES, size_bytes // max(1, before.count))
-            touched_bytes = touched_bytes * (3 if body.is_ranked else 1) + max(0, size_bytes - body.entries.size_bytes)
-            holding.past[state_before] = before
-            self._past.add(holding, state_before, min(size_bytes, touched_bytes or size_bytes), self._now_ms)
+    def end_turn(self) -> None:
+        """Renew that time."""
+        self.turn_work = 0
+
+    def is_building(self, key: Key) -> bool:
+        """Return whether a long step of a key has begun. `on_lacking` hears of its end."""
+        return key in self._builds
+
+    def has_work(self) -> bool:
+        """Return whether `work_slice` has any."""
+        return len(self._builds) > 0 or len(self.unfreed.nodes) > 0
+
+    def work_slice(self) -> None:
+        """Continue the first long step, and free some memory."""
+        self.unfreed.free_slice()
+        if self._builds:
+            key = next(iter(self._builds))
+            if self._advances(key, self._builds[key]):
+                self.on_lacking(key)
             self._count()
-        if state == holding.wanted and self.lacking:
-            self.owed_bytes -= self.lacking.pop(key, 0)
+
+    def next_step(self, key: Key, goal: bytes) -> bytes:
+        """Return a step from a state that is here towards another. It is empty without a path."""
+        holding = self.holdings[key]
+        path = holding.path(goal, lambda state: state == NO_STATE or self.find(key, state) is not None)
+        return holding.first_step(path) if path else b""
 
     def bridge(self, key: Key, goal: bytes, starts: Container[bytes]) -> bytes:
-        """Return a step from one of some states towards another, which it may not reach yet.
-
-        It is empty if the log has no such path, or if a snapshot is smaller.
-        """
-        log = self.holdings[key].log
-        path: list[bytes] = []
-        path_bytes = 0
-        while goal not in starts:
-            step = log.get(goal)
-            if step is None or len(path) == PATH_STEPS_MAX:
-                return b""
-            path.append(step)
-            path_bytes += len(step)
-            goal = base_of(step)
-        if not path or path_bytes > max(BRIDGE_BYTES_MAX, body_bytes(path[0])):
+        """Like `next_step`, from the states of a peer. It is also empty if a snapshot is smaller."""
+        holding = self.holdings[key]
+        path = holding.path(goal, lambda state: state in starts)
+        if not path or sum([len(step) for step in path]) > max(BRIDGE_BYTES_MAX, body_bytes(path[0])):
             return b""
-        steps = [path.pop()]
-        pairs, size_bytes = pairs_in(steps[0]), len(steps[0])
-        for step in reversed(path):
-            pairs, size_bytes = pairs + pairs_in(step), size_bytes + len(step)
-            if pairs > BRIDGE_PAIRS_MAX or size_bytes > BRIDGE_BYTES_MAX:
-                break
-            steps.append(step)
-        return join_steps(steps)
+        return holding.first_step(path)
+
+    def apply(self, key: Key, step: bytes, snapshot: Snapshot | None = None) -> None:
+        """Take a step if its base is here, or let a snapshot take it. A long one goes on in `work_slice`."""
+        if snapshot is not None:
+            base: Body | None = snapshot.body()
+        else:
+            base = empty_body(is_ranked=is_ranked(step)) if base_of(step) == NO_STATE else self.find(key, base_of(step))
+        if base is None:
+            return
+        self._end_build(key)
+        build = _Build(step, base, snapshot)
+        if not self._advances(key, build):
+            build = self._builds[key] = _Build(step, base, snapshot) if self._builds else build
+            self._weigh(build)
+            self.on_work()
+        self._count()
+
+    def _advances(self, key: Key, build: _Build) -> bool:
+        """Run a slice of a step. Return whether the step has ended."""
+        state, work_before = state_of(build.step), build.meter.work
+        try:
+            is_done = build.work.advance()
+        except ValueError:
+            self._end_build(key)
+            self._forget_step(self.holdings[key], state)
+            return True
+        finally:
+            self.turn_work += build.meter.work - work_before
+            if self.turn_work > slices.SLICE_WORK // 4:
+                self.on_work()
+        if not is_done:
+            if key in self._builds:
+                self._weigh(build)
+        elif build.snapshot is None:
+            self.install(key, state, build.work.result())
+        else:
+            self._end_build(key)
+            build.snapshot.move(state, build.work.result())
+            self._pass(self.holdings[key], state)
+        return is_done
+
+    def _weigh(self, build: _Build) -> None:
+        size_bytes = len(build.step) + min(build.meter.replaced_bytes, build.base.entries.size_bytes)
+        self._new_bytes += size_bytes - build.size_bytes
+        build.size_bytes = size_bytes
+
+    def _end_build(self, key: Key) -> None:
+        if self._builds and (build := self._builds.pop(key, None)) is not None:
+            self._new_bytes -= build.size_bytes
+
+    def install(self, key: Key, state: bytes, body: Body) -> None:
+        """Make a body the latest of its key."""
+        holding = self.holdings[key]
+        self._end_build(key)
+        if holding.latest is None or holding.latest.state != state:
+            holding.latest = self._states.succeed(holding.latest, state, body)
+        self._new_bytes -= self._offered_bytes.pop(state, 0)
+        if self.loans.bytes_used and (loan := self.loans.of(body)) is not None:
+            self.loans.close(loan)
+        if state == holding.wanted:
+            self._end_lack(key, holding)
+        else:
+            self._drop_snapshot(holding, body)
+            self._pass(holding, state)
+            if state >= self.awaited.get(key, state):
+                self.awaited.pop(key, None)
+        self._count()
+
+    # --- lacking keys ---------------------------------------------------------------------------------
+
+    def begin_snapshot(self, key: Key, snapshot: Snapshot | None) -> None:
+        """Let a snapshot take the place and the memory of an outdated body, or of another snapshot."""
+        holding = self.holdings[key]
+        self._end_build(key)
+        self._drop_snapshot(holding, None)
+        self.lacking[key].snapshot = snapshot
+        if snapshot is not None:
+            self._end_chain(holding)
+            self._pass(holding, snapshot.state)
+        self.count_snapshot(key)
+
+    def count_snapshot(self, key: Key) -> None:
+        """Follow the size of a snapshot."""
+        self._owe(self.holdings[key])
+        self._count()
+
+    def add_to_backlog(self, key: Key, step: bytes) -> None:
+        """Keep a step that was fetched."""
+        lack, state = self.lacking[key], state_of(step)
+        self._take_from_backlog(lack, state)
+        lack.backlog[state] = step
+        lack.backlog_bytes += len(step) + KEPT_BYTES
+        self._backlog_bytes += len(step) + KEPT_BYTES
+        self._count()
+
+    def drop_backlog(self, key: Key) -> None:
+        """Give up the steps of a key, because one between them is lost."""
+        lack = self.lacking[key]
+        self._backlog_bytes -= lack.backlog_bytes
+        lack.backlog, lack.backlog_bytes, lack.is_fetching = {}, 0, False
+        self._count()
+
+    def _put_off(self, key: Key, lack: Lack, head: bytes) -> None:
+        """Keep the step of a head that is not stored, if it continues what is here or on its way."""
+        base = base_of(head)
+        if base == state_of(head) or state_of(head) in lack.backlog or self._backlog_bytes >= self._backlog_bytes_max:
+            return
+        if lack.is_fetching or base == NO_STATE or base in lack.backlog or self.find(key, base) is not None:
+            self.add_to_backlog(key, record_value(head))
+
+    def _take_from_backlog(self, lack: Lack, state: bytes) -> None:
+        if (step := lack.backlog.pop(state, None)) is not None:
+            lack.backlog_bytes -= len(step) + KEPT_BYTES
+            self._backlog_bytes -= len(step) + KEPT_BYTES
+
+    def _pass(self, holding: Holding, reached: bytes) -> None:
+        """Forget the part of the backlog that leads to a state. Later states have higher names."""
+        if (lack := holding.lack) is not None:
+            for state in [state for state in lack.backlog if state <= reached]:
+                self._take_from_backlog(lack, state)
+            self._owe(holding)
+
+    def _forget_step(self, holding: Holding, state: bytes) -> None:
+        holding.log.pop(state, None)
+        if (lack := holding.lack) is not None:
+            self._take_from_backlog(lack, state)
+            lack.head = without_change(lack.head) if state == holding.wanted else lack.head
+
+    def _owe(self, holding: Holding) -> None:
+        lack = holding.lack
+        assert lack is not None
+        body = holding.body if lack.snapshot is None else lack.snapshot.body()
+        self._set_owed(lack, body_bytes(lack.head) - (0 if body is None else body.entries.size_bytes))
+
+    def _set_owed(self, lack: Lack, owed_bytes: int) -> None:
+        self._unused_bytes += max(0, owed_bytes) - max(0, lack.owed_bytes)
+        self._new_bytes += max(0, -owed_bytes) - max(0, -lack.owed_bytes)
+        lack.owed_bytes = owed_bytes
+
+    def _drop_snapshot(self, holding: Holding, successor: Body | None) -> None:
+        if holding.lack is not None and holding.lack.snapshot is not None:
+            tree, holding.lack.snapshot = holding.lack.snapshot.body().entries, None
+            if successor is None or successor.entries is not tree:
+                self.unfreed.add(tree, tree.size_bytes)
+
+    def _end_lack(self, key: Key, holding: Holding) -> None:
+        if holding.lack is not None:
+            self._end_build(key)
+            self._drop_snapshot(holding, holding.body)
+            self.drop_backlog(key)
+            self._set_owed(holding.lack, 0)
+            self.awaited.pop(key, None)
+            del self.lacking[key]
+            holding.lack = None
+            self.on_lacking(key)
+
+    def _end_chain(self, holding: Holding) -> None:
+        if holding.latest is not None:
+            self._states.end(holding.latest)
+            holding.latest = None
+
+    # --- the log and the account ----------------------------------------------------------------------
 
     def _note(self, holding: Holding, step: bytes) -> None:
-        state = state_of(step)
-        if state != base_of(step) and state not in holding.log:
+        state, size_bytes = state_of(step), len(step) + KEPT_BYTES
+        if state != base_of(step) and state not in holding.log and size_bytes <= self._log_bytes_max:
             holding.log[state] = step
-            self._log.add(holding, state, len(step), self._now_ms)
-            self._count()
+            self._log.append((holding, state, size_bytes, self._now_ms))
+            self._log_bytes += size_bytes
+            self._trim_log()
+
+    def _trim_log(self) -> None:
+        log = self._log
+        while log and (self._log_bytes > self._log_bytes_max or abs(self._now_ms - log[0][3]) > LOG_MS):
+            holding, state, size_bytes, _ = log.popleft()
+            self._log_bytes -= size_bytes
+            holding.log.pop(state, None)
+
+    def _set_clock(self, now_ms: int) -> None:
+        self._now_ms = now_ms
+        self._states.expire(now_ms)
+        self._trim_log()
+
+    def _note_work(self) -> None:
+        self.on_work()
 
     def _count(self) -> None:
-        self.kept_bytes = self._past.bytes_used + self._log.bytes_used
-
-    def _trim_pins(self) -> None:
-        pins = self._pins
-        while pins:
-            holding, state = next(iter(pins))
-            if len(pins) <= PINS_MAX and abs(self._now_ms - pins[holding, state]) <= PIN_MS:
-                return
-            del pins[holding, state]
-            holding.pinned.pop(state, None)
-
-    def _trim_lent(self) -> None:
-        lent = self._lent
-        while lent:
-            state = next(iter(lent))
-            if len(lent) <= PINS_MAX and abs(self._now_ms - lent[state][1]) <= PIN_MS:
-                return
-            del lent[state]
+        passing_bytes = self._states.pinned_bytes + self._backlog_bytes + self._new_bytes + self.loans.bytes_used
+        self.kept_bytes = self._states.recent_bytes + self._log_bytes + passing_bytes
+        self.owed_bytes = self._unused_bytes + passing_bytes
 
     def check_invariants(self, heads: dict[Key, bytes]) -> None:
-        """Assert that the holdings are those of the store's heads. For tests."""
-        assert {key: holding.wanted for key, holding in self.holdings.items()} == {
+        """Assert that the holdings are those of the store's heads, and that the sums are right. For tests."""
+        holdings, lacks = self.holdings, self.lacking.values()
+        assert {key: item.wanted for key, item in holdings.items()} == {
             key: state_of(head) for key, head in heads.items()
         }
-        assert {*self.lacking} == {key for key, holding in self.holdings.items() if holding.state != holding.wanted}
-        assert self.owed_bytes == sum(self.lacking.values())
+        assert {*self.lacking} == {key for key, item in holdings.items() if item.states(1) != [item.wanted]}
+        assert {*self.awaited, *self._builds} <= {*self.lacking}
+        assert self._unused_bytes == sum(max(0, lack.owed_bytes) for lack in lacks)
+        assert self._backlog_bytes == sum(len(step) + KEPT_BYTES for lack in lacks for step in lack.backlog.values())
+        new_bytes = sum(self._offered_bytes.values()) + sum(build.size_bytes for build in self._builds.values())
+        assert self._new_bytes == new_bytes + sum(max(0, -lack.owed_bytes) for lack in lacks)
+        self._states.check_invariants()

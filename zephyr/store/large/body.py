@@ -159,7 +159,7 @@ class _Span:
 
 
 class Snapshot:
-    """A body whose pages are arriving."""
+    """A body whose pages are arriving. So far it has a *prefix*: the first entries of its state."""
 
     def __init__(self, state: bytes, *, is_ranked: bool) -> None:
         self.state = state
@@ -169,21 +169,25 @@ class Snapshot:
     @property
     def start(self) -> int:
         """The start of the next page."""
-        return self._loader.count
+        return self._loader.tree.count
 
     def takes(self, page: bytes, following: int) -> bool:
         """Add the next result of `Body.page`. Return False if it is malformed, and the snapshot is then useless."""
         try:
             leaves = _unpack_page(page)
-            for leaf in leaves:
-                self._loader.add(leaf)
+            self._loader.add(leaves)
         except ValueError:
             return False
-        return bool(leaves) and following in (0, self.start)
+        return self.start > 0 and (not following or (bool(leaves) and following == self.start))
 
-    def finish(self) -> Body:
-        """Return the body after its last page."""
-        return Body(self._loader.finish(), is_ranked=self._is_ranked)
+    def body(self) -> Body:
+        """Return the prefix. After the last page, that is the whole body."""
+        return Body(self._loader.tree, is_ranked=self._is_ranked)
+
+    def move(self, state: bytes, changed: Body) -> None:
+        """Become the prefix of a later state. `changed` is `body` after the steps to that state."""
+        self.state = state
+        self._loader.replace(changed.entries)
 
 
 def empty_body(*, is_ranked: bool) -> Body:

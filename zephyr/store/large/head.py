@@ -110,7 +110,7 @@ def without_change(head: bytes) -> bytes:
     return head[: record_value_at(head)] + standstill(head)
 
 
-def applying(step: bytes, base: Body, meter: Meter) -> Work[Body]:
+def applying(step: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:
     """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed."""
     pairs, body = _Pairs(step), base
     while not pairs.is_done():
@@ -118,7 +118,7 @@ def applying(step: bytes, base: Body, meter: Meter) -> Work[Body]:
         body = yield from body.changing(changes, meter)
         if pairs.cut:
             start, stop = int.from_bytes(pairs.cut[:_RANK_BYTES], "big"), int.from_bytes(pairs.cut[_RANK_BYTES:], "big")
-            if not (body.is_ranked and start < stop <= body.count):
+            if is_prefix or not (body.is_ranked and start < stop <= body.count):
                 raise ValueError("not a range")
             body = yield from body.cutting(start, stop, meter)
     return body

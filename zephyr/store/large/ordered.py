@@ -257,6 +257,7 @@ class Ordered:
                 row.add(_bound(last, keys[0]), leaf, count)
                 last = keys[-1]
             else:
+                meter.replaced_bytes += CHILD_BYTES + len(leaf) if kept else 0
                 for at in kept:
                     kept_keys.append(keys[at])
                     kept_values.append(values[at])
@@ -280,27 +281,56 @@ class Loader:
     """Builds a map from the leaves of another one, which come from a peer or a file."""
 
     def __init__(self) -> None:
-        self.count = 0
-        self._row = Row([], [], [])
+        self.tree = EMPTY
+        """The entries up to the last key that has arrived."""
         self._last = b""
 
-    def add(self, leaf: bytes) -> None:
-        """Append the next leaf. Raises `ValueError` if it is malformed or out of order."""
-        keys, values = _unpack(leaf)
-        if not 0 < len(keys) == len(values) <= LEAF_ENTRIES_MAX:
-            raise ValueError("not a leaf")
-        last = self._last
-        for key in keys:
-            if key <= last:
-                raise ValueError("keys out of order")
-            last = key
-        self._row.add(_bound(self._last, keys[0]), leaf, len(keys))
-        self._last = last
-        self.count += len(keys)
+    def add(self, leaves: list[bytes]) -> None:
+        """Append the next leaves. Raises `ValueError` if they are malformed or out of order.
 
-    def finish(self) -> Ordered:
-        """Return the map."""
-        return self._row.root(0)
+        The first may begin with keys that have arrived, because two maps with equal entries can differ in their leaves.
+        """
+        row, last = Row([], [], []), self._last
+        for leaf in leaves:
+            keys, values = _unpack(leaf)
+            if not 0 < len(keys) == len(values) <= LEAF_ENTRIES_MAX:
+                raise ValueError("not a leaf")
+            known = 0 if row.children else min(bisect_right(keys, last), len(keys) - 1)
+            before = last
+            for key in keys[known:]:
+                if key <= last:
+                    raise ValueError("keys out of order")
+                last = key
+            new = _pack((keys[known:], values[known:])) if known else leaf
+            row.add(_bound(before, keys[known]), new, len(keys) - known)
+        self.tree, self._last = _appended(self.tree, row).root(self.tree.height), last
+
+    def replace(self, tree: Ordered) -> None:
+        """Continue with a changed `tree`, without its entries beyond the last key that has arrived."""
+        self.tree = _up_to(tree, self._last).root(tree.height) if tree.count else EMPTY
+
+
+def _appended(node: Ordered, leaves: Row) -> Row:
+    """Return the children of a node, with more leaves after its last one."""
+    if not node.height:
+        return Row(node.bounds + leaves.bounds, node.children + leaves.children, node.counts + leaves.counts)
+    row = Row([], [], [])
+    row.extend(node, 0, len(node.children) - 1)
+    row.add_nodes(node.bounds[-1], _appended(node.children[-1], leaves), node.height - 1)
+    return row
+
+
+def _up_to(node: Ordered, last: bytes) -> Row:
+    """Return the children of a node, without the entries beyond a key."""
+    row, at = Row([], [], []), node.child_of(last)
+    row.extend(node, 0, at)
+    if node.height:
+        row.add_nodes(node.bounds[at], _up_to(node.children[at], last), node.height - 1)
+        return row
+    keys, values = _unpack(node.children[at])
+    if count := bisect_right(keys, last):
+        row.add_leaves(node.bounds[at], keys[:count], values[:count])
+    return row
 
 
 def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> None:
@@ -309,6 +339,7 @@ def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> 
     count, changed = len(keys), edit.keys[edit.done : end]
     edit.done = end
     edit.meter.work += LEAF_WORK + 2 * len(leaf)
+    edit.meter.replaced_bytes += CHILD_BYTES + len(leaf)
     for key in changed:
         at: int = bisect_left(keys, key)
         value, exists = edit.changes[key], at < len(keys) and keys[at] == key

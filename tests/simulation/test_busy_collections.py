@@ -1,0 +1,245 @@
+"""Replicas catch up with large collections whatever the writers do, in slices and in counted memory."""
+
+import random
+
+import pytest
+from test_large_collections import Large, block, held
+from test_update_rounds import KEY
+
+from zephyr.protocol.model import ReadRequest
+from zephyr.protocol.operations import Batch, WriteRecord, call_of
+from zephyr.protocol.peer import Operation
+from zephyr.redis.dumps import reference_to
+from zephyr.ring.slots import key_slot
+from zephyr.store import slices
+from zephyr.store.large import body
+from zephyr.store.large.head import pack_step, state_of
+from zephyr.store.record import ValueType, head_extensions, pack_record
+
+MEMBERS, MEMBER_BYTES = 150, 2000
+
+
+def member(number):
+    return b"%d" % number + bytes(MEMBER_BYTES)
+
+
+def overwrite(key, rng, turn):
+    return [b"hset", key, b"%d" % rng.randrange(MEMBERS), b"%d" % turn + bytes(MEMBER_BYTES)]
+
+
+def rescore(key, rng, _turn):
+    return [b"zadd", key, b"%d" % rng.randrange(1000), member(rng.randrange(MEMBERS // 2))]
+
+
+def churn(key, _rng, turn):
+    return [b"sadd", key, member(MEMBERS + turn)] if turn % 2 else [b"srem", key, member(turn // 2)]
+
+
+FILLERS = {
+    overwrite: lambda key, number: [b"hset", key, b"%d" % number, member(number)],
+    rescore: lambda key, number: [b"zadd", key, b"1", member(number // 2)],
+    churn: lambda key, number: [b"sadd", key, member(number)],
+}
+
+
+class Busy(Large):
+    """Collections of 300 KB that writers rewrite several times while a snapshot travels. The log has 50 KB."""
+
+    def __init__(self, *changes):
+        super().__init__(memory=4 << 20, value_max=100_000, packed_max=1000)
+        self.keys = {b"{%b}%d" % (KEY, number): change for number, change in enumerate(changes)}
+        for key, change in self.keys.items():
+            for first in range(0, MEMBERS, 30):
+                self.run(self.first, *[FILLERS[change](key, number) for number in range(first, first + 30)])
+        self.is_writing, self.results, self.turn, self._rng = True, [], 0, random.Random(1)
+        self.wait(0.1)
+        self._write()
+
+    def _write(self):
+        self.turn += 1
+        for key, change in self.keys.items():
+            self.results.append(self.begin(self.first, block(change(key, self._rng, self.turn))))
+        if self.is_writing:
+            self.simulation.at(self.simulation.now_s + 0.002, self._write)
+
+    def evict_at(self, node_id):
+        for key in self.keys:
+            self.node(node_id).store.lose(key_slot(key), key)
+
+    def until_caught_up(self, node_id):
+        store, missing = self.node(node_id).store, {*self.keys}
+
+        def has_caught_up():
+            missing.difference_update(store.bodies.holdings.keys() - store.bodies.lacking.keys())
+            return not missing
+
+        self.until(has_caught_up)
+
+    def assert_alike(self):
+        self.is_writing = False
+        self.wait(1.5)
+        for node in map(self.node, self.owners(KEY)):
+            assert all(held(node, key) == held(self.node(self.first), key) is not None for key in self.keys)
+            for key in self.keys:
+                ours, theirs = (item.store.bodies.holdings[key].body.entries for item in (node, self.node(self.first)))
+                assert ours.between(0, ours.count) == theirs.between(0, theirs.count)
+            node.store.check_invariants()
+
+
+@pytest.fixture(autouse=True)
+def short_pages(monkeypatch):
+    monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        (overwrite,),
+        pytest.param((rescore,), marks=pytest.mark.thorough),
+        pytest.param((overwrite, rescore, churn) * 2, marks=pytest.mark.thorough),
+    ],
+)
+def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes):
+    scene = Busy(*changes)
+    evictions = scene.node(scene.first).store.evictions
+    scene.evict_at(scene.third)
+    scene.until_caught_up(scene.third)
+    scene.assert_alike()
+    assert scene.catch_up(scene.third).snapshots_taken == len(changes)
+    assert {scene.ended(result).failure for result in scene.results} == {None}
+    assert scene.node(scene.first).store.evictions == evictions
+
+
+def test_a_snapshot_continues_at_another_source(monkeypatch):
+    scene = Large()
+    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
+    scene.change(1)
+    scene.until(lambda: scene.catch_up(scene.third).pages_taken == 10)
+    scene.drop(Operation.PULL_SNAPSHOT, Operation.PULL_BODY, to=[scene.first])
+    scene.until(lambda: scene.catch_up(scene.third).snapshots_taken)
+    resumed = scene.catch_up(scene.third).pages_taken
+    scene.assert_replicated()
+    scene.drop()
+    scene.node(scene.third).store.lose(key_slot(KEY), KEY)
+    scene.change(1)
+    scene.until(lambda: scene.catch_up(scene.third).snapshots_taken == 2)
+    assert resumed <= scene.catch_up(scene.third).pages_taken - resumed + 1
+
+
+@pytest.mark.thorough
+def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
+    scene = Busy(overwrite)
+    passes, last_s = scene.simulation._passes, [0.0]
+
+    def passes_slowly(sender, target, operation=0):
+        """Let the replica get a write only every 90 ms."""
+        if target == scene.third and operation in (Operation.WRITE, Operation.MANY, Operation.REPAIR):
+            if scene.simulation.now_s < last_s[0] + 0.09:
+                return False
+            last_s[0] = scene.simulation.now_s
+        return passes(sender, target, operation)
+
+    scene.simulation._passes = passes_slowly
+    scene.evict_at(scene.third)
+    scene.until_caught_up(scene.third)
+    scene.drop()
+    scene.assert_alike()
+    assert scene.catch_up(scene.third).snapshots_taken <= 4
+
+
+@pytest.mark.thorough
+def test_a_restarted_node_gets_ready_although_a_busy_collection_is_always_a_step_behind(monkeypatch):
+    scene = Busy(overwrite)
+    scene.simulation.crash(scene.third)
+    scene.wait(0.3)
+    scene.simulation.start(scene.third)
+    bodies = scene.node(scene.third).store.bodies
+    attach = bodies.attach
+    monkeypatch.setattr(bodies, "attach", lambda *more, is_copy: attach(*more, is_copy=True))
+    monkeypatch.setattr(scene.catch_up(scene.third), "_news", {})
+    scene.until(lambda: not scene.node(scene.third).readiness())
+    assert bodies.holdings[next(iter(scene.keys))].body is not None
+    scene.assert_alike()
+
+
+# --- slices -------------------------------------------------------------------------------------------
+
+
+def longest_turn(scene, node_id, monkeypatch):
+    """Return a list with the most work that steps have cost a node at one moment."""
+    node, longest, turns = scene.node(node_id), [0], {}
+    advance, inside = slices.Sliced.advance, []
+
+    def counted(sliced):
+        if inside:
+            turns[scene.simulation.now_s] = turns.get(scene.simulation.now_s, 0) + 1
+            longest[0] = max(turns.values())
+        return advance(sliced)
+
+    def marking(call):
+        def marked(*arguments):
+            inside.append(True)
+            try:
+                return call(*arguments)
+            finally:
+                inside.pop()
+
+        return marked
+
+    monkeypatch.setattr(slices.Sliced, "advance", counted)
+    for name in "handle", "serve_peer", "peer_answered":
+        monkeypatch.setattr(node, name, marking(getattr(node, name)))
+    return longest
+
+
+@pytest.mark.parametrize("command", [b"zadd", b"hset"])
+def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(command, monkeypatch):
+    scene = Large()
+    longest = longest_turn(scene, scene.third, monkeypatch)
+    monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
+    words = [word for number in range(2000) for word in (b"%d" % number, b"%d" % number)]
+    key = KEY if command == b"hset" else b"{%b}ranked" % KEY
+    assert scene.run(scene.first, [command, key, *words], quorum="all") == [2000]
+    assert held(scene.node(scene.third), key) == held(scene.node(scene.first), key)
+    assert 0 < longest[0] <= 2
+    assert scene.catch_up(scene.third).snapshots_taken == 0
+
+
+def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
+    scene = Large()
+    node, now = scene.node(scene.third), scene.simulation.instant()
+    monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
+    state, made, calls = state_of(node.store.stored(key_slot(KEY), KEY)), node.store.bodies.holdings[KEY].body, []
+    for number in range(100):
+        base, state, changes = state, node.clock.stamp_update(now.unix_ms), {b"%d" % number: b"new"}
+        made = made.changed(changes)
+        head = pack_record(state, pack_step(base, state, changes, made), extensions=head_extensions(ValueType.HASH))
+        calls.append(call_of(WriteRecord(KEY, head)))
+    node.serve_peer(Operation.MANY, Batch(tuple(calls)).encode(), node.view.version, now)
+    assert node.store.bodies.holdings[KEY].body.count < 2050
+    scene.simulation._end_turn_soon(scene.simulation.nodes[scene.third])
+    scene.wait(0.1)
+    assert held(node) == made.items(0, made.count)
+
+
+# --- copies -------------------------------------------------------------------------------------------
+
+
+def test_borrowed_bodies_count_and_take_turns():
+    scene = Large(memory=2 << 20, value_max=100_000)
+    store, most = scene.node(scene.outsider).store, [0]
+    size_bytes = scene.node(scene.first).store.bodies.holdings[KEY].body.entries.size_bytes
+    targets = [key for key in map(b"copy-%d".__mod__, range(99)) if scene.owners(key)[0] == scene.outsider][:6]
+    reference = reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)
+    results = [scene.begin(scene.outsider, block([b"restore", target, b"0", reference])) for target in targets]
+
+    def have_ended():
+        most[0] = max(most[0], store.bodies.kept_bytes)
+        return all(result in scene.simulation.outcomes for result in results)
+
+    scene.until(have_ended)
+    assert [scene.ended(result).replies for result in results] == [["OK"]] * len(targets)
+    assert size_bytes <= most[0] <= store.bytes_max / 4 + store.bytes_max / 32 < len(targets) * size_bytes
+    assert store.bodies.kept_bytes < size_bytes
+    for target in targets:
+        assert held(scene.node(scene.outsider), target) == scene.fields

@@ -1,0 +1,120 @@
+"""This node as a source of bodies. A state is the same everywhere, so its answers depend on no ring.
+
+A peer that misses more steps than the log keeps may need one snapshot after the other. Each time that it has been
+*outrun* so, the rounds of that key on this node get longer pauses, for as long as the peer keeps fetching.
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final
+
+from zephyr.protocol.calls import Services
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
+from zephyr.protocol.model import Instant, RingVersion
+from zephyr.protocol.operations import (
+    BodyNews,
+    PullBody,
+    PullSnapshot,
+    Refusal,
+    RepairRecord,
+    SnapshotPage,
+    bad_request,
+)
+from zephyr.protocol.peer import Status
+from zephyr.replication.replica import Replica
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.head import NO_STATE, is_head, state_of
+from zephyr.store.record import VERSION_BYTES, record_is_valid
+
+NO_BODY: Final = Refusal(Status.NO_BODY)
+PAUSE_FIRST_S: Final = 0.025
+PAUSE_MAX_S: Final = 0.4
+"""The time between two rounds doubles from the first value to the second."""
+FETCHED_S: Final = 0.5
+"""A key counts as being fetched for this long after a call."""
+FETCHED_KEYS_MAX: Final = 256
+
+
+class _Pace:
+    """A key whose snapshot is being fetched."""
+
+    def __init__(self) -> None:
+        self.until_s = -inf
+        self.pause_s = 0.0
+        self.round_s = -inf
+        """Monotonic second at which the last round began."""
+
+
+class BodySource:
+    """The answers to the peers that fetch bodies."""
+
+    def __init__(self, replica: Replica) -> None:
+        self._replica = replica
+        self._bodies = replica.store.bodies
+        self._paces: dict[Key, _Pace] = {}
+
+    def offer(self, services: Services) -> None:
+        """Register the operations that copy bodies."""
+        services.add(PullBody, self._serve_pull)
+        services.add(PullSnapshot, self._serve_snapshot)
+
+    def round_due_s(self, key: Key, now: Instant) -> float:
+        """Return the monotonic second at which the next round of a key may begin. If that has come, it must."""
+        pace = self._pace_of(key, now) if self._paces else None
+        if pace is None:
+            return -inf
+        due_s = pace.round_s + pace.pause_s
+        if due_s <= now.monotonic_s:
+            pace.round_s = now.monotonic_s
+        return due_s
+
+    def _pace_of(self, key: Key, now: Instant) -> _Pace | None:
+        pace = self._paces.get(key)
+        if pace is not None and now.monotonic_s >= pace.until_s:
+            del self._paces[key]
+            return None
+        return pace
+
+    def _serve_pull(self, request: PullBody, _version: RingVersion, now: Instant) -> BodyNews | Refusal:
+        key, head, bodies, replica = request.key, request.head, self._bodies, self._replica
+        if not (record_is_valid(head) and is_head(head)):
+            return bad_request("not a head")
+        if key in bodies.holdings:
+            replica.serve_repair(RepairRecord(key, head), replica.version, now)
+        own = replica.store.stored(key_slot(key), key) or b""
+        is_ahead = is_head(own) and key not in bodies.lacking and own[:VERSION_BYTES] > head[:VERSION_BYTES]
+        state = state_of(own if is_ahead else head)
+        body = bodies.find(key, state)
+        if body is None:
+            is_near = key in bodies.lacking and bodies.next_step(key, bodies.holdings[key].wanted)
+            return Refusal(Status.OVERLOADED, ("still making the body",)) if is_near else NO_BODY
+        starts = {*request.states}
+        step = bodies.bridge(key, state, starts) if key in bodies.holdings else b""
+        if len(step) + len(own) > PAYLOAD_BYTES_MAX:
+            step = b""
+        if not step and starts - {NO_STATE} and state not in starts and (pace := self._pace_of(key, now)):
+            pace.pause_s = min(max(2 * pace.pause_s, PAUSE_FIRST_S), PAUSE_MAX_S)
+        if not step or NO_STATE not in starts:  # The caller needs a snapshot, or is in the middle of one.
+            bodies.pin(state)
+            self._note_fetch(key, now)
+        return BodyNews(state, body.is_ranked, step, own if is_ahead else b"")
+
+    def _serve_snapshot(self, request: PullSnapshot, _version: RingVersion, now: Instant) -> SnapshotPage | Refusal:
+        key = request.key
+        body = self._bodies.find(key, request.state)
+        if body is None:
+            return NO_BODY
+        leaves, following = body.page(request.start)
+        if following:
+            self._bodies.pin(request.state)
+        self._note_fetch(key, now)
+        return SnapshotPage(leaves, following)
+
+    def _note_fetch(self, key: Key, now: Instant) -> None:
+        pace = self._pace_of(key, now) or _Pace()
+        self._paces.pop(key, None)
+        self._paces[key], pace.until_s = pace, now.monotonic_s + FETCHED_S
+        if len(self._paces) > FETCHED_KEYS_MAX:
+            del self._paces[next(iter(self._paces))]

@@ -1,0 +1,104 @@
+"""What a store has of one large collection, and the way through its steps from one state to another."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.store.large.body import Body, Snapshot
+from zephyr.store.large.head import NO_STATE, base_of, join_steps, pairs_in, state_of
+from zephyr.store.large.states import Link
+from zephyr.store.record import record_value
+
+PATH_STEPS_MAX: Final = 20_000
+"""Limit of steps that a search through the log follows, in about 5 ms. A replica further behind gets a snapshot."""
+BRIDGE_PAIRS_MAX: Final = 500
+BRIDGE_BYTES_MAX: Final = 256 << 10
+"""Limits of the steps that are joined into one."""
+
+
+class Lack:
+    """What a holding has while it lacks the body of its head."""
+
+    def __init__(self, last_head: bytes) -> None:
+        self.last_head = last_head
+        """The last head that has had its body here, without its change. Empty if none has."""
+        self.head = b""
+        """The stored head. It loses its change if that is malformed."""
+        self.backlog: dict[bytes, bytes] = {}
+        """State -> the step that leads to it, for steps that are still to be taken. Unlike the log, it loses none."""
+        self.backlog_bytes = 0
+        self.has_gap = False
+        """Whether a head has come that does not follow the one before. Whoever fills the gap resets this."""
+        self.is_fetching = False
+        """Whether a state is being fetched, so that the backlog needs all steps."""
+        self.snapshot: Snapshot | None = None
+        self.owed_bytes = 0
+        """Memory that the head counts, but that is not in use yet. Negative if more is in use."""
+
+
+class Holding:
+    """One large collection."""
+
+    def __init__(self) -> None:
+        self.wanted = NO_STATE
+        """The state that the head names."""
+        self.latest: Link | None = None
+        """The last state that was made here."""
+        self.log: dict[bytes, bytes] = {}
+        """State -> the step that has led to it."""
+        self.lack: Lack | None = None
+
+    @property
+    def body(self) -> Body | None:
+        """The body of the latest state."""
+        return None if self.latest is None else self.latest.body
+
+    def states(self, count_max: int) -> list[bytes]:
+        """Return the last states that were made here and are still kept."""
+        states: list[bytes] = []
+        link = self.latest
+        while link is not None and len(states) < count_max:
+            states.append(link.state)
+            link = link.older
+        return states
+
+    def path(self, goal: bytes, is_start: Callable[[bytes], bool]) -> list[bytes]:
+        """Return the steps from some start to a state, the last one first. Empty if one of them is not here."""
+        path: list[bytes] = []
+        while not is_start(goal):
+            step = self._step_to(goal)
+            if not step or len(path) == PATH_STEPS_MAX:
+                return []
+            path.append(step)
+            goal = base_of(step)
+        return path
+
+    def _step_to(self, state: bytes) -> bytes:
+        """Return a step, or the whole head that has it."""
+        lack = self.lack
+        if lack is None:
+            return self.log.get(state, b"")
+        step = lack.backlog.get(state) or self.log.get(state, b"")
+        return lack.head if not step and state == self.wanted and base_of(lack.head) != state else step
+
+    def first_step(self, path: list[bytes]) -> bytes:
+        """Return one step for the beginning of a path, which must not be empty."""
+        steps: list[bytes] = []
+        pairs = size_bytes = 0
+        for step in reversed(path):
+            pairs, size_bytes = pairs + pairs_in(step), size_bytes + len(step)
+            if steps and (pairs > BRIDGE_PAIRS_MAX or size_bytes > BRIDGE_BYTES_MAX):
+                break
+            steps.append(record_value(step) if self.lack is not None and step is self.lack.head else step)
+        return steps[0] if len(steps) == 1 else join_steps(steps)
+
+    def reachable(self, starts: list[bytes]) -> list[bytes]:
+        """Return the states to which the backlog leads from some others, the latest last."""
+        known = {*starts}
+        states: list[bytes] = []
+        for step in [] if self.lack is None else self.lack.backlog.values():
+            if base_of(step) in known:
+                known.add(state_of(step))
+                states.append(state_of(step))
+        return states

@@ -1,0 +1,208 @@
+"""The states that a store keeps beside those that its heads name, and their memory.
+
+    kept as   for                                                 until
+    recent    reads that a write has overtaken; undoing a step    `PAST_MS` have passed, or its share is full
+    pinned    the next page of a listing or a snapshot            `PIN_MS` after the last page, or memory is short
+    lent      RENAME and COPY                                     likewise, but memory ends it only while it is idle
+
+The states of one key form a chain that ends with its latest body. Each is charged for the leaves and nodes that the
+next one does not share, so the charges add up to what the chain keeps alive.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+from zephyr.store.large.body import Body
+from zephyr.store.large.ordered import EMPTY, Ordered
+from zephyr.store.large.sharing import Unfreed, unshared_bytes
+
+PAST_SHARE: Final = 1 / 64
+PAST_MS: Final = 3000
+PINS_MAX: Final = 256
+"""Limit of pinned states, and of lent ones."""
+PIN_MS: Final = 3000
+IDLE_MS: Final = 500
+PINNED_SHARE: Final = 1 / 16
+"""Up to this share of the store, pinned states that are not idle displace values."""
+KEPT_BYTES: Final = 240
+"""Memory of a kept state or step beside its content."""
+DOUBTFUL_SHARE: Final = 1 / 64
+"""A state inherits the charge of the next one when that goes. Beyond this share of its size, it is measured again."""
+_JUST_NOW: Final = -1
+
+
+class Link:
+    """One state in the chain of a key."""
+
+    def __init__(self, state: bytes, body: Body) -> None:
+        self.state = state
+        self.body = body
+        self.older: Link | None = None
+        self.newer: Link | None = None
+        self.size_bytes = 0
+        """Its charge. The latest body has none, because the store counts it for the head."""
+        self.doubtful_bytes = 0
+        self.is_recent = False
+
+
+class States:
+    """The kept states of one store. A state has the same body everywhere, so its name is enough to find it."""
+
+    def __init__(self, memory_bytes: int, unfreed: Unfreed) -> None:
+        self.kept: dict[bytes, Link] = {}
+        self.recent_bytes = 0
+        self.pinned_bytes = 0
+        """Memory of the kept states that are not recent."""
+        self._recent_bytes_max = int(memory_bytes * PAST_SHARE)
+        self._pinned_bytes_max = int(memory_bytes * PINNED_SHARE)
+        self._unfreed = unfreed
+        self._now_ms = 0
+        self._recent: deque[tuple[bytes, int]] = deque()
+        self._pins: dict[bytes, int] = {}
+        self._lent: dict[bytes, int] = {}
+        """State -> unix ms of its last page, the oldest first. It may still be the latest of its key."""
+
+    # --- chains ---------------------------------------------------------------------------------------
+
+    def succeed(self, latest: Link | None, state: bytes, body: Body) -> Link:
+        """Return the new end of a chain. The earlier one becomes a recent state."""
+        link = Link(state, body)
+        if latest is not None:
+            link.older, latest.newer, latest.is_recent = latest, link, True
+            self._recent.append((latest.state, self._now_ms))
+            self._keep(latest)
+            self._trim_recent()
+        return link
+
+    def end(self, latest: Link) -> None:
+        """Give up a chain, except for its pinned and lent states."""
+        link = latest
+        while link.older is not None:
+            link = link.older
+        while link is not latest:
+            following = link.newer
+            assert following is not None
+            self._age(link)
+            link = following
+        self._keep(latest)
+
+    def _keep(self, link: Link) -> None:
+        if (twin := self.kept.get(link.state)) is not None:  # An undone step has made this state the latest again.
+            self._drop(twin)
+        self.kept[link.state] = link
+        self._measure(link)
+        self._review(link)
+
+    def _measure(self, link: Link) -> None:
+        following: Ordered = EMPTY if link.newer is None else link.newer.body.entries
+        link.doubtful_bytes = 0
+        self._charge(link, unshared_bytes(link.body.entries, following) + KEPT_BYTES)
+
+    def _charge(self, link: Link, size_bytes: int) -> None:
+        if link.is_recent:
+            self.recent_bytes += size_bytes - link.size_bytes
+        else:
+            self.pinned_bytes += size_bytes - link.size_bytes
+        link.size_bytes = size_bytes
+
+    def _age(self, link: Link) -> None:
+        self._end_recency(link)
+        self._review(link)
+
+    def _end_recency(self, link: Link) -> None:
+        if link.is_recent:
+            link.is_recent = False
+            self.recent_bytes -= link.size_bytes
+            self.pinned_bytes += link.size_bytes
+
+    def _review(self, first: Link) -> None:
+        """Drop a state that has no reason to stay. Its charge may then make the one before it too large."""
+        link: Link | None = first
+        while link is not None:
+            if link.size_bytes > self._recent_bytes_max:
+                self._end_recency(link)
+            if link.is_recent or self.is_pinned(link.state):
+                return
+            link = self._drop(link)
+
+    def _drop(self, link: Link) -> Link | None:
+        """Take a state out of its chain. Return the one before it."""
+        older, newer, size_bytes = link.older, link.newer, link.size_bytes
+        del self.kept[link.state]
+        self._charge(link, 0)
+        self._unfreed.add(link.body.entries, size_bytes)
+        link.older = link.newer = None
+        if newer is not None:
+            newer.older = older
+        if older is not None:
+            older.newer = newer
+            older.doubtful_bytes += size_bytes
+            if older.doubtful_bytes > older.body.entries.size_bytes * DOUBTFUL_SHARE:
+                self._measure(older)
+            else:
+                self._charge(older, older.size_bytes + size_bytes)
+        return older
+
+    # --- pins -----------------------------------------------------------------------------------------
+
+    def is_pinned(self, state: bytes) -> bool:
+        """Return whether a state is pinned or lent."""
+        return state in self._pins or state in self._lent
+
+    def pin(self, state: bytes, *, is_lent: bool = False) -> None:
+        """Keep a state from now on, even if its key is changed or deleted."""
+        pins = self._lent if is_lent or state in self._lent else self._pins
+        pins.pop(state, None)
+        pins[state] = _JUST_NOW
+        if len(pins) > PINS_MAX:
+            self._unpin(pins, next(iter(pins)))
+
+    def give_way(self, excess_bytes: int) -> None:
+        """Drop pinned states, the oldest first, until that much memory is free or the others may displace values."""
+        goal_bytes = self.pinned_bytes - excess_bytes
+        for pins in self._pins, self._lent:
+            for state in [state for state in pins if state in self.kept]:
+                is_idle = pins[state] != _JUST_NOW and abs(self._now_ms - pins[state]) > IDLE_MS
+                is_surplus = pins is self._pins and self.pinned_bytes > self._pinned_bytes_max
+                if self.pinned_bytes <= goal_bytes or not (is_idle or is_surplus):
+                    break
+                self._unpin(pins, state)
+        self._trim_recent()
+
+    def _unpin(self, pins: dict[bytes, int], state: bytes) -> None:
+        del pins[state]
+        if (link := self.kept.get(state)) is not None:
+            self._review(link)
+
+    # --- time -----------------------------------------------------------------------------------------
+
+    def expire(self, now_ms: int) -> None:
+        """Set the clock, and drop what was kept for long enough."""
+        self._now_ms = now_ms
+        if self._pins or self._lent:
+            self._expire_pins(self._pins)
+            self._expire_pins(self._lent)
+        self._trim_recent()
+
+    def _expire_pins(self, pins: dict[bytes, int]) -> None:
+        for state in reversed(pins):
+            if pins[state] != _JUST_NOW:
+                break
+            pins[state] = self._now_ms
+        while pins and abs(self._now_ms - pins[state := next(iter(pins))]) > PIN_MS:
+            self._unpin(pins, state)
+
+    def _trim_recent(self) -> None:
+        recent = self._recent
+        while recent and (self.recent_bytes > self._recent_bytes_max or abs(self._now_ms - recent[0][1]) > PAST_MS):
+            if (link := self.kept.get(recent.popleft()[0])) is not None:
+                self._age(link)
+
+    def check_invariants(self) -> None:
+        """Assert that the sums are those of the states, and that each has a reason. For tests."""
+        links = self.kept.values()
+        assert self.recent_bytes == sum(link.size_bytes for link in links if link.is_recent)
+        assert self.pinned_bytes == sum(link.size_bytes for link in links if not link.is_recent)
+        assert all(link.is_recent or self.is_pinned(link.state) for link in links)
