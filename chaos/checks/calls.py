@@ -17,10 +17,26 @@ CallOutcome: TypeAlias = Literal["ok", "unmet", "fail", "info"]
 
 CALL_OUTCOMES = ("ok", "unmet", "fail", "info")
 CONDITIONS = ("", "if-absent", "if-present", "if-same", "if-changed")
-READS = frozenset(
-    ["get", "exists", "ttl", "hget", "hgetall", "smembers", "scard", "zrange", "zrank", "lrange", "watch"]
-)
+READS = frozenset([
+    "get", "exists", "ttl", "hget", "hgetall", "hlen", "smembers", "scard", "zrange", "zrank", "zcard", "lrange",
+    "watch", "holds",
+])  # fmt: skip
+MOVES = frozenset(["rename", "copy", "copyover"])
+"""Their argument is a second key. A history has only their claims about each key (`zephyr.chaos.sim.move_client`)."""
+SHOWN_CHARACTERS_MAX = 200
+"""Limit of an argument in the text of a call."""
 PLAIN_WRITES = frozenset(["set", "delete"])
+
+
+def key_text(database: int, name: str) -> str:
+    """Return how a call names a key or a prefix."""
+    return f"{database}:{name}" if database else name
+
+
+def split_key(key: str) -> tuple[int, str]:
+    """Return the database and the name in a `key_text`."""
+    database, colon, name = key.partition(":")
+    return (int(database), name) if colon and database.isdecimal() else (0, key)
 
 
 class Call(NamedTuple):
@@ -32,7 +48,7 @@ class Call(NamedTuple):
     """`http` or `redis`."""
     coordinator: NodeId
     key: str
-    """For a flush, the prefix."""
+    """A `key_text`. For a flush, the prefix."""
     steps: tuple[Step, ...]
     condition: str = ""
     tag: int = 0
@@ -62,9 +78,16 @@ class Call(NamedTuple):
         """Whether the call removes all keys with its prefix."""
         return self.steps[0][0] == "flush"
 
+    def touches(self, key: str) -> bool:
+        """Return whether the call is about a key. Only FLUSHALL reaches beyond its database."""
+        if not self.is_flush:
+            return key == self.key or (self.steps[0][0] in MOVES and key == self.steps[0][1])
+        is_reached = self.protocol == "redis" or not split_key(key)[0]
+        return is_reached and key.startswith(self.key)
+
     def text(self) -> str:
         """Return the call as one line of text."""
-        asked = "; ".join(" ".join(step) for step in self.steps)
+        asked = "; ".join(" ".join(word[:SHOWN_CHARACTERS_MAX] for word in step) for step in self.steps)
         if self.condition:
             asked = f"{self.condition}{f' as #{self.tag}' if self.tag else ''}: {asked}"
         answer = {

@@ -129,11 +129,15 @@ class Facts:
         self.run = history.run
         self.quorum = self.run.replicas // 2 + 1
         changes = list(_ring_changes(history))
-        self.divided = _merged(_divided(history) + _small(history, self.run.replicas))
+        self.splits = _divided(history)
+        """Periods with two rings in use."""
+        self.divided = _merged(self.splits + _small(history, self.run.replicas))
         """Periods with two rings in use, or with a ring too small for all replicas, sorted and disjoint."""
         self.unsettled = _merged(_waves(changes, self.run.settle_s) + self.divided)
         """Periods without a stable ring, sorted and disjoint."""
-        self.eras_s = _eras(history, changes, self.quorum)
+        self.losses = _losses(history, changes)
+        """When each node has lost its data, or its place in the ring. They are sorted."""
+        self.eras_s = eras(history, self.losses, self.quorum)
         """Moments at which more replicas were lost than the promises allow."""
         self.faults = fault_periods(history)
         self.clock_faults = [fault for fault in history.faults if fault.fault == "clock"]
@@ -283,11 +287,7 @@ def _is_outside(operation: Operation, spans: list[tuple[float, float]]) -> bool:
     return at == 0 or spans[at - 1][1] < operation.invoked_s
 
 
-def _eras(history: History, changes: list[_Change], quorum: int) -> list[float]:
-    """Return the moments at which the lost replicas became as many as acknowledge a write.
-
-    The count restarts when all replicas are in sync again.
-    """
+def _losses(history: History, changes: list[_Change]) -> list[tuple[float, NodeId]]:
     kills = [item for item in history.faults if item.fault == "kill"]
     leaves = [item for item in history.faults if item.fault == "leave" and not _is_disturbed(item, history.faults)]
     losses = [(item.at_s, node) for item in kills for node in item.nodes]
@@ -296,11 +296,19 @@ def _eras(history: History, changes: list[_Change], quorum: int) -> list[float]:
             is_down = any(node in item.nodes and item.at_s <= change.until_s <= item.until_s for item in kills + leaves)
             if node not in change.after and not is_down:
                 losses.append((change.until_s, node))
+    return sorted(losses)
+
+
+def eras(history: History, losses: list[tuple[float, NodeId]], quorum: int) -> list[float]:
+    """Return the moments at which the lost replicas became as many as acknowledge a write.
+
+    The count restarts when all replicas are in sync again.
+    """
     recovered_s = [item.at_s for item in history.recoveries]
     eras_s = []
     lost: dict[NodeId, bool] = {}
     epoch = 0
-    for at_s, node in sorted(losses):
+    for at_s, node in losses:
         if bisect_right(recovered_s, at_s) != epoch:
             epoch, lost = bisect_right(recovered_s, at_s), {}
         lost[node] = True

@@ -6,6 +6,7 @@ JSON record per line. The first record is the run, and the others may come in an
     run        what was run: nodes, replicas, bounds; the first line
     operation  one request of a client, from before it was sent until its answer or the driver's time-out
     call       one request of the mixed workload, with its replies (`calls`)
+    keyfact    something that has really happened to a key of the calls; only a simulator knows
     fault      something done to nodes, with its beginning and its end
     sample     the state of one node at one moment: its ring, and its counts of hints if it reports them
     death      one node declared another one dead
@@ -49,6 +50,7 @@ HoldingState: TypeAlias = Literal["value", "tombstone", "ghost", "absent"]
 KINDS = ("put", "delete", "get")
 OUTCOMES = ("ok", "fail", "info")
 STATES = ("value", "tombstone", "ghost", "absent")
+KEY_FACTS = ("evicted", "owners", "agreed")
 HINT_COUNTS = ("queued", "delivered", "redirected", "expired", "dropped", "pending")
 """`queued` always equals the sum of the others."""
 
@@ -78,6 +80,8 @@ class Run(NamedTuple):
     seed: int | None = None
     replay: str = ""
     """The command that repeats the run."""
+    has_key_facts: bool = False
+    """Whether the history has each `KeyFact` of the keys of its calls. Only those can then excuse a miss."""
 
 
 class Operation(NamedTuple):
@@ -170,7 +174,20 @@ class Holding(NamedTuple):
     """Time of the survey. One survey covers all keys, and a run can have several."""
 
 
-Record: TypeAlias = Run | Operation | Call | Fault | Sample | Death | Recovered | Holding
+class KeyFact(NamedTuple):
+    """Something that has happened to one key."""
+
+    fact: str
+    """`evicted`: the node has evicted or refused its value for lack of memory. `owners`: the node sends it to these
+    from now on. `agreed`: all nodes are in sync again, and all owners hold what this step writes."""
+    key: str
+    node: NodeId
+    at_s: float
+    words: tuple[str, ...] = ()
+    """The owners, or the step."""
+
+
+Record: TypeAlias = Run | Operation | Call | KeyFact | Fault | Sample | Death | Recovered | Holding
 
 
 @dataclass(slots=True)
@@ -185,6 +202,7 @@ class History:
     recoveries: list[Recovered] = field(default_factory=list)
     holdings: list[Holding] = field(default_factory=list)
     calls: list[Call] = field(default_factory=list)
+    key_facts: list[KeyFact] = field(default_factory=list)
 
     def add(self, record: Record) -> None:
         """Add a record. Call `sort` after the last one."""
@@ -193,6 +211,8 @@ class History:
                 self.operations.append(record)
             case Call():
                 self.calls.append(record)
+            case KeyFact():
+                self.key_facts.append(record)
             case Fault():
                 self.faults.append(record)
             case Sample():
@@ -210,7 +230,7 @@ class History:
         """Sort all records by time."""
         self.operations.sort(key=lambda item: item.invoked_s)
         self.calls.sort(key=lambda item: item.invoked_s)
-        for records in (self.faults, self.samples, self.deaths, self.recoveries, self.holdings):
+        for records in (self.faults, self.samples, self.deaths, self.recoveries, self.holdings, self.key_facts):
             records.sort(key=lambda item: item.at_s)
 
 
@@ -241,7 +261,7 @@ def write_history(path: Path, history: History) -> None:
         writer = HistoryWriter(file, history.run)
         for records in (
             history.operations, history.faults, history.samples, history.deaths, history.recoveries, history.holdings,
-            history.calls,
+            history.calls, history.key_facts,
         ):  # fmt: skip
             for record in records:
                 writer.write(record)
@@ -283,11 +303,11 @@ def _document(record: Record) -> dict[str, Any]:
                 "in_sync": record.is_in_sync,
                 "at_s": record.at_s,
             }
-        case Call() | Fault() | Death() | Recovered():
+        case Call() | KeyFact() | Fault() | Death() | Recovered():
             return {"record": type(record).__name__.lower()} | _named(record)
 
 
-def _named(record: Run | Call | Fault | Sample | Death | Recovered) -> dict[str, Any]:
+def _named(record: Run | Call | KeyFact | Fault | Sample | Death | Recovered) -> dict[str, Any]:
     """Return the fields by name, with null for infinite seconds."""
     return {name: _seconds(value) if type(value) is float else value for name, value in record._asdict().items()}
 
@@ -383,6 +403,7 @@ def _run(document: dict[str, Any], _shared: dict[str, str]) -> Run:
         evicts=_flag(document, "evicts"),
         seed=seed,
         replay=_text(document, "replay", may_be_empty=True),
+        has_key_facts=_flag(document, "has_key_facts"),
     )
 
 
@@ -435,6 +456,14 @@ def _call(document: dict[str, Any], _shared: dict[str, str]) -> Call:
     )  # fmt: skip
 
 
+def _key_fact(document: dict[str, Any], _shared: dict[str, str]) -> KeyFact:
+    fact, words = _word(document, "fact", KEY_FACTS), _texts(document, "words")
+    if fact == "agreed" and not is_step(words):
+        raise ValueError("words: an unknown step, or wrong arguments")
+    node = _text(document, "node", may_be_empty=True)
+    return KeyFact(fact, _text(document, "key"), node, _moment(document, "at_s"), words)
+
+
 def _sample(document: dict[str, Any], shared: dict[str, str]) -> Sample:
     counts = document.get("hints")
     hints: tuple[int, ...] = ()
@@ -481,6 +510,7 @@ _READ: dict[str, Callable[[dict[str, Any], dict[str, str]], Record]] = {
     "recovered": _recovered,
     "holding": _holding,
     "call": _call,
+    "keyfact": _key_fact,
 }
 """Parsers by kind of record. Each raises ValueError or KeyError. Operations have their own, which needs the line."""
 

@@ -4,22 +4,32 @@ step                     reply                      step                  reply
 get                      value                      set VALUE [MS]        OK
 exists                   0 or 1                     setnx VALUE [MS]      OK or nil
 ttl                      absent, none or some       setxx VALUE           OK or nil
-hget FIELD               value                      getset VALUE          old value
-hgetall                  a=1,b=2                    incr NUMBER           sum, or NAN
-watch                    OK                         append TEXT           length
-delete, flush            OK                         expire MS             0 or 1
-del                      0 or 1                     persist               whether the key had a TTL
-getdel                   old value                  keep                  whether the key exists; it removes the TTL
-release VALUE            whether it was deleted     getex MS              value
-swap OLD NEW             value before               hset FIELD VALUE      whether the field is new
-hdel FIELD               0 or 1                     hincr FIELD NUMBER    sum
-sadd MEMBER              whether it is new          zadd MEMBER SCORE     whether it is new
-srem MEMBER              0 or 1                     zincr MEMBER NUMBER   sum
-smembers                 a,b                        zrem MEMBER           0 or 1
-scard                    count                      zpop                  the lowest, as a=1
-rpush ITEM               length                     zrange                b=1,a=2
-ltrim COUNT              OK; the last COUNT stay    zrank MEMBER          rank
-lrange                   a,b
+watch                    OK                         getset VALUE          old value
+delete, flush, drop      OK                         incr NUMBER           sum, or NAN
+del                      0 or 1                     append TEXT           length
+getdel                   old value                  setrange TEXT         length; it overwrites the start
+release VALUE            whether it was deleted     expire MS             0 or 1
+swap OLD NEW             value before               persist               whether the key had a TTL
+put TYPE TEXT [MS]       OK                         keep                  whether the key exists; it removes the TTL
+holds TYPE TEXT [MS]     whether that is so         getex MS              value
+take TYPE TEXT [MS]      the same; it deletes       expireat MS           0 or 1; rounded down to a second
+
+hget FIELD               value                      zadd MEMBER SCORE     whether it is new
+hgetall                  a=1,b=2                    zincr MEMBER NUMBER   sum
+hset FIELD VALUE         whether the field is new   zrem MEMBER           0 or 1
+hmset FIELD VALUE        OK                         zpop, zpopmax         the lowest or highest, as a=1
+hsetnx FIELD VALUE       whether the field is new   zrange                b=1,a=2
+hincr FIELD NUMBER       sum                        zrank MEMBER          rank
+hdel FIELD               0 or 1                     zremrank FIRST LAST   how many were removed
+sadd MEMBER              whether it is new          zremscore LOW HIGH    the same
+srem MEMBER              0 or 1                     zremlex LOW HIGH      the same, if all scores are equal
+spop                     any member                 hlen, scard, zcard    count
+smembers                 a,b                        lrange                a,b
+rpush, lpush ITEM        length                     rpushx, lpushx ITEM   length; they make no list
+ltrim COUNT              OK; the last COUNT stay    linsert PIVOT ITEM    length, 0, or -1 without the pivot
+lset ITEM                OK or NOKEY; the first     lrem ITEM             how many were removed
+hfill, sfill, zfill FIRST COUNT NUMBER              how many of these `numbered` members are new
+hcut, scut, zcut FIRST COUNT                        how many of them were removed
 
 A step on a value of another type replies WRONGTYPE. An absent value is None.
 """
@@ -27,6 +37,7 @@ A step on a value of another type replies WRONGTYPE. An absent value is None.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from hashlib import blake2b
 from math import inf
 from typing import NamedTuple, TypeAlias
 
@@ -35,22 +46,37 @@ from zephyr.chaos.checks.calls import Step, StepReply
 OK = "OK"
 WRONG_TYPE = "WRONGTYPE"
 NOT_A_NUMBER = "NAN"
-ARGUMENTS = {
-    "get": "", "exists": "", "ttl": "", "hget": "t", "hgetall": "", "watch": "", "delete": "", "flush": "", "del": "",
-    "getdel": "", "release": "t", "swap": "tt", "hdel": "t", "set": "tn?", "setnx": "tn?", "setxx": "t", "getset": "t",
-    "incr": "n", "append": "t", "expire": "n", "persist": "", "keep": "", "getex": "n", "hset": "tn", "hincr": "tn",
-    "sadd": "t", "srem": "t", "smembers": "", "scard": "", "zadd": "tn", "zincr": "tn", "zrem": "t", "zpop": "",
-    "zrange": "", "zrank": "t", "rpush": "t", "ltrim": "n", "lrange": "",
+NO_KEY = "NOKEY"
+LISTED_CHARACTERS_MAX = 1000
+"""A longer listing is replaced by its digest."""
+_STEPS = {
+    "": {
+        "exists": "", "ttl": "", "watch": "", "delete": "", "flush": "", "drop": "", "del": "", "set": "tn?",
+        "setnx": "tn?", "setxx": "t", "expire": "n", "persist": "", "keep": "", "put": "ttn?", "holds": "ttn?",
+        "take": "ttn?", "expireat": "n",
+    },
+    "string": {
+        "get": "", "getdel": "", "release": "t", "swap": "tt", "getset": "t", "incr": "n", "append": "t",
+        "setrange": "t", "getex": "n",
+    },
+    "hash": {
+        "hget": "t", "hgetall": "", "hlen": "", "hset": "tn", "hmset": "tn", "hsetnx": "tn", "hincr": "tn", "hdel": "t",
+        "hfill": "nnn", "hcut": "nn",
+    },
+    "set": {"sadd": "t", "srem": "t", "spop": "", "smembers": "", "scard": "", "sfill": "nnn", "scut": "nn"},
+    "zset": {
+        "zadd": "tn", "zincr": "tn", "zrem": "t", "zpop": "", "zpopmax": "", "zrange": "", "zrank": "t", "zcard": "",
+        "zremrank": "nn", "zremscore": "nn", "zremlex": "tt", "zfill": "nnn", "zcut": "nn",
+    },
+    "list": {
+        "rpush": "t", "lpush": "t", "rpushx": "t", "lpushx": "t", "linsert": "tt", "lset": "t", "lrem": "t",
+        "ltrim": "n", "lrange": "",
+    },
 }  # fmt: skip
+"""The type that steps need, if any -> the steps."""
+ARGUMENTS = {name: kinds for steps in _STEPS.values() for name, kinds in steps.items()}
 """Step -> its arguments: `t` is a text, `n` a number, and `?` makes the last one optional."""
-_ON_STRINGS = frozenset(["get", "getdel", "release", "swap", "getset", "incr", "append", "getex"])
-_TYPES = {
-    **dict.fromkeys(["hget", "hgetall", "hset", "hdel", "hincr"], "hash"),
-    **dict.fromkeys(["sadd", "srem", "smembers", "scard"], "set"),
-    **dict.fromkeys(["zadd", "zincr", "zrem", "zpop", "zrange", "zrank"], "zset"),
-    **dict.fromkeys(["rpush", "ltrim", "lrange"], "list"),
-}
-"""Step -> the type of collection on which it works."""
+_TYPES = {name: type_name for type_name, steps in _STEPS.items() for name in steps}
 
 Expiry: TypeAlias = tuple[float, float]
 """The earliest and the latest second at which a value ends. A client cannot know it exactly."""
@@ -73,6 +99,8 @@ class Held(NamedTuple):
     expiry: Expiry = NEVER
     writer: int = 0
     """The number of the call that changed it last. It stands for the ETag."""
+    written_s: float = -inf
+    """When that call began. An earlier eviction cannot have touched this value."""
 
     def text(self) -> str:
         """Describe the value."""
@@ -80,9 +108,38 @@ class Held(NamedTuple):
         return value if self.expiry == NEVER else f"{value} until {self.expiry[0]:.4f}-{self.expiry[1]:.4f}"
 
 
+def whole_text(items: Iterable[tuple[str, str]]) -> str:
+    """Return the TEXT of a collection."""
+    return ",".join([f"{name}={value}" if value else name for name, value in items])
+
+
 def items_text(items: Iterable[tuple[str, str]]) -> str:
     """Return the reply of a step that lists a collection."""
-    return ",".join(f"{name}={value}" if value else name for name, value in items)
+    text = whole_text(items)
+    if len(text) <= LISTED_CHARACTERS_MAX:
+        return text
+    return f"{text.count(',') + 1} items with the digest {blake2b(text.encode(), digest_size=8).hexdigest()}"
+
+
+def value_in(step: Step) -> str | Collection:
+    """Return the value that a step gives by its TYPE and TEXT."""
+    type_name, text = step[1:3]
+    if type_name == "string":
+        return text
+    return _collection(type_name, [item.partition("=")[::2] for item in text.split(",")])
+
+
+def _collection(type_name: str, items: Iterable[tuple[str, str]]) -> Collection:
+    if type_name == "zset":
+        return Collection(type_name, tuple(sorted(items, key=lambda item: (int(item[1]), item[0]))))
+    return Collection(type_name, tuple(items if type_name == "list" else sorted(items)))
+
+
+def numbered(step: Step) -> dict[str, str]:
+    """Return the members and values that a step gives by FIRST, COUNT and NUMBER."""
+    first, count, *number = map(int, step[1:])
+    has_values = number and step[0] != "sfill"
+    return {f"m{at}": str((at + number[0]) % 1000) if has_values else "" for at in range(first, first + count)}
 
 
 def is_step(step: Step) -> bool:
@@ -92,34 +149,43 @@ def is_step(step: Step) -> bool:
         return False
     kinds, optional = kinds.rstrip("?"), kinds.count("?")
     return len(kinds) - optional <= len(step) - 1 <= len(kinds) and all(
-        kind == "t" or _is_number(word) for kind, word in zip(kinds, step[1:], strict=False)
+        kind == "t" or is_number(word) for kind, word in zip(kinds, step[1:], strict=False)
     )
 
 
-def _is_number(text: str) -> bool:
-    return text.isascii() and text.isdigit() and len(text) < 19
+def is_number(text: str) -> bool:
+    """Return whether a text is an integer, far from any overflow."""
+    return text.isascii() and text.removeprefix("-").isdigit() and len(text) < 19
+
+
+def choices(held: Held | None, step: Step) -> list[Step]:
+    """Return a step for each choice that a node may make. They are steps for `run_step` only."""
+    if step == ("spop",) and held is not None and isinstance(held.value, Collection) and held.value.type == "set":
+        return [("spop", name) for name, _ in held.value.items]
+    return [step]
 
 
 def run_step(held: Held | None, step: Step, expiry_in: Callable[[int], Expiry]) -> tuple[Held | None, StepReply]:
     """Return what the key holds after a step, and the reply. `expiry_in` turns a TTL in ms into an expiry."""
     name, value = step[0], None if held is None else held.value
-    if name in _ON_STRINGS:
+    if _TYPES[name] == "string":
         return (held, WRONG_TYPE) if isinstance(value, tuple) else _on_string(held, value, step, expiry_in)
-    if name in _TYPES:
+    if _TYPES[name]:
         return _on_collection(held, _TYPES[name], step)
     if name in ("set", "setnx", "setxx"):
         if name == ("setxx" if held is None else "setnx"):
             return held, None
         return Held(step[1], expiry_in(int(step[2])) if len(step) > 2 else NEVER), OK
-    if name in ("delete", "flush"):
-        return None, OK
-    if name == "watch":
-        return held, OK
+    if name in ("put", "holds", "take"):
+        return _on_whole(held, name, Held(value_in(step), expiry_in(int(step[3])) if len(step) > 3 else NEVER))
+    if name in ("delete", "flush", "drop", "watch"):
+        return held if name == "watch" else None, OK
     if held is None:
         return None, "absent" if name == "ttl" else 0
     has_ttl = held.expiry != NEVER
-    if name == "expire":
-        return held._replace(expiry=expiry_in(int(step[1]))), 1
+    if name in ("expire", "expireat"):
+        earliest_s, latest_s = expiry_in(int(step[1]))
+        return held._replace(expiry=(earliest_s - (name == "expireat"), latest_s)), 1
     results: dict[str, tuple[Held | None, StepReply]] = {
         "exists": (held, 1),
         "ttl": (held, "some" if has_ttl else "none"),
@@ -128,6 +194,18 @@ def run_step(held: Held | None, step: Step, expiry_in: Callable[[int], Expiry]) 
         "keep": (held._replace(expiry=NEVER), 1),
     }
     return results[name]
+
+
+def _on_whole(held: Held | None, name: str, named: Held) -> tuple[Held | None, StepReply]:
+    if name == "put":
+        return named, OK
+    is_held = (
+        held is not None
+        and held.value == named.value
+        and (held.expiry == NEVER) == (named.expiry == NEVER)
+        and max(held.expiry[0], named.expiry[0]) <= min(held.expiry[1], named.expiry[1])
+    )
+    return held if name == "holds" else None, int(is_held)
 
 
 def _on_string(
@@ -145,11 +223,11 @@ def _on_string(
             return Held(new) if value == expected else held, value
         case ("getex", ttl_ms) if value is not None:
             return Held(value, expiry_in(int(ttl_ms))), value
-        case ("append", suffix):
-            longer = (value or "") + suffix
-            return Held(longer, expiry), len(longer)
+        case ("append" | "setrange" as name, text):
+            edited = (value or "") + text if name == "append" else text + (value or "")[len(text) :]
+            return Held(edited, expiry), len(edited)
         case ("incr", number):
-            if value is not None and not _is_number(value):
+            if value is not None and not is_number(value):
                 return held, NOT_A_NUMBER
             total = int(value or 0) + int(number)
             return Held(str(total), expiry), total
@@ -162,44 +240,86 @@ def _on_collection(held: Held | None, type_name: str, step: Step) -> tuple[Held 
     if isinstance(value, str) or value.type != type_name:
         return held, WRONG_TYPE
     if type_name == "list":
-        items, reply = _on_list(value.items, step)
+        names, reply = _on_list([name for name, _ in value.items], step)
+        items = tuple((name, "") for name in names)
     else:
         members = dict(value.items)
         reply = _on_members(members, step)
-        items = tuple(sorted(members.items(), key=lambda item: (int(item[1]) if type_name == "zset" else 0, item[0])))
+        items = tuple(members.items())
     if items == value.items:
         return held, reply
-    return Held(Collection(type_name, items), NEVER if held is None else held.expiry) if items else None, reply
+    return Held(_collection(type_name, items), NEVER if held is None else held.expiry) if items else None, reply
 
 
-def _on_list(items: Fields, step: Step) -> tuple[Fields, StepReply]:
+def _on_list(items: list[str], step: Step) -> tuple[list[str], StepReply]:
     match step:
-        case ("rpush", item):
-            return (*items, (item, "")), len(items) + 1
+        case ("rpushx" | "lpushx" | "linsert", *_) if not items:
+            return items, 0
+        case ("rpush" | "rpushx", item):
+            return [*items, item], len(items) + 1
+        case ("lpush" | "lpushx", item):
+            return [item, *items], len(items) + 1
+        case ("linsert", pivot, item):
+            at = items.index(pivot) if pivot in items else -1
+            return (items, -1) if at < 0 else ([*items[:at], item, *items[at:]], len(items) + 1)
+        case ("lset", item):
+            return ([item, *items[1:]], OK) if items else (items, NO_KEY)
+        case ("lrem", item):
+            return [other for other in items if other != item], items.count(item)
         case ("ltrim", count):
             return items[-int(count) :], OK
         case _:
-            return items, items_text(items)
+            return items, items_text((item, "") for item in items)
 
 
 def _on_members(members: dict[str, str], step: Step) -> StepReply:
     """Change the members of a hash, a set or a sorted set, and return the reply."""
+    count = len(members)
     match step:
-        case ("hget", name):
-            return members.get(name)
-        case ("hset" | "sadd" | "zadd", name, *value):
-            is_new, members[name] = name not in members, "".join(value)
-            return int(is_new)
+        case ("hset" | "hmset" | "hsetnx" | "sadd" | "zadd" as how, name, *value):
+            if how != "hsetnx" or name not in members:
+                members[name] = "".join(value)
+            return OK if how == "hmset" else len(members) - count
+        case ("hfill" | "sfill" | "zfill", *_):
+            members.update(numbered(step))
+            return len(members) - count
         case ("hincr" | "zincr", name, number):
             members[name] = str(int(members.get(name, 0)) + int(number))
             return int(members[name])
+        case ("spop", *chosen):
+            return whole_text((name, members.pop(name)) for name in chosen) or None
+        case ("zpop" | "zpopmax" as how,):
+            names = list(members)
+            return items_text([(name, members.pop(name)) for name in (names[:1] if how == "zpop" else names[-1:])])
+    removed = _removed_by(step, members)
+    if removed is None:
+        return _read_members(members, step)
+    return sum(members.pop(name, None) is not None for name in removed)
+
+
+def _removed_by(step: Step, members: dict[str, str]) -> list[str] | None:
+    match step:
         case ("hdel" | "srem" | "zrem", name):
-            return int(members.pop(name, None) is not None)
-        case ("zpop",):
-            return items_text([(name, members.pop(name)) for name in list(members)[:1]])
+            return [name]
+        case ("hcut" | "scut" | "zcut", *_):
+            return list(numbered(step))
+        case ("zremrank", first, last):
+            return list(members)[int(first) : int(last) + 1]
+        case ("zremscore", low, high):
+            return [name for name, score in members.items() if int(low) <= int(score) <= int(high)]
+        case ("zremlex", low, high):
+            return [name for name in members if low <= name <= high]
+        case _:
+            return None
+
+
+def _read_members(members: dict[str, str], step: Step) -> StepReply:
+    match step:
+        case ("hget", name):
+            return members.get(name)
         case ("zrank", name):
             return list(members).index(name) if name in members else None
-        case ("scard",):
+        case ("hlen" | "scard" | "zcard",):
             return len(members)
         case _:
             return items_text(members.items())

@@ -22,8 +22,8 @@ from functools import partial
 from math import inf
 from typing import NamedTuple, TypeAlias
 
-from zephyr.chaos.checks.calls import Call, StepReply
-from zephyr.chaos.checks.key_model import Expiry, Held, run_step
+from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.checks.key_model import Expiry, Held, choices, run_step
 
 POSITIONS_MAX = 500_000
 """Limit of the positions that the search visits without getting past a call."""
@@ -53,6 +53,8 @@ class Terms:
     """The end of a required call. For another one, the time at which it was overwritten for certain."""
     may_miss: bool = False
     """Whether it may find nothing although the key has a value. After an update that did, the value is gone."""
+    evicted_s: float = -inf
+    """The same holds for a value whose write began before this second: the key's last eviction before the call ends."""
     shows_early: bool = False
     """Whether calls that change nothing may see its result before it takes effect."""
     sees_early: bool = False
@@ -70,6 +72,10 @@ class Terms:
     def __post_init__(self) -> None:
         """Note what the search asks often."""
         self.only_looks = self.call.is_read or self.call.outcome == "unmet"
+
+    def misses(self, held: Held) -> bool:
+        """Return whether it may find nothing in a key that holds this."""
+        return self.may_miss or held.written_s < self.evicted_s
 
     def expiry_in(self, ttl_ms: int) -> Expiry:
         """Return when a TTL that this call sets may end."""
@@ -94,7 +100,7 @@ def _views(held: Held | None, terms: Terms) -> list[Held | None]:
     if held is None or terms.call.invoked_s > held.expiry[1]:
         return [None]
     ended_s = terms.call.completed_s if terms.is_required else inf
-    return [held, None] if terms.may_miss or ended_s >= held.expiry[0] else [held]
+    return [held, None] if terms.misses(held) or ended_s >= held.expiry[0] else [held]
 
 
 def _may_answer(is_met: bool, view: Held | None, tags: Tags, terms: Terms) -> bool:  # noqa: FBT001
@@ -115,17 +121,15 @@ def _run(view: Held | None, tags: Tags, terms: Terms) -> Iterator[Held | None]:
     is_met = call.outcome != "unmet"
     if not _may_answer(is_met, view, tags, terms):
         return
-    after = view
-    replies: list[StepReply] = []
-    for step in call.steps if is_met else ():
-        after, reply = run_step(after, step, terms.expiry_in)
-        replies.append(reply)
-    if terms.is_required and tuple(replies) != call.replies:
-        return
-    if after is None or (view is not None and after[:2] == view[:2]):
-        yield after and view
-    else:
-        yield after._replace(writer=call.number)
+    left = [view]
+    for at, step in enumerate(call.steps if is_met else ()):
+        results = [run_step(held, choice, terms.expiry_in) for held in left for choice in choices(held, step)]
+        left = [after for after, reply in results if not terms.is_required or (reply,) == call.replies[at : at + 1]]
+    for after in left:
+        if after is None or (view is not None and after[:2] == view[:2]):
+            yield after and view
+        else:
+            yield after._replace(writer=call.number, written_s=call.invoked_s)
 
 
 def _tagged(tags: Tags, terms: Terms, seen: Held | None) -> Tags:
@@ -142,7 +146,7 @@ def _after(state: State, terms: Terms) -> list[State]:
         for after in _run(view, tags, terms):
             if not terms.only_looks:
                 left = after
-            elif held is not None and view is None and not terms.may_miss:  # It has expired, so it stays expired.
+            elif held is not None and view is None and not terms.misses(held):  # It has expired, so it stays expired.
                 left = held._replace(expiry=(held.expiry[0], min(held.expiry[1], terms.until_s + terms.skew_s)))
             else:
                 left = held

@@ -7,15 +7,17 @@
 This module says where docs/guarantees.md allows less than such an order:
 
     when                                         what may happen
-    the cache is full                            a call finds nothing; after a read that did, the value may be back
+    the value was evicted                        a call finds nothing; after a read that did, the value may be back
     an outcome is unknown                        the call takes effect once, at any later time, or never
     a flush runs                                 a plain read finds nothing, and a later one the value
     a plain write overlaps a fault               calls that change nothing see it, then another value, then it again
     the ring changes, or an outcome is unknown   the same, for any write or update
     a write overlaps or follows a tag's read     the tag changes, although the value is the same
     clocks differ                                a TTL ends earlier or later by that much
-    a state file is lost in a full stop          the key loses its value once, before the nodes are in sync
-    a split brain, or W owners are lost          anything, until the next plain write of the key
+    an owner's file is lost in a full stop       the key loses its value once, before the nodes are in sync
+    a split brain, or W of its owners are lost   anything, until its owners agree again, or its next plain write
+
+`troubles` knows when each of them has happened.
 """
 
 from __future__ import annotations
@@ -27,52 +29,26 @@ from itertools import accumulate
 from math import inf
 
 from zephyr.chaos.checks.calls import Call
-from zephyr.chaos.checks.checkers import SERVED_LEAST, Facts, Report, Verdict, check
+from zephyr.chaos.checks.checkers import SERVED_LEAST, Report, Verdict, check
 from zephyr.chaos.checks.history import History
 from zephyr.chaos.checks.periods import Periods
 from zephyr.chaos.checks.search import POSITIONS_MAX, Search, Stuck, Terms
+from zephyr.chaos.checks.troubles import CLOCKS_AGREE_S, Troubles
 
-CLOCKS_AGREE_S = 0.5
-"""A write that begins this long after another one has ended is newer by any clock that the guarantees allow."""
 TICK_S = 0.001
 """The resolution of an expiry."""
-LOST_FILE = "lost file"
-"""The fault of a node whose state file did not count, or not all of it."""
 SHOWN_BEFORE = 8
 """Number of calls that a violation shows from before the call that has no place."""
-
-
-class _Troubles:
-    """The times at which the cluster was not healthy."""
-
-    def __init__(self, history: History) -> None:
-        facts = Facts(history)
-        self.run = history.run
-        self.faults = facts.faults
-        self.ring_changes = Periods(facts.unsettled)
-        self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
-        self.breaks = sorted([*facts.divided, *((at_s, at_s) for at_s in facts.eras_s)])
-        """Periods after which a key may hold anything."""
-        self.drops = list(_drops(history))
-
-
-def _drops(history: History) -> Iterator[Call]:
-    """Yield a deletion for each lost file, which may take effect until the nodes are in sync."""
-    number = max((call.number for call in history.calls), default=0)
-    for fault in history.faults:
-        if fault.fault == LOST_FILE:
-            number += 1
-            until_s = next((item.at_s for item in history.recoveries if item.at_s >= fault.until_s), inf)
-            yield Call(number, "http", "", "", (("delete",),), invoked_s=fault.at_s, completed_s=until_s)
 
 
 class _Key:
     """The calls of one key, with the flushes of its prefixes."""
 
-    def __init__(self, name: str, calls: list[Call], troubles: _Troubles) -> None:
+    def __init__(self, name: str, calls: list[Call], troubles: Troubles) -> None:
         self.name = name
         self.calls = sorted(calls, key=lambda call: call.invoked_s)
         self._troubles = troubles
+        self.own = troubles.of_key(name)
         self._writes = [call for call in self.calls if call.is_plain_write and call.outcome == "ok"]
         self._by_number = {call.number: call for call in calls}
         self._tags = {call.tag for call in calls if call.outcome != "fail"}
@@ -87,6 +63,11 @@ class _Key:
         at = bisect_right(self._writes, at_s + CLOCKS_AGREE_S, key=lambda call: call.invoked_s)
         return self._writes[at] if at < len(self._writes) else None
 
+    def start_after(self, at_s: float) -> Call | None:
+        """Return the first call after which the key's value is known, whatever it was until then."""
+        agreement = next((call for call in self.own.agreements if call.invoked_s > at_s), None)
+        return min(filter(None, [agreement, self.write_after(at_s)]), key=lambda call: call.invoked_s, default=None)
+
     def _over_s(self, call: Call) -> float:
         """Return the end of a call. One with an unknown outcome goes on until it is overwritten."""
         if call.outcome != "info":
@@ -95,9 +76,11 @@ class _Key:
         return inf if write is None else write.completed_s
 
     def between(self, first: Call | None, until_s: float) -> Iterator[Terms]:
-        """Yield the calls from a plain write on, or from the beginning. Those across either end are not judged."""
+        """Yield the calls from a `start_after` on, or from the beginning. Those across either end are not judged."""
         begun_s, written_s = (-inf, -inf) if first is None else (first.invoked_s, first.completed_s)
-        for drop in self._troubles.drops:
+        if first in self.own.agreements and first is not None:
+            yield self._terms(first, is_required=True)
+        for drop in self.own.drops:
             if drop.completed_s >= begun_s and drop.invoked_s < until_s:
                 yield Terms(drop, is_required=False, until_s=drop.completed_s)
         for call in self.calls:
@@ -120,7 +103,8 @@ class _Key:
             call,
             is_required,
             self._over_s(call),
-            may_miss=troubles.run.evicts or (call.is_read and self._flushes.touch(*period)),
+            may_miss=call.is_read and self._flushes.touch(*period),
+            evicted_s=self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf),
             shows_early=not call.is_read and (is_unsure or (call.is_plain_write and is_troubled)),
             sees_early=is_required and is_troubled and not call.is_plain_write and not call.is_flush,
             may_lose_tag=bool(call.tag) and self._is_disturbed(call),
@@ -156,35 +140,35 @@ class _Key:
         ]
 
 
-def _keys(history: History, troubles: _Troubles) -> Iterator[_Key]:
+def _keys(history: History, troubles: Troubles) -> Iterator[_Key]:
     by_key: dict[str, list[Call]] = defaultdict(list)
     flushes: list[Call] = []
     for call in history.calls:
         (flushes if call.is_flush else by_key[call.key]).append(call)
     for name, calls in sorted(by_key.items()):
-        yield _Key(name, calls + [flush for flush in flushes if name.startswith(flush.key)], troubles)
+        yield _Key(name, calls + [flush for flush in flushes if flush.touches(name)], troubles)
 
 
-def _judge(key: _Key, troubles: _Troubles, positions_max: int) -> Iterator[Stuck | int]:
-    """Yield each call that has no place, and the numbers of those that have one. Go on with the next plain write."""
+def _judge(key: _Key, positions_max: int) -> Iterator[Stuck | int]:
+    """Yield each call that has no place, and the numbers of those that have one. Go on where the value is known."""
     first: Call | None = None
     while True:
-        begun_s = -inf if first is None else first.invoked_s - CLOCKS_AGREE_S
-        from_s, until_s = next((period for period in troubles.breaks if period[1] >= begun_s), (inf, inf))
+        begun_s = -inf if first is None else first.invoked_s - (0 if first in key.own.agreements else CLOCKS_AGREE_S)
+        from_s, until_s = next((period for period in key.own.breaks if period[1] >= begun_s), (inf, inf))
         search = Search(key.between(first, from_s), positions_max)
         stuck = search.run()
         if stuck is not None and stuck.is_undecided:  # A flush that waits for a node has taken effect long before.
             search = Search(key.between(first, from_s), positions_max, flushes_first=True)
             stuck = search.run()
-        yield search.placed
+        yield max(0, search.placed - (first in key.own.agreements))
         if stuck is not None:
             yield stuck
-        first = key.write_after(until_s if stuck is None else stuck.call.completed_s)
+        first = key.start_after(until_s if stuck is None else stuck.call.completed_s)
         if first is None:
             return
 
 
-def _check_calm(history: History, troubles: _Troubles) -> Verdict:
+def _check_calm(history: History, troubles: Troubles) -> Verdict:
     verdict = Verdict("calm")
     for call in history.calls:
         if troubles.faults.touch(call.invoked_s, call.completed_s):
@@ -199,12 +183,12 @@ def _check_calm(history: History, troubles: _Troubles) -> Verdict:
 
 def check_values(history: History, positions_max: int = POSITIONS_MAX) -> Report:
     """Judge the calls of a sorted history."""
-    troubles = _Troubles(history)
+    troubles = Troubles(history)
     values, decided = Verdict("values"), Verdict("values-decided")
     for key in _keys(history, troubles):
         decided.judged += 1
         values.unknown += sum(call.outcome in ("ok", "unmet") for call in key.calls)
-        for result in _judge(key, troubles, positions_max):
+        for result in _judge(key, positions_max):
             if isinstance(result, int):
                 values.judged += result
                 values.unknown -= result

@@ -20,7 +20,8 @@ from zephyr.chaos.drivers.http import ask
 from zephyr.chaos.episode import Episode
 from zephyr.chaos.live.load import SETTLE_S, SKEW_MAX_MS
 from zephyr.chaos.live.ports import Connections
-from zephyr.chaos.mixed.workload import FILLER_SHARE, KEYS, Client, Workload, filler_keys
+from zephyr.chaos.mixed.keys import KEYS
+from zephyr.chaos.mixed.workload import FILLER_SHARE, Client, Workload, filler_keys
 from zephyr.config import Settings
 from zephyr.installation import HAS_LUA
 from zephyr.protocol.model import NodeId

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import re
+import time
 from collections.abc import Mapping
 
 import aiohttp
 
 from zephyr.chaos.checks.calls import Call, CallOutcome, StepReply
-from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE
+from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE, is_number
 from zephyr.chaos.drivers import REQUEST_MAX_S, Ports
 from zephyr.chaos.drivers.http import OPEN
-from zephyr.chaos.mixed.redis_words import command, step_reply
+from zephyr.chaos.mixed.redis_words import commands_of, step_reply
 from zephyr.client import ClientError, UnreachableError
 from zephyr.client.messages import Response
 from zephyr.client.operations import key_path
@@ -66,7 +67,7 @@ class Connections:
     # --- Redis --------------------------------------------------------------------------------------------
 
     async def _ask_redis(self, call: Call, timeout_s: float) -> Call:
-        node_id, commands = call.coordinator, [command(call.key, step) for step in call.steps]
+        node_id, commands = call.coordinator, commands_of(call, int(time.time() * 1000))
         is_transaction = len(commands) > 1 or bool(call.condition)
         if is_transaction:
             commands = [[b"multi"], *commands, [b"exec"]]
@@ -109,7 +110,7 @@ def _http_answered(call: Call, response: Response) -> Call:
     name, status, text = call.steps[0][0], response.status, response.body.decode(errors="replace")
     reply: StepReply
     if status < 300:
-        number = int(text) if text.isdecimal() else text
+        number = int(text) if is_number(text) else text
         reply = {"get": text, "incr": number, "expire": 1, "keep": 1}.get(name, OK)
     elif status == 404:
         reply = None if name == "get" else 0

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import count
 
-from zephyr.chaos.checks.calls import Call, StepReply
+from zephyr.chaos.checks.calls import MOVES, Call, StepReply, split_key
 from zephyr.chaos.checks.key_model import NOT_A_NUMBER, OK, WRONG_TYPE
-from zephyr.chaos.mixed.redis_words import command, step_reply
+from zephyr.chaos.mixed.redis_words import commands_of, step_reply
 from zephyr.chaos.mixed.workload import Client
+from zephyr.chaos.sim.contents import product_key
+from zephyr.chaos.sim.move_client import MoveClient
 from zephyr.chaos.sim.recorded import CLIENT_LATENCY_MAX_S, RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
-from zephyr.protocol.keys import ALL_DATABASES
+from zephyr.protocol.keys import ALL_DATABASES, in_database
 from zephyr.protocol.model import (
     Condition,
     Failure,
@@ -21,10 +24,13 @@ from zephyr.protocol.model import (
     UpdateRequest,
     WriteRequest,
 )
+from zephyr.redis.blocks import Block
 from zephyr.redis.requests import replies_for, request_for, watch_condition
 from zephyr.store.record import ValueType, record_type, record_value, record_version
 
 FLUSH_TIMEOUT_S = 10.0
+FIRST_CLAIM = 1_000_000
+"""The number of the first claim of a RENAME or COPY, far above those of calls."""
 _REPLIES: dict[Failure, StepReply] = {
     Failure.WRONG_TYPE: WRONG_TYPE,
     Failure.NOT_A_NUMBER: NOT_A_NUMBER,
@@ -42,6 +48,9 @@ class MixedClients:
         self._simulation = simulation
         self._tags: dict[int, Condition] = {}
         """Call -> the condition that the key is still as it saw it."""
+        self._moves: dict[int, MoveClient] = {}
+        """The RENAME and COPY calls that a node has taken."""
+        self._claim_numbers = count(FIRST_CLAIM)
 
     def start(self, client: Client) -> None:
         """Run a client to its end."""
@@ -62,11 +71,20 @@ class MixedClients:
 
         def end(ended: Call) -> None:
             ended = ended._replace(completed_s=simulation.now_s)
-            simulation.history.add(ended)
-            simulation.record("client", ended.text())
+            self._record(ended)
             self._go_on(client, ended)
 
         self._travel(lambda: self._arrive(call, lambda ended: self._travel(lambda: end(ended))))
+
+    def _record(self, ended: Call) -> None:
+        simulation = self._simulation
+        simulation.record("client", ended.text())
+        if ended.steps[0][0] not in MOVES:
+            simulation.history.add(ended)
+            return
+        move = self._moves.pop(ended.number, None)
+        for claim in [ended._replace(steps=(("watch",),))] if move is None else move.claims(ended):
+            simulation.history.add(claim._replace(number=next(self._claim_numbers)))
 
     def _travel(self, arrive: Callable[[], None]) -> None:
         simulation = self._simulation
@@ -81,20 +99,27 @@ class MixedClients:
                 lambda outcome: answer(_ended(call, outcome, ())),
             )
             return
-        request = self._http_request(call) if call.protocol == "http" else self._redis_request(call)
+        if call.steps[0][0] in MOVES:
+            simulation.when_served(
+                call.coordinator,
+                lambda node: self._moves.setdefault(call.number, MoveClient(simulation, node, call, answer)).go_on(),
+                lambda outcome: answer(_ended(call, outcome, ())),
+            )
+            return
+        block = commands_of(call, simulation.instant().unix_ms) if call.protocol == "redis" else []
+        request = self._redis_request(call, block) if block else self._http_request(call)
 
         def done(outcome: Outcome) -> None:
-            replies = (
-                self._http_replies(call, outcome) if call.protocol == "http" else self._replies(call, request, outcome)
-            )
+            replies = self._replies(call, block, request, outcome) if block else self._http_replies(call, outcome)
             answer(_ended(call, outcome, replies))
 
         simulation.when_served(call.coordinator, lambda node: simulation.submit_then(node, request, done), done)
 
     def _flush(self, call: Call, simulated: SimulatedNode, done: Callable[[Outcome], None]) -> None:
         """Flush as `zephyr.api.commands` does: with the version of a deletion that owners have acknowledged."""
-        simulation, prefix = self._simulation, call.key.encode()
-        database = ALL_DATABASES if call.protocol == "redis" else 0
+        simulation, (database, name) = self._simulation, split_key(call.key)
+        prefix, unused_key = name.encode(), in_database(database, name.encode() + b"\0")
+        database = ALL_DATABASES if call.protocol == "redis" and not database else database
 
         def stamped(stamp: Outcome) -> None:
             if stamp.failure is None:
@@ -104,27 +129,26 @@ class MixedClients:
 
         objection = simulated.node.flush_objection(prefix, simulation.instant(simulated.host))
         if objection is None:
-            simulation.submit_then(simulated, WriteRequest(prefix + b"\0", None, timeout_s=FLUSH_TIMEOUT_S), stamped)
+            simulation.submit_then(simulated, WriteRequest(unused_key, None, timeout_s=FLUSH_TIMEOUT_S), stamped)
         else:
             done(objection)
 
     # --- Redis --------------------------------------------------------------------------------------------
 
-    def _redis_request(self, call: Call) -> Request:
-        key = call.key.encode()
+    def _redis_request(self, call: Call, block: Block) -> Request:
+        key = product_key(call.key)
         if call.steps == (("watch",),):
             return ReadRequest(key)
-        block = [command(call.key, step) for step in call.steps]
         return request_for(key, block, self._simulation.settings.value_max, self._tags.get(call.tag))
 
-    def _replies(self, call: Call, request: Request, outcome: Outcome) -> tuple[StepReply, ...]:
+    def _replies(self, call: Call, block: Block, request: Request, outcome: Outcome) -> tuple[StepReply, ...]:
         simulation = self._simulation
         if outcome.failure is not None:
             return ()
         if call.steps == (("watch",),):
             self._tags[call.number] = watch_condition(outcome.record)
             return (OK,)
-        block, now = [command(call.key, step) for step in call.steps], simulation.instant(call.coordinator)
+        now = simulation.instant(call.coordinator)
         replies = replies_for(request, block, outcome, now.unix_ms, simulation.settings.value_max)
         return tuple(step_reply(step, reply) for step, reply in zip(call.steps, replies, strict=True))
 

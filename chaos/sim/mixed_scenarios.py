@@ -6,24 +6,27 @@
                                             2, 3                 has the faults of `random_faults`
 
 In a full cache, large values make the owners of one slot evict, and then those of another. So a key loses its copies
-one by one. There are so few keys that no node forgets a version. `zephyr.chaos.checks.values` judges the history.
+one by one. There are so few keys that no node forgets a version. `zephyr.chaos.checks.values` judges the history,
+which tells it each eviction and each owner of each key.
 """
 
 from __future__ import annotations
 
 import random
 from dataclasses import replace
+from functools import partial
 
 from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.values import check_values
-from zephyr.chaos.mixed.workload import FILLER_SHARE, KEYS, Workload, filler_keys
+from zephyr.chaos.mixed.keys import BIG_KEYS, KEYS, moved
+from zephyr.chaos.mixed.workload import FILLER_SHARE, Workload, filler_keys
 from zephyr.chaos.sim.faults import SETTINGS, WATCH_DELAY_S
 from zephyr.chaos.sim.mixed_client import MixedClients
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.tally import Tally
-from zephyr.protocol.model import WriteRequest
+from zephyr.protocol.model import NodeId, UpdateRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
 
@@ -34,15 +37,24 @@ WARM_S = 5.0
 HEALTHY_S = 8.0
 FAULTY_S = 16.0
 """Time for which the clients run."""
-BURSTS = 280
+BURSTS = 240
 IN_SYNC_WITHIN_S = 60.0
 SYNC_POLL_S = 0.25
 SMALL_SKEWS_MS = (2, 20, 100)
 FULL_MEMORY_BYTES = 256 << 10
-"""A node remembers 170 versions of lost entries, and a run has fewer than 50 keys."""
+"""A node remembers 170 versions of lost entries, and a run has fewer than 100 keys."""
 FILLER = bytes(int(FULL_MEMORY_BYTES * FILLER_SHARE))
-PACKED_MAX = (40, 1, 40)
-"""A collection is large from its second member on, or from its first. The seed selects which."""
+PACKED_MAX = (40, 1, SETTINGS.packed_max)
+"""A collection is large from its second member on, from its first, or as by default. The seed selects which."""
+BIG_COUNTS = (600, 600, 600)
+"""The members of each big burst. So many make a collection large by default."""
+HUGE_COUNT = 4500
+"""A cache with room gets one more, whose changes take several slices."""
+STALL_AFTER_S = 0.1
+STALL_S = 1.0
+"""Once in a run with faults, a node's calls vanish for so long that it holds all its peers unfit."""
+COUNTERS = tuple(b"counter/%d" % number for number in range(40))
+"""It updates one of these at each peer meanwhile."""
 FILL_EVERY_S = 0.3
 FILL_TAKES_S = 0.006
 
@@ -77,8 +89,9 @@ class MixedRun(RandomFaults):
             evicts=self.is_full, seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
         self._lasts_s = FAULTY_S if self.is_faulty else HEALTHY_S
-        super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, WARM_S + self._lasts_s)
-        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts)
+        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, is_simulated=True)
+        simulation = RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys)
+        super().__init__(simulation, ids, WARM_S + self._lasts_s)
         self._clients = MixedClients(self.simulation)
         self.tally = Tally(self.simulation, ids, seed)
 
@@ -95,11 +108,14 @@ class MixedRun(RandomFaults):
         self.tally.start(WARM_S, self.faults_end_s)
         for _ in range(BURSTS):
             simulation.at(WARM_S + self._rng.uniform(0, self._lasts_s), self._burst)
+        for count in BIG_COUNTS if self.is_full else (*BIG_COUNTS, HUGE_COUNT):
+            simulation.at(WARM_S + self._rng.uniform(0, self._lasts_s), partial(self._big_burst, count))
         for step in range(int(self._lasts_s / FILL_EVERY_S) if self.is_full else 0):
             simulation.at(WARM_S + step * FILL_EVERY_S, self._fill)
         if self.is_faulty:
             simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
             self._begin_faults(WARM_S + 1)
+            simulation.at(WARM_S + self._rng.uniform(0, self._lasts_s - 2 * STALL_S), self._stall_and_move)
             self._watch_sync()
         simulation.run_until(self.faults_end_s)
         if self.is_faulty:
@@ -114,6 +130,34 @@ class MixedRun(RandomFaults):
     def _burst(self) -> None:
         for client in self._workload.burst(self.simulation.now_s):
             self._clients.start(client)
+
+    def _big_burst(self, count: int) -> None:
+        for client in self._workload.big_burst(count):
+            self._clients.start(client)
+
+    def _stall_and_move(self) -> None:
+        """Let a node hold all its peers unfit, so that it runs the rounds of a RENAME although it may be no owner."""
+        simulation, key = self.simulation, self._rng.choice(BIG_KEYS)
+        running = list(filter(simulation.is_running, self.ids))
+        if not running:
+            return
+        ring = simulation.nodes[running[0]].node.ring
+        owners = ring.owners(key_slot(moved(key).encode()))
+        node_id = self._rng.choice([item for item in running if item not in owners] or running)
+        self._clients.start(self._workload.rename_later(key, node_id, STALL_AFTER_S + STALL_S, BIG_COUNTS[0]))
+        self._after(STALL_AFTER_S, partial(self._stall, node_id))
+
+    def _stall(self, node_id: NodeId) -> None:
+        simulation = self.simulation
+        if not simulation.is_running(node_id):
+            return
+        ring = simulation.nodes[node_id].node.ring
+        self._note("isolation", self.ids, STALL_S, f"{node_id}, except for gossip and etcd")
+        self._stall_tcp(node_id, STALL_S)
+        for counter in {ring.owners(key_slot(counter))[:1]: counter for counter in COUNTERS}.values():
+            simulation.submit_then(
+                simulation.nodes[node_id], UpdateRequest(counter, "increment"), lambda _outcome: None
+            )
 
     def _is_partly_evicted(self, key: bytes) -> bool:
         stores, slot = [item.node.store for item in self.simulation.nodes.values()], key_slot(key)

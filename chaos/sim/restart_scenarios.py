@@ -17,7 +17,8 @@ from dataclasses import replace
 
 from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
-from zephyr.chaos.checks.values import LOST_FILE, check_values
+from zephyr.chaos.checks.troubles import LOST_FILE
+from zephyr.chaos.checks.values import check_values
 from zephyr.chaos.mixed.workload import Workload
 from zephyr.chaos.sim.faults import SETTINGS, FaultyCluster
 from zephyr.chaos.sim.ledger import Ledger
@@ -30,6 +31,8 @@ SHAPES = ((3, 3), (4, 3), (5, 3), (3, 3), (5, 3), (4, 3), (1, 3), (3, 2), (3, 1)
 EPISODES = 3
 MEMORY_BYTES = 192 << 10
 """A node remembers 40 tombstones and 128 ghosts."""
+PACKED_MAX = (SETTINGS.packed_max, 1)
+"""The seed selects whether all hashes, sets and sorted sets are large."""
 RESTART_GRACE_S = 8.0
 BURST_EVERY_S = 0.15
 STEP_S = 0.05
@@ -61,15 +64,15 @@ class RestartsRun(FaultyCluster):
         ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
         settings = replace(
             SETTINGS, redis="6379", replicas=SHAPES[seed % len(SHAPES)][1], memory=MEMORY_BYTES, state_dir="state",
-            shutdown_delay=1.0, restart_grace=RESTART_GRACE_S,
+            shutdown_delay=1.0, restart_grace=RESTART_GRACE_S, packed_max=PACKED_MAX[seed % len(PACKED_MAX)],
         )  # fmt: skip
         self._copies = min(settings.replicas, len(ids))
         run = Run(
             "restarts", tuple(ids), self._copies, 0, rng.choice(SKEWS_MS), settings.request_timeout, SETTLE_S,
             seed=seed, replay=replay_command(seed, len(ids)),
         )  # fmt: skip
-        super().__init__(RecordedSimulation(seed, settings=settings, run=run), ids, 0.0)
-        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, flushes_all=False)
+        self._workload = Workload(rng, ids, has_scripts=settings.runs_scripts, flushes_all=False, is_simulated=True)
+        super().__init__(RecordedSimulation(seed, settings=settings, run=run, keys=self._workload.keys), ids, 0.0)
         self._clients = MixedClients(self.simulation)
         self._ledger = Ledger(self.simulation, rng, self._wait_until)
         self._is_loaded = True

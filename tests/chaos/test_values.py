@@ -7,8 +7,18 @@ import re
 import pytest
 
 from zephyr.chaos.checks.calls import Call
-from zephyr.chaos.checks.history import Fault, History, HistoryError, Recovered, Run, read_history, write_history
+from zephyr.chaos.checks.history import (
+    Fault,
+    History,
+    HistoryError,
+    KeyFact,
+    Recovered,
+    Run,
+    read_history,
+    write_history,
+)
 from zephyr.chaos.checks.key_model import NEVER, run_step
+from zephyr.chaos.checks.troubles import LOST_FILE
 from zephyr.chaos.checks.values import check_values
 from zephyr.cli import main
 
@@ -34,8 +44,8 @@ def call(number, line):
     )  # fmt: skip
 
 
-def history_of(text, records=(), *, evicts=False, skew_ms=0):
-    history = History(Run("mixed", ("n1", "n2", "n3"), 3, 0, skew_ms, 2.0, 4.0, evicts=evicts))
+def history_of(text, records=(), *, evicts=False, skew_ms=0, knows=False):
+    history = History(Run("mixed", ("n1", "n2", "n3"), 3, 0, skew_ms, 2.0, 4.0, evicts=evicts, has_key_facts=knows))
     for record in (*records, *itertools.starmap(call, enumerate(text.split("|"), 1))):
         history.add(record)
     history.sort()
@@ -58,6 +68,9 @@ GOOD = {
     "a set has no order": "0-9 sadd b -> 1 | 0-9 sadd a -> 1 | 10-11 smembers -> a,b | 12-13 lrange -> WRONGTYPE",
     "scores order a sorted set": "0-1 zadd x 10 -> 1 | 2-3 zincr y 9 -> 9 | 4-5 zrank x -> 1 | 6-7 zpop -> y=9",
     "a list keeps its last items": "0-9 rpush a -> 2 | 0-9 rpush b -> 1 | 10-11 ltrim 1 -> OK | 12-13 lrange -> a",
+    "any member is popped": "0-1 sadd a -> 1 | 2-3 sadd b -> 1 | 4-5 spop -> b | 6-7 smembers -> a",
+    "an unknown pop takes any member": "0-1 sadd a -> 1 | 2-3 sadd b -> 1 | 4-5 spop -> ? | 6-7 smembers -> a",
+    "a RENAME takes what an update left": "0-1 hset x 1 -> 1 | 2-9 take hash x=3 -> 1 | 3-4 hincr x 2 -> 3",
     "a write during a flush stays": "0-30 flush -> OK | 10-20 set a -> OK | 40-50 get -> a",
     "a write during a flush goes": "0-30 flush -> OK | 10-20 set a -> OK | 40-50 get -> nil",
     "reads during a flush differ": SET_A + "20-50 flush k -> OK | 21-22 get -> nil | 23-24 get -> a",
@@ -77,6 +90,11 @@ GOOD = {
 BAD = {
     "a change on an older set": "0-1 sadd a -> 1 | 2-3 sadd b -> 1 | 4-5 sadd c -> 1 | 6-7 smembers -> a,c",
     "one member is popped twice": "0-1 zadd x 1 -> 1 | 2-9 zpop -> x=1 | 2-9 zpop -> x=1",
+    "a member is popped that nobody added": "0-1 sadd a -> 1 | 2-3 spop -> b",
+    "a RENAME loses an update": "0-1 hset x 1 -> 1 | 2-9 take hash x=1 -> 1 | 3-4 hincr x 2 -> 3",
+    "a RENAME leaves the old key": "0-1 hset x 1 -> 1 | 2-9 take hash x=1 -> 1 | 10-11 hincr x 2 -> 3",
+    "a COPY drops the TTL": "0-1 set a 900 -> OK | 2-9 holds string a -> 1",
+    "a COPY extends the TTL": "0-1 set a 900 -> OK | 100-109 holds string a 900 -> 1",
     "an item is pushed twice": "0-1 rpush a -> ? | 2-3 lrange -> a,a",
     "a value that nobody wrote": "0-10 get -> a",
     "a stale read": SET_A + "20-30 set b -> OK | 40-50 get -> a",
@@ -150,6 +168,46 @@ def test_the_loss_of_two_owners_excuses_a_key_only_until_its_next_write():
     lost = SET_A + "40-50 get -> nil | 1000-1010 set b -> OK"
     assert (violations(lost, *TWO_LOST[1:]), violations(lost, *TWO_LOST)) == (1, 0)
     assert violations(lost + "| 1020-1030 get -> a", *TWO_LOST) == 1
+
+
+def evicted(at_ms, key="key"):
+    return KeyFact("evicted", key, "n1", at_ms / 1000)
+
+
+def owned_by(*owners):
+    return KeyFact("owners", "key", "n1", 0.0, owners)
+
+
+@pytest.mark.parametrize(
+    ("facts", "count"),
+    [((), 1), ((evicted(35, "other"),), 1), ((evicted(15),), 1), ((evicted(51),), 1), ((evicted(35),), 0)],
+)
+def test_with_facts_only_an_eviction_of_this_value_excuses_a_miss(facts, count):
+    assert violations(SET_A + "20-30 append b -> 2 | 40-50 get -> nil", *facts, evicts=True, knows=True) == count
+
+
+@pytest.mark.parametrize(("owners", "count"), [(("n1", "n2", "n3"), 0), (("n1", "n3", "n4"), 1)])
+def test_with_facts_two_lost_nodes_excuse_only_the_keys_that_both_have_owned(owners, count):
+    assert violations(SET_A + "40-50 get -> nil", *TWO_LOST, owned_by(*owners), knows=True) == count
+
+
+@pytest.mark.parametrize(("owners", "count"), [(("n1", "n2", "n3"), 0), (("n2", "n3", "n4"), 1)])
+def test_with_facts_a_lost_file_excuses_only_the_keys_of_its_node(owners, count):
+    records = Fault(LOST_FILE, ("n1",), 0.02, 0.02), Recovered(0.03), owned_by(*owners)
+    assert violations(SET_A + "40-50 get -> nil", *records, knows=True) == count
+
+
+@pytest.mark.parametrize(("replies", "count"), [((6, 7), 0), ((1, 2), 1), ((6, 6), 1)])
+def test_updates_are_judged_again_as_soon_as_the_owners_agree(replies, count):
+    text = "0-10 incr 9 -> 9 | 600-610 incr 1 -> {} | 620-630 incr 1 -> {}".format(*replies)
+    agreed = KeyFact("agreed", "key", "", 0.5, ("put", "string", "5"))
+    assert violations(text, *TWO_LOST, owned_by("n1", "n2", "n3"), agreed, knows=True) == count
+
+
+def test_a_file_keeps_the_facts_of_keys(tmp_path):
+    path, history = tmp_path / "history.jsonl", history_of("0-1 get -> nil", [evicted(1), owned_by("n1")], knows=True)
+    write_history(path, history)
+    assert read_history(path) == history
 
 
 @pytest.mark.parametrize("answer", ["?", "refused"])

@@ -2,13 +2,20 @@
 
 import pytest
 
+from zephyr.chaos.sim import mixed_scenarios
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
+from zephyr.protocol.model import UpdateRequest
+from zephyr.redis.moves import Move
+from zephyr.redis.requests import watch_condition
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import Read
+from zephyr.replication.replica import Replica
+from zephyr.replication.routes import Routes
 from zephyr.replication.writes import outbid
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.head import NO_STATE, base_of, changes_in, state_of
+from zephyr.store.memory import Memory
 from zephyr.updates.updater import Updater
 
 APPLY, APPLY_STEP, OVERTAKEN = Updater.apply, Bodies.apply, PlainWrite.overtaken
@@ -93,6 +100,41 @@ def test_a_healthy_run_turns_red(monkeypatch, name):
     for change in MUTANTS[name]:
         monkeypatch.setattr(*change)
     assert any(MixedRun(seed).run().verdict("values").colour == "red" for seed in HEALTHY_SEEDS)
+
+
+def leaves_an_old_key_that_has_changed(move):
+    yield UpdateRequest(move._old, "delete", (watch_condition(move._record or None),))
+
+
+def violations(run):
+    return [violation.text for violation in run.run().verdict("values").violations]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [8, 16])
+def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, seed):
+    """About ten RENAMEs of each run meet an update of their old key."""
+    monkeypatch.setattr(Move, "_remove_old", leaves_an_old_key_that_has_changed)
+    assert any(": take " in text for text in violations(MixedRun(seed)))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", [4, 5])
+def test_a_rename_whose_body_reaches_no_owner_is_red_whatever_the_size_of_the_cache(monkeypatch, seed):
+    """Each run with faults has a RENAME through a node that is no owner and holds all owners unfit."""
+    monkeypatch.setattr(Routes, "writer_of", lambda *_: "")
+    monkeypatch.setattr(Replica, "lacks_body", lambda *_: False)
+    monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)
+    monkeypatch.setattr(mixed_scenarios, "FILLER", b"")
+    run = MixedRun(seed, nodes=5)
+    run.kinds, run.kills, run._big_burst = [], False, id
+    assert any(text.startswith("big/moved/") for text in violations(run))
+
+
+@pytest.mark.thorough
+def test_a_full_cache_excuses_no_miss_without_an_eviction_of_its_key(monkeypatch):
+    monkeypatch.setattr(Memory, "on_evicted", property(lambda _memory: id, lambda *_: None), raising=False)
+    assert violations(MixedRun(9))
 
 
 @pytest.mark.thorough

@@ -1,0 +1,182 @@
+"""Runs the product's steps of RENAME and COPY, and turns their reply into *claims* about each of the two keys.
+
+A reply does not show what was moved, but the simulator sees that in the writes. A claim is a call like any other, so
+it needs a place among the calls of its key. If the product has done less or more than it replies, there is none.
+
+    the reply              claims of the old key                           and of the new key
+    OK, or 1               it held what each write brought; RENAME took    each write took effect
+                           the last of that, after the first write
+    no such key, or 0      it was absent, or the new key was not           a write was to an absent key, and taken back
+    outcome unknown        it may be gone, but only after a write          each write and removal may have taken effect
+    any other error        none: nothing has changed                       none
+
+An unknown outcome is an error for the check `calm`, unless another client has emptied one of the keys in between.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from zephyr.chaos.checks.calls import Call, CallOutcome, Step, StepReply
+from zephyr.chaos.checks.key_model import OK
+from zephyr.chaos.sim.contents import body_content, find_body, packed_content, product_key, whole_step
+from zephyr.chaos.sim.recorded import RecordedSimulation
+from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, SimulatedNode
+from zephyr.protocol.model import Failure, Outcome, Request, UpdateRequest
+from zephyr.redis.blocks import run_block
+from zephyr.redis.draft import Draft
+from zephyr.redis.dumps import reference_in
+from zephyr.redis.moves import NO_SUCH_KEY, Move, MoveError, advance
+from zephyr.redis.replies import CommandError, Error
+
+
+@dataclass(slots=True)
+class _Sent:
+    """A write or a removal."""
+
+    key: str
+    from_s: float
+    content: tuple[str, str] | None
+    """The TYPE and TEXT of a write."""
+    expires_unix_ms: int = 0
+    until_s: float = 0.0
+    outcome: CallOutcome = "ok"
+    existed: bool = False
+
+
+class MoveClient:
+    """One RENAME or COPY at the node that has taken it."""
+
+    def __init__(
+        self, simulation: RecordedSimulation, simulated: SimulatedNode, call: Call, answer: Callable[[Call], None]
+    ) -> None:
+        self._simulation = simulation
+        self._simulated = simulated
+        self._call = call
+        self._answer = answer
+        name, self._new = call.steps[0]
+        self._move = move = Move(
+            product_key(call.key), product_key(self._new), simulation.settings, simulated.node.calls.cluster_version(),
+            lambda: simulation.instant(simulated.host).unix_ms,
+        )  # fmt: skip
+        self._steps = move.rename() if name == "rename" else move.copy(may_replace=name == "copyover")
+        self._sent: list[_Sent] = []
+        self._has_failed = False
+        """Whether any request has."""
+
+    def go_on(self, outcome: Outcome | None = None) -> None:
+        """Send the next request, or answer."""
+        call = self._call
+        try:
+            request = advance(self._steps, outcome)
+        except CommandError as refusal:
+            is_reply = str(refusal) == NO_SUCH_KEY
+            self._answer(
+                call._replace(replies=(None,)) if is_reply else call._replace(outcome="fail", detail=str(refusal))
+            )
+        except MoveError as error:
+            word: CallOutcome = "info" if error.outcome.failure is Failure.UNKNOWN else "fail"
+            self._answer(call._replace(outcome=word, detail=error.outcome.detail))
+        else:
+            if request is None:
+                self._answer(call._replace(replies=(int(self._move.reply != 0),)))
+            else:
+                self._simulation.when_served(call.coordinator, lambda node: self._submit(node, request), self._refused)
+
+    def _refused(self, outcome: Outcome) -> None:
+        self._has_failed = True
+        self.go_on(outcome)
+
+    def _submit(self, simulated: SimulatedNode, request: Request) -> None:
+        if simulated is not self._simulated:
+            self._refused(Outcome(Failure.UNAVAILABLE, "the node has ended"))
+            return
+        sent = self._look_into(request) if isinstance(request, UpdateRequest) else None
+
+        def done(outcome: Outcome) -> None:
+            self._has_failed |= outcome.failure not in (None, Failure.PRECONDITION)
+            if sent is not None and (word := _word_for(outcome)) != "fail":
+                sent.until_s, sent.outcome, sent.existed = self._simulation.now_s, word, outcome.existed
+                assert sent.content != _UNSEEN or word != "ok", "a state was written that no node had"
+                self._sent += [sent] if sent.content != _UNSEEN else []
+            self.go_on(outcome)
+
+        self._simulation.submit_then(simulated, request, done)
+
+    def _look_into(self, request: UpdateRequest) -> _Sent | None:
+        now_s, names = self._simulation.now_s, [words[0] for words in request.commands]
+        key = self._new if request.key == product_key(self._new) else self._call.key
+        if request.kind == "put":
+            return _Sent(key, now_s, ("string", request.value.decode()))
+        if b"restore" not in names:
+            return _Sent(key, now_s, None) if request.kind == "delete" or b"del" in names else None
+        _, name, expires, payload, *_ = request.commands[0]
+        if reference := reference_in(request.commands):
+            body = find_body(self._simulation, reference.key, reference.step)
+            return _Sent(key, now_s, _UNSEEN if body is None else body_content(reference.kind.name, body), int(expires))
+        draft = Draft(None, 0, self._simulation.settings.value_max)
+        run_block(draft, [[b"restore", name, b"0", payload]], None)
+        return _Sent(key, now_s, packed_content(draft), int(expires))
+
+    # --- claims ---------------------------------------------------------------------------------------
+
+    def claims(self, ended: Call) -> Iterator[Call]:
+        """Yield what the answered call says about its keys. The caller numbers them."""
+        writes = [sent for sent in self._sent if sent.content is not None and sent.outcome != "unmet"]
+        removals = [sent for sent in self._sent if sent.content is None and sent.outcome != "unmet"]
+        if ended.outcome == "fail" or (ended.outcome == "info" and not self._has_met_a_rival(writes, removals)):
+            yield ended._replace(steps=(("watch",),))
+        if ended.outcome == "fail":
+            return
+        for write in writes:
+            yield self._claim(ended.key, "holds", write, (ended.invoked_s, write.from_s), 1)
+            put = self._claim(self._new, "put", write, (write.from_s, write.until_s), OK)
+            is_fresh = (
+                ended.steps[0][0] == "copy" or ended.replies == (None,) or (write.outcome == "ok" and not write.existed)
+            )
+            yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
+        if ended.outcome == "info":
+            yield from map(self._removal, removals if writes and writes[0].outcome == "ok" else [])
+        elif ended.replies != (1,):
+            is_busy = any(sent.content is not None for sent in self._sent) and ended.replies == (0,)
+            yield ended._replace(key=self._new if is_busy else ended.key, steps=(("exists",),), replies=(int(is_busy),))
+            if writes:
+                yield self._taken(self._new, writes[-1], writes[-1].until_s, ended)
+        elif ended.steps[0][0] == "rename":
+            yield self._taken(ended.key, writes[-1], writes[0].until_s, ended)
+
+    def _has_met_a_rival(self, writes: list[_Sent], removals: list[_Sent]) -> bool:
+        """Return whether no request has failed, but one has found its key empty. Its claim says that too."""
+        found = [*writes[1:], *[sent for sent in removals if sent.key != self._new]]
+        return not self._has_failed and not all(sent.existed for sent in found)
+
+    def _removal(self, sent: _Sent) -> Call:
+        claim = self._timed(sent.key, ("del",), (sent.from_s, sent.until_s), int(sent.existed))
+        return claim._replace(outcome=sent.outcome)
+
+    def _taken(self, key: str, write: _Sent, from_s: float, ended: Call) -> Call:
+        """Return the claim that a key lost what was written. If that has expired meanwhile, it may have had any."""
+        period, now_unix_ms = (from_s, ended.completed_s), EPOCH_UNIX_MS + int(ended.completed_s * 1000)
+        if 0 < write.expires_unix_ms <= now_unix_ms + max(0, self._simulation.clock_offsets_ms[ended.coordinator]):
+            return self._timed(key, ("drop",), period, OK)
+        return self._claim(key, "take", write, period, 1)
+
+    def _claim(self, key: str, name: str, write: _Sent, period: tuple[float, float], reply: StepReply) -> Call:
+        assert write.content is not None
+        return self._timed(key, whole_step(name, write.content, write.expires_unix_ms, period[0]), period, reply)
+
+    def _timed(self, key: str, step: Step, period: tuple[float, float], reply: StepReply) -> Call:
+        return self._call._replace(key=key, steps=(step,), invoked_s=period[0], completed_s=period[1], replies=(reply,))
+
+
+_UNSEEN = ("", "")
+"""The content of a reference whose state has passed."""
+
+
+def _word_for(outcome: Outcome) -> CallOutcome:
+    if outcome.failure is None:
+        replies = outcome.replies
+        return "unmet" if isinstance(replies, Error) or (replies and isinstance(replies[0], Error)) else "ok"
+    words: dict[Failure, CallOutcome] = {Failure.UNKNOWN: "info", Failure.PRECONDITION: "unmet"}
+    return words.get(outcome.failure, "fail")
