@@ -58,7 +58,8 @@ def commands_of(call: Call, now_unix_ms: int) -> list[list[bytes]]:
     database, key = split_key(call.key)
     if call.is_flush:
         return [[b"flushdb" if database else b"flushall"]]
-    return [_command(key, step, call.number + at, now_unix_ms) for at, step in enumerate(call.steps)]
+    last = len(call.steps) - 1  # An absolute expiry may have passed on arrival, which the later steps would see.
+    return [_command(key, step, call.number * (at == last), now_unix_ms) for at, step in enumerate(call.steps)]
 
 
 def _command(key: str, step: Step, choice: int, now_unix_ms: int) -> list[bytes]:

@@ -136,14 +136,17 @@ class MixedRun(RandomFaults):
             self._clients.start(client)
 
     def _stall_and_move(self) -> None:
-        """Let a node hold all its peers unfit, so that it runs the rounds of a RENAME although it may be no owner."""
-        simulation, key = self.simulation, self._rng.choice(BIG_KEYS)
-        running = list(filter(simulation.is_running, self.ids))
-        if not running:
+        """Let a node hold all its peers unfit. It then runs the rounds of a RENAME, if possible to a foreign key."""
+        simulation = self.simulation
+        pairs = [(node_id, key) for node_id in filter(simulation.is_running, self.ids) for key in BIG_KEYS]
+        if not pairs:
             return
-        ring = simulation.nodes[running[0]].node.ring
-        owners = ring.owners(key_slot(moved(key).encode()))
-        node_id = self._rng.choice([item for item in running if item not in owners] or running)
+
+        def owns(node_id: NodeId, key: str) -> bool:
+            return node_id in simulation.nodes[node_id].node.ring.owners(key_slot(key.encode()))
+
+        foreign = [(node_id, key) for node_id, key in pairs if owns(node_id, key) and not owns(node_id, moved(key))]
+        node_id, key = self._rng.choice(foreign or pairs)
         self._clients.start(self._workload.rename_later(key, node_id, STALL_AFTER_S + STALL_S, BIG_COUNTS[0]))
         self._after(STALL_AFTER_S, partial(self._stall, node_id))
 
