@@ -24,7 +24,7 @@ from zephyr.replication.clock_probe import clock_in, clock_questions
 from zephyr.replication.updates.deciding import TAKES_LONG
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.entry import Entry
-from zephyr.store.large.body import empty_body
+from zephyr.store.large.body import Span, empty_body
 from zephyr.store.large.head import pack_cut, pack_pair, pack_step, step_of, without_change
 from zephyr.store.record import (
     VERSION_MAX,
@@ -146,7 +146,7 @@ VERSION_3 = {
     "vouch": (op.Vouch((KEY, DatabaseKey(15, KEY)), VERSION + BALLOT, "5f0e3a1c9b7d2468"), op.Vouched(b"\1\3")),
 }
 RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
-CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000)], RANKED)
+CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 VERSION_4 = {
     "write of a cut": (
         op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),

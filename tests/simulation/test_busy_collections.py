@@ -3,12 +3,13 @@
 import random
 
 import pytest
-from test_large_collections import Large, block, held
+from test_large_collections import Large, block, held, hset
 from test_update_rounds import KEY
 
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation
+from zephyr.redis import pruning
 from zephyr.redis.dumps import reference_to
 from zephyr.ring.slots import key_slot
 from zephyr.store import slices
@@ -31,6 +32,12 @@ def rescore(key, rng, _turn):
     return [b"zadd", key, b"%d" % rng.randrange(1000), member(rng.randrange(MEMBERS // 2))]
 
 
+def prune(key, rng, turn):
+    if turn % 60 == 0:
+        return [b"zremrangebyrank", key, b"%d" % (start := rng.randrange(20)), b"%d" % (start + 20)]
+    return rescore(key, rng, turn)
+
+
 def churn(key, _rng, turn):
     return [b"sadd", key, member(MEMBERS + turn)] if turn % 2 else [b"srem", key, member(turn // 2)]
 
@@ -38,6 +45,7 @@ def churn(key, _rng, turn):
 FILLERS = {
     overwrite: lambda key, number: [b"hset", key, b"%d" % number, member(number)],
     rescore: lambda key, number: [b"zadd", key, b"1", member(number // 2)],
+    prune: lambda key, number: [b"zadd", key, b"%d" % number, member(number // 2)],
     churn: lambda key, number: [b"sadd", key, member(number)],
 }
 
@@ -95,17 +103,21 @@ def short_pages(monkeypatch):
     "changes",
     [
         (overwrite,),
-        pytest.param((rescore,), marks=pytest.mark.thorough),
+        pytest.param((prune,), marks=pytest.mark.thorough),
         pytest.param((overwrite, rescore, churn) * 2, marks=pytest.mark.thorough),
     ],
 )
-def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes):
+def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes, monkeypatch):
+    monkeypatch.setattr(pruning, "NAMED_BYTES_MAX", 10_000)
     scene = Busy(*changes)
     evictions = scene.node(scene.first).store.evictions
+    bodies, begun = scene.node(scene.third).store.bodies, []
+    begin = bodies.begin_snapshot
+    monkeypatch.setattr(bodies, "begin_snapshot", lambda key, snapshot: (begun.append(key), begin(key, snapshot)))
     scene.evict_at(scene.third)
     scene.until_caught_up(scene.third)
     scene.assert_alike()
-    assert scene.catch_up(scene.third).snapshots_taken == len(changes)
+    assert sorted(begun) == sorted(scene.keys)
     assert {scene.ended(result).failure for result in scene.results} == {None}
     assert scene.node(scene.first).store.evictions == evictions
 
@@ -156,7 +168,6 @@ def test_a_restarted_node_gets_ready_although_a_busy_collection_is_always_a_step
     bodies = scene.node(scene.third).store.bodies
     attach = bodies.attach
     monkeypatch.setattr(bodies, "attach", lambda *more, is_copy: attach(*more, is_copy=True))
-    monkeypatch.setattr(scene.catch_up(scene.third), "_news", {})
     scene.until(lambda: not scene.node(scene.third).readiness())
     assert bodies.holdings[next(iter(scene.keys))].body is not None
     scene.assert_alike()
@@ -203,6 +214,24 @@ def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(com
     assert held(scene.node(scene.third), key) == held(scene.node(scene.first), key)
     assert 0 < longest[0] <= 2
     assert scene.catch_up(scene.third).snapshots_taken == 0
+
+
+def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
+    scene = Large()
+    monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
+    stores = [scene.node(owner).store for owner in scene.owners(KEY)]
+    before, most = stores[0].bodies.holdings[KEY].body, [0] * len(stores)
+    result = scene.begin(scene.first, block(hset(dict.fromkeys([*scene.fields][::4], b"")), quorum="all"))
+
+    def has_ended():
+        for at, store in enumerate(stores):
+            if store.bodies.holdings[KEY].body.items(0, 50) == before.items(0, 50) and not store.bodies.offered:
+                most[at] = max(most[at], store.bodies.owed_bytes)
+        return result in scene.simulation.outcomes
+
+    scene.until(has_ended)
+    assert min(most) > before.entries.size_bytes / 2
+    assert [store.bodies.owed_bytes for store in stores] == [0] * len(stores)
 
 
 def test_many_steps_in_one_frame_take_several_turns(monkeypatch):

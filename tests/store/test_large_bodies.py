@@ -10,10 +10,11 @@ from msgspec.msgpack import encode
 from zephyr.ring.slots import key_slot
 from zephyr.store import slices
 from zephyr.store.large import body as body_module
-from zephyr.store.large import ordered
+from zephyr.store.large import ordered, sharing
 from zephyr.store.large.bodies import LOG_MS
 from zephyr.store.large.body import Snapshot, empty_body
 from zephyr.store.large.head import NO_STATE, applying, changes_in, join_steps, pack_cut, pack_pair, pack_step, step_of
+from zephyr.store.large.states import IDLE_MS
 from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
 from zephyr.store.slices import Meter, Sliced, at_once
 from zephyr.store.store import Store
@@ -229,3 +230,68 @@ def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
         assert kept_bytes <= store.bodies.kept_bytes <= kept_bytes + 5000 * len(trees) + 250_000
         assert seed % 2 or store.bodies.kept_bytes <= store.bytes_max / 32
         store.check_invariants()
+
+
+@pytest.mark.parametrize("is_ranked", [False, True])
+def test_a_snapshot_that_takes_the_steps_between_its_pages_ends_as_the_latest_state(is_ranked):
+    """Its sources have the same entries in different leaves."""
+    rng = random.Random(3)
+
+    def changes(count):
+        return {b"%d" % rng.randrange(900): rng.choice([None, rng.randbytes(8), bytes(8)]) for _ in range(count)}
+
+    for _ in range(8):
+        body, following = empty_body(is_ranked=is_ranked).changed(changes(600)), None
+        snapshot = Snapshot(b"", is_ranked=is_ranked)
+        while following != 0:
+            change = changes(rng.choice([1, 80]))
+            pairs, changed = [pack_pair(*pair) for pair in change.items()], body.changed(change)
+            if is_ranked:
+                start = rng.choice([0, rng.randrange(changed.count), changed.count - 1])
+                stop = min(changed.count, start + rng.choice([1, 30]))
+                pairs.append(pack_cut(start, stop, changed.span(start, stop)))
+            step = step_of(NO_STATE, b"1" * 16, pairs, body)
+            body = at_once(applying(step, body, Meter()))
+            snapshot.move(b"", at_once(applying(step, snapshot.body(), Meter(), is_prefix=True)))
+            source = rng.choice([body, empty_body(is_ranked=is_ranked).changed(body.items(0, body.count))])
+            page, following = source.page(snapshot.start)
+            assert snapshot.takes(page, following)
+        assert snapshot.body().entries.between(0, 9999) == body.entries.between(0, 9999)
+        assert_like(snapshot.body(), body.items(0, body.count), rng)
+
+
+def test_pinned_states_give_way_to_values_when_they_are_idle_but_a_lent_one_not_before():
+    store, writer = make_store(1 << 20), Writer()
+    for keep in store.bodies.pin, store.bodies.lend:
+        store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(1000) for number in range(200)}), NOW_MS)
+        keep(writer.state)
+    pinned, lent = store.bodies.holdings[KEY].states(2)[::-1]
+    store.apply(SLOT, KEY, pack_record(writer.clock.stamp(NOW_MS), b"", tombstone=True), NOW_MS)
+    store.expire(NOW_MS, 1)
+    assert store.bodies.kept_bytes > 400_000
+
+    def fill(names, now_ms):
+        store.expire(now_ms, 1)
+        for key in map(b"%d".__mod__, names):
+            store.apply(key_slot(key), key, pack_record(writer.clock.stamp(now_ms), bytes(10_000)), now_ms)
+        store.check_invariants()
+        return [store.bodies.find(KEY, state) is not None for state in (pinned, lent)]
+
+    assert fill(range(70), NOW_MS) == [False, True]
+    assert store.evictions == 0
+    assert fill(range(70, 85), NOW_MS) == [False, True]
+    assert fill(range(85, 95), NOW_MS + IDLE_MS + 1) == [False, False]
+
+
+def test_a_large_body_is_freed_in_slices(monkeypatch):
+    monkeypatch.setattr(sharing, "FREED_AT_ONCE_BYTES_MAX", 10_000)
+    monkeypatch.setattr(sharing, "FREED_NODES_MAX", 10)
+    store, writer = make_store(4 << 20), Writer()
+    store.apply(SLOT, KEY, writer.head({b"%d" % number: b"" for number in range(2000)}), NOW_MS)
+    store.lose(SLOT, KEY)
+    counts = []
+    while store.bodies.has_work():
+        counts.append(sum(node.count for node in store.bodies.unfreed.nodes))
+        store.bodies.work_slice()
+    assert counts[0] == 2000
+    assert max(map(int.__sub__, counts, [*counts[1:], 0])) <= 10 * 8 * 8

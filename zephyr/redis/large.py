@@ -192,13 +192,14 @@ class LargeMembers(Ranked):
 
     def cutting(self, start: int, stop: int) -> Work[None]:
         """Remove a range of ranks, at a few bytes of the step. It needs `CUT_VERSION`."""
-        cut = pack_cut(start, stop)
+        body = self._current()
+        cut = pack_cut(start, stop, body.span(start, stop))
         self._lengthen_step(len(cut))
         yield from _packing(self._changes, self._pairs, self._meter)
         self._pairs.append(cut)
         self._changes, self._known = {}, {}
-        body = yield from self._current().cutting(start, stop, self._meter)
-        self._use(body)
+        rest = yield from body.cutting(start, stop, self._meter)
+        self._use(rest)
 
     def heading(self, entry: Entry, state: bytes) -> Work[Entry]:
         """Make the entry of the changed collection. Its step includes the earlier changes of the round."""

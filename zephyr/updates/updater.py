@@ -81,6 +81,8 @@ class Decision:
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
         """That of the last slice, in the unit of `zephyr.store.slices`."""
+        self.replaced_bytes = 0
+        """Memory of the leaves that the longest update has made again."""
         self.fault = ""
         """Describes an unexpected exception in one of the updates, which has failed alone."""
         self._updater = updater
@@ -163,6 +165,8 @@ class Decision:
         has_ended = run.advance()
         self.work += draft.meter.work - work_before
         self._paused = None if has_ended else run
+        if (base := self._base.body) is not None:
+            self.replaced_bytes = max(self.replaced_bytes, min(draft.meter.replaced_bytes, base.entries.size_bytes))
         if work_before <= ROUND_WORK_MAX < draft.meter.work:
             self._updater.note_slow(request)
         if has_ended:

@@ -92,6 +92,7 @@ class Bodies:
         self._backlog_bytes_max = int(memory_bytes * BACKLOG_SHARE)
         self._builds: dict[Key, _Build] = {}
         """The long steps. They take turns, so that only the first has decoded changes and new leaves."""
+        self._draft_bytes: dict[Key, int] = {}
         self._offered_bytes: dict[bytes, int] = {}
 
     def find(self, key: Key, state: bytes) -> Body | None:
@@ -112,6 +113,13 @@ class Bodies:
         self._states.pin(state, is_lent=True)
         self._count()
 
+    def count_draft(self, key: Key, size_bytes: int) -> None:
+        """Count the new leaves of a round that runs in slices. `offer` or a size of 0 ends that."""
+        self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
+        if size_bytes:
+            self._draft_bytes[key] = size_bytes
+        self._count()
+
     def offer(self, key: Key, state: bytes, body: Body) -> None:
         """Keep the body that a round has made, for this node's replica and for the owners that cannot make it."""
         holding, size_bytes = self.holdings.get(key), 0
@@ -119,7 +127,7 @@ class Bodies:
             latest = None if holding is None else holding.body
             size_bytes = unshared_bytes(body.entries, EMPTY if latest is None else latest.entries)
         self.offered[state], self._offered_bytes[state] = body, size_bytes
-        self._new_bytes += size_bytes
+        self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         self._count()
 
     def withdraw(self, state: bytes) -> None:
@@ -254,7 +262,10 @@ class Bodies:
             is_done = build.work.advance()
         except ValueError:
             self._end_build(key)
-            self._forget_step(self.holdings[key], state)
+            if build.snapshot is None:
+                self._forget_step(self.holdings[key], state)
+            else:
+                self.begin_snapshot(key, None)
             return True
         finally:
             self.turn_work += build.meter.work - work_before
@@ -431,6 +442,7 @@ class Bodies:
         assert {*self.awaited, *self._builds} <= {*self.lacking}
         assert self._unused_bytes == sum(max(0, lack.owed_bytes) for lack in lacks)
         assert self._backlog_bytes == sum(len(step) + KEPT_BYTES for lack in lacks for step in lack.backlog.values())
-        new_bytes = sum(self._offered_bytes.values()) + sum(build.size_bytes for build in self._builds.values())
+        new_bytes = sum(self._draft_bytes.values()) + sum(self._offered_bytes.values())
+        new_bytes += sum(build.size_bytes for build in self._builds.values())
         assert self._new_bytes == new_bytes + sum(max(0, -lack.owed_bytes) for lack in lacks)
         self._states.check_invariants()

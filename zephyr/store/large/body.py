@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from mmh3 import mmh3_32_digest
 from msgspec.msgpack import Decoder, encode
 
-from zephyr.store.large.ordered import EMPTY, LEAF_WORK, Loader, Ordered
+from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, LEAF_WORK, Loader, Ordered, bound_between
 from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 Changes: TypeAlias = dict[bytes, bytes | None]
@@ -36,6 +36,19 @@ _BY_VALUE: Final = b"\1"
 _HASH_BYTES: Final = 4
 _MEMBER_AT: Final = 1 + _HASH_BYTES
 _unpack_page: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decode
+
+
+class Span:
+    """The members whose sort keys are at least `low`, and below `high` unless that is empty."""
+
+    def __init__(self, low: bytes, high: bytes) -> None:
+        self.low = low
+        self.high = high
+
+    def excludes(self, key: bytes, value: bytes) -> bool:
+        """Return whether an entry of a body belongs to a member outside the span."""
+        sort_key = key[1:] if key[0] else value + key[_MEMBER_AT:]
+        return sort_key < self.low or (self.high != b"" and sort_key >= self.high)
 
 
 class Body:
@@ -117,9 +130,7 @@ class Body:
     def cutting(self, start: int, stop: int, meter: Meter) -> Work[Body]:
         """Make the ranked body without the members from one rank to before a higher one."""
         if (stop - start) * SWEEP_SHARE > self.count:
-            span = _Span(self.sort_keys(start, start + 1)[0], self.sort_keys(stop - 1, stop)[0])
-            tree = yield from self.entries.filtering(span.excludes, meter)
-            return Body(tree, is_ranked=True)
+            return (yield from self.sweeping(self.span(start, stop), meter))
         tree = self.entries
         while start < stop:
             end = min(stop, start + RUN_ENTRIES_MAX // 2)
@@ -133,8 +144,24 @@ class Body:
             start = end
         return Body(tree, is_ranked=True)
 
+    def span(self, start: int, stop: int) -> Span:
+        """Return the shortest bounds of the members from one rank to before a higher one."""
+        return Span(self._bound_at(start) if start else b"", self._bound_at(stop) if stop < self.count else b"")
+
+    def _bound_at(self, rank: int) -> bytes:
+        lower, sort_key = self.sort_keys(rank - 1, rank + 1)
+        return bound_between(lower, sort_key)
+
+    def sweeping(self, span: Span, meter: Meter) -> Work[Body]:
+        """Make the ranked body, or the prefix of one, without the members in a span."""
+        tree = yield from self.entries.filtering(span.excludes, meter)
+        return Body(tree, is_ranked=True)
+
     def page(self, start: int) -> tuple[bytes, int]:
-        """Return a page of a snapshot, and the start of the next one, or 0. The first page starts at 0."""
+        """Return a page of a snapshot, and the start of the next one, or 0. The first page starts at 0.
+
+        A page has whole leaves. If `start` is within one, the next start is too high by the entries before it.
+        """
         leaves: list[bytes] = []
         size_bytes = 0
         for leaf, count in self.entries.leaves(start):
@@ -144,18 +171,6 @@ class Body:
             leaves.append(leaf)
             start += count
         return encode(leaves), 0
-
-
-class _Span:
-    """The members from one sort key to another."""
-
-    def __init__(self, first: bytes, last: bytes) -> None:
-        self._first = first
-        self._last = last
-
-    def excludes(self, key: bytes, value: bytes) -> bool:
-        sort_key = key[1:] if key[0] else value + key[_MEMBER_AT:]
-        return sort_key < self._first or sort_key > self._last
 
 
 class Snapshot:
@@ -178,7 +193,7 @@ class Snapshot:
             self._loader.add(leaves)
         except ValueError:
             return False
-        return self.start > 0 and (not following or (bool(leaves) and following == self.start))
+        return self.start > 0 and (not following or (bool(leaves) and 0 <= following - self.start < LEAF_ENTRIES_MAX))
 
     def body(self) -> Body:
         """Return the prefix. After the last page, that is the whole body."""

@@ -11,7 +11,8 @@ functions here take a step or a whole head alike.
     6 bytes    the memory of the body. The store counts it for the head, so the body has its room before it arrives
 
 From cluster version 4 on, a pair may also be a *cut*: nil, and two ranks of 4 bytes. It removes the members from the
-first rank to before the second, as the pairs before it have left them.
+first rank to before the second, as the pairs before it have left them. A snapshot that is still arriving has no ranks.
+For its sake, the ranks are followed by their `Span` unless that is long: the length of `low` in 2 bytes, `low`, `high`.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from zephyr.store.large.body import Body, Changes
+from zephyr.store.large.body import Body, Changes, Span
 from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value_at
 from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
@@ -39,6 +40,9 @@ _NIL: Final = 0xC0
 _BIN_8: Final = 0xC4
 _BIN_32: Final = 0xC6
 _RANK_BYTES: Final = 4
+_SPAN_AT: Final = 2 * _RANK_BYTES
+_LOW_AT: Final = _SPAN_AT + 2
+SPAN_BYTES_MAX: Final = 4096
 
 
 def is_head(record: bytes | None) -> bool:
@@ -76,9 +80,12 @@ def pack_pair(member: bytes, value: bytes | None) -> bytes:
     return encode(member) + encode(value)
 
 
-def pack_cut(start: int, stop: int) -> bytes:
+def pack_cut(start: int, stop: int, span: Span | None = None) -> bytes:
     """Return the pair that removes the members from one rank to before a higher one."""
-    return encode(None) + encode(start.to_bytes(_RANK_BYTES, "big") + stop.to_bytes(_RANK_BYTES, "big"))
+    cut = start.to_bytes(_RANK_BYTES, "big") + stop.to_bytes(_RANK_BYTES, "big")
+    if span is not None and len(span.low) + len(span.high) <= SPAN_BYTES_MAX:
+        cut += len(span.low).to_bytes(_LOW_AT - _SPAN_AT, "big") + span.low + span.high
+    return encode(None) + encode(cut)
 
 
 def step_of(base: bytes, state: bytes, pairs: list[bytes], body: Body) -> bytes:
@@ -111,17 +118,27 @@ def without_change(head: bytes) -> bytes:
 
 
 def applying(step: bytes, base: Body, meter: Meter, *, is_prefix: bool = False) -> Work[Body]:
-    """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed."""
+    """Make the body after a step, which is not a whole head. Raises `ValueError` if it is malformed.
+
+    The base may be the prefix of a snapshot. Then a cut without its span counts as malformed too.
+    """
     pairs, body = _Pairs(step), base
     while not pairs.is_done():
         changes = yield from pairs.changes(meter)
         body = yield from body.changing(changes, meter)
         if pairs.cut:
-            start, stop = int.from_bytes(pairs.cut[:_RANK_BYTES], "big"), int.from_bytes(pairs.cut[_RANK_BYTES:], "big")
-            if is_prefix or not (body.is_ranked and start < stop <= body.count):
-                raise ValueError("not a range")
-            body = yield from body.cutting(start, stop, meter)
+            body = yield from _cutting(pairs.cut, body, meter, is_prefix=is_prefix)
     return body
+
+
+def _cutting(cut: bytes, body: Body, meter: Meter, *, is_prefix: bool) -> Work[Body]:
+    start, stop = int.from_bytes(cut[:_RANK_BYTES], "big"), int.from_bytes(cut[_RANK_BYTES:_SPAN_AT], "big")
+    if not body.is_ranked or not (len(cut) >= _LOW_AT if is_prefix else start < stop <= body.count):
+        raise ValueError("not a range")
+    if not is_prefix:
+        return body.cutting(start, stop, meter)
+    high_at = _LOW_AT + int.from_bytes(cut[_SPAN_AT:_LOW_AT], "big")
+    return body.sweeping(Span(cut[_LOW_AT:high_at], cut[high_at:]), meter)
 
 
 def changes_in(step: bytes) -> Changes:
@@ -138,7 +155,7 @@ class _Pairs:
 
     def __init__(self, step: bytes) -> None:
         self.cut = b""
-        """The ranks of the cut that follows the last `changes`, if one does."""
+        """The cut that follows the last `changes`, if one does."""
         self._step = step
         self._at = 0
         self._end = len(step) + _PAIRS_AT
@@ -158,7 +175,7 @@ class _Pairs:
             self._left -= 1
             if member is not None:
                 changes[member] = value
-            elif value is not None and len(value) == 2 * _RANK_BYTES:
+            elif value is not None and len(value) >= _SPAN_AT:
                 self.cut = value
             else:
                 raise ValueError("not a member")

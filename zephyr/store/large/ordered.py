@@ -63,7 +63,7 @@ class Row:
                 return
         half = len(keys) // 2
         self.add_leaves(bound, keys[:half], values[:half])
-        self.add_leaves(_bound(keys[half - 1], keys[half]), keys[half:], values[half:])
+        self.add_leaves(bound_between(keys[half - 1], keys[half]), keys[half:], values[half:])
 
     def add_nodes(self, bound: bytes, below: Row, height: int) -> None:
         """Append the children of a lower row, in as many nodes as they need."""
@@ -251,10 +251,10 @@ class Ordered:
             kept = [at for at in range(count) if keeps(keys[at], values[at])]
             is_full = len(kept_keys) + len(kept) > LEAF_ENTRIES_MAX or kept_bytes > LEAF_BYTES_MAX
             if kept_keys and (is_full or len(kept) == count):
-                row.add_leaves(_bound(last, kept_keys[0]), kept_keys, kept_values)
+                row.add_leaves(bound_between(last, kept_keys[0]), kept_keys, kept_values)
                 last, kept_keys, kept_values, kept_bytes = kept_keys[-1], [], [], 0
             if len(kept) == count:
-                row.add(_bound(last, keys[0]), leaf, count)
+                row.add(bound_between(last, keys[0]), leaf, count)
                 last = keys[-1]
             else:
                 meter.replaced_bytes += CHILD_BYTES + len(leaf) if kept else 0
@@ -265,7 +265,7 @@ class Ordered:
             if meter.pauses(LEAF_WORK + count * ITEM_WORK // 2 + 3 * len(leaf)):
                 yield
         if kept_keys:
-            row.add_leaves(_bound(last, kept_keys[0]), kept_keys, kept_values)
+            row.add_leaves(bound_between(last, kept_keys[0]), kept_keys, kept_values)
         return row.root(0)
 
     def child_of(self, key: bytes) -> int:
@@ -302,7 +302,7 @@ class Loader:
                     raise ValueError("keys out of order")
                 last = key
             new = _pack((keys[known:], values[known:])) if known else leaf
-            row.add(_bound(before, keys[known]), new, len(keys) - known)
+            row.add(bound_between(before, keys[known]), new, len(keys) - known)
         self.tree, self._last = _appended(self.tree, row).root(self.tree.height), last
 
     def replace(self, tree: Ordered) -> None:
@@ -372,7 +372,7 @@ def _add_joined(row: Row, bound: bytes, below: Row, height: int) -> None:
     row.add_nodes(bound, below, height)
 
 
-def _bound(lower: bytes, key: bytes) -> bytes:
+def bound_between(lower: bytes, key: bytes) -> bytes:
     """Return a short prefix of a key that is above a lower one."""
     length = 8
     while key[:length] <= lower:
