@@ -9,6 +9,7 @@ handles records therefore handles heads, and the *body* with that content is kep
     sharing   the memory that a map has for itself
     states    the earlier states that a store keeps
     holding   what it has of one collection
+    steps     the log and the backlogs
     loans     memory for bodies that COPY and RENAME bring
     bodies    the bodies of one store, their changes, and their account
 

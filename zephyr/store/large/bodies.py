@@ -16,7 +16,6 @@ The head counts its body. All else counts here, by its real bytes:
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Container
 from typing import Final
 
@@ -38,13 +37,10 @@ from zephyr.store.large.loans import Loans
 from zephyr.store.large.ordered import EMPTY
 from zephyr.store.large.sharing import Unfreed, unshared_bytes
 from zephyr.store.large.states import KEPT_BYTES, Link, States
+from zephyr.store.large.steps import Backlogs, Log
 from zephyr.store.record import record_value
 from zephyr.store.slices import Meter, Sliced
 
-LOG_SHARE: Final = 1 / 64
-LOG_MS: Final = 60_000
-BACKLOG_SHARE: Final = 1 / 8
-"""Once all backlogs have this share of the store, they take no further step."""
 TURN_SLICES_MAX: Final = 2
 """No step begins in a turn that has had the work of this many slices."""
 
@@ -84,12 +80,10 @@ class Bodies:
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = Unfreed(self._note_work)
         self._states = States(memory_bytes, self.unfreed)
-        self._now_ms = 0
-        self._log: deque[tuple[Holding, bytes, int, int]] = deque()
-        """(holding, state, size, unix ms) for each step, the oldest first."""
-        self._log_bytes = self._backlog_bytes = self._new_bytes = self._unused_bytes = 0
-        self._log_bytes_max = int(memory_bytes * LOG_SHARE)
-        self._backlog_bytes_max = int(memory_bytes * BACKLOG_SHARE)
+        self._log = Log(memory_bytes)
+        self._backlogs = Backlogs(memory_bytes)
+        self._new_bytes = self._unused_bytes = 0
+        """Memory of leaves that no head counts, and what heads count for leaves that have yet to come."""
         self._builds: dict[Key, _Build] = {}
         """The long steps. They take turns, so that only the first has decoded changes and new leaves."""
         self._draft_bytes: dict[Key, int] = {}
@@ -156,7 +150,7 @@ class Bodies:
             self._put_off(key, lack, lack.head)
             lack.head = head
         state = holding.wanted = state_of(step)
-        self._note(holding, step)
+        self._log.add(holding, step)
         if (body := self.find(key, state)) is not None:
             self.install(key, state, body)
         elif not is_copy and self.has_time():
@@ -172,7 +166,7 @@ class Bodies:
     def overhear(self, key: Key, head: bytes) -> None:
         """Keep the step of a head that came too late to be stored. It may be the one that is missing."""
         if (lack := self.lacking.get(key)) is not None:
-            self._note(self.holdings[key], record_value(head))
+            self._log.add(self.holdings[key], record_value(head))
             self._put_off(key, lack, head)
             self._count()
             self.on_lacking(key)
@@ -329,44 +323,32 @@ class Bodies:
 
     def add_to_backlog(self, key: Key, step: bytes) -> None:
         """Keep a step that was fetched."""
-        lack, state = self.lacking[key], state_of(step)
-        self._take_from_backlog(lack, state)
-        lack.backlog[state] = step
-        lack.backlog_bytes += len(step) + KEPT_BYTES
-        self._backlog_bytes += len(step) + KEPT_BYTES
+        self._backlogs.add(self.lacking[key], step)
         self._count()
 
     def drop_backlog(self, key: Key) -> None:
         """Give up the steps of a key, because one between them is lost."""
-        lack = self.lacking[key]
-        self._backlog_bytes -= lack.backlog_bytes
-        lack.backlog, lack.backlog_bytes, lack.is_fetching = {}, 0, False
+        self._backlogs.clear(self.lacking[key])
+        self.lacking[key].is_fetching = False
         self._count()
 
     def _put_off(self, key: Key, lack: Lack, head: bytes) -> None:
         """Keep the step of a head that is not stored, if it continues what is here or on its way."""
         base = base_of(head)
-        if base == state_of(head) or state_of(head) in lack.backlog or self._backlog_bytes >= self._backlog_bytes_max:
+        if base == state_of(head) or state_of(head) in lack.backlog or not self._backlogs.has_room():
             return
         if lack.is_fetching or base == NO_STATE or base in lack.backlog or self.find(key, base) is not None:
             self.add_to_backlog(key, record_value(head))
 
-    def _take_from_backlog(self, lack: Lack, state: bytes) -> None:
-        if (step := lack.backlog.pop(state, None)) is not None:
-            lack.backlog_bytes -= len(step) + KEPT_BYTES
-            self._backlog_bytes -= len(step) + KEPT_BYTES
-
     def _pass(self, holding: Holding, reached: bytes) -> None:
-        """Forget the part of the backlog that leads to a state. Later states have higher names."""
-        if (lack := holding.lack) is not None:
-            for state in [state for state in lack.backlog if state <= reached]:
-                self._take_from_backlog(lack, state)
+        if holding.lack is not None:
+            self._backlogs.remove_up_to(holding.lack, reached)
             self._owe(holding)
 
     def _forget_step(self, holding: Holding, state: bytes) -> None:
         holding.log.pop(state, None)
         if (lack := holding.lack) is not None:
-            self._take_from_backlog(lack, state)
+            self._backlogs.remove(lack, state)
             lack.head = without_change(lack.head) if state == holding.wanted else lack.head
 
     def _owe(self, holding: Holding) -> None:
@@ -402,34 +384,18 @@ class Bodies:
             self._states.end(holding.latest)
             holding.latest = None
 
-    # --- the log and the account ----------------------------------------------------------------------
-
-    def _note(self, holding: Holding, step: bytes) -> None:
-        state, size_bytes = state_of(step), len(step) + KEPT_BYTES
-        if state != base_of(step) and state not in holding.log and size_bytes <= self._log_bytes_max:
-            holding.log[state] = step
-            self._log.append((holding, state, size_bytes, self._now_ms))
-            self._log_bytes += size_bytes
-            self._trim_log()
-
-    def _trim_log(self) -> None:
-        log = self._log
-        while log and (self._log_bytes > self._log_bytes_max or abs(self._now_ms - log[0][3]) > LOG_MS):
-            holding, state, size_bytes, _ = log.popleft()
-            self._log_bytes -= size_bytes
-            holding.log.pop(state, None)
+    # --- the account ----------------------------------------------------------------------------------
 
     def _set_clock(self, now_ms: int) -> None:
-        self._now_ms = now_ms
         self._states.expire(now_ms)
-        self._trim_log()
+        self._log.expire(now_ms)
 
     def _note_work(self) -> None:
         self.on_work()
 
     def _count(self) -> None:
-        passing_bytes = self._states.pinned_bytes + self._backlog_bytes + self._new_bytes + self.loans.bytes_used
-        self.kept_bytes = self._states.recent_bytes + self._log_bytes + passing_bytes
+        passing_bytes = self._states.pinned_bytes + self._backlogs.bytes_used + self._new_bytes + self.loans.bytes_used
+        self.kept_bytes = self._states.recent_bytes + self._log.bytes_used + passing_bytes
         self.owed_bytes = self._unused_bytes + passing_bytes
 
     def check_invariants(self, heads: dict[Key, bytes]) -> None:
@@ -441,7 +407,9 @@ class Bodies:
         assert {*self.lacking} == {key for key, item in holdings.items() if item.states(1) != [item.wanted]}
         assert {*self.awaited, *self._builds} <= {*self.lacking}
         assert self._unused_bytes == sum(max(0, lack.owed_bytes) for lack in lacks)
-        assert self._backlog_bytes == sum(len(step) + KEPT_BYTES for lack in lacks for step in lack.backlog.values())
+        assert self._backlogs.bytes_used == sum(
+            len(step) + KEPT_BYTES for lack in lacks for step in lack.backlog.values()
+        )
         new_bytes = sum(self._draft_bytes.values()) + sum(self._offered_bytes.values())
         new_bytes += sum(build.size_bytes for build in self._builds.values())
         assert self._new_bytes == new_bytes + sum(max(0, -lack.owed_bytes) for lack in lacks)
