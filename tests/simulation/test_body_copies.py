@@ -119,3 +119,14 @@ def test_a_full_stop_keeps_a_collection_whose_newest_head_has_no_body(has_missed
     lost.clear()
     cluster.start(*cluster.ids)
     assert [held(cluster.node(node_id)) for node_id in cluster.ids] == [FIELDS] * 3
+
+
+def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
+    scene = Large()
+    target = next(key for key in map(b"copy-%d".__mod__, range(99)) if scene.first not in scene.owners(key))
+    restore = [b"restore", target, b"0", reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)]
+    for node_id in scene.simulation.nodes:
+        scene.node(node_id).calls.cluster_version = lambda: 3
+        scene.node(node_id).coordinator.routes.writer_of = lambda _version: ""
+    scene.updates(scene.first).fitness.unfit.update(scene.owners(target))
+    assert scene.run(scene.first, restore) == ["OK"]

@@ -15,7 +15,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store import slices
 from zephyr.store.large import body
 from zephyr.store.large.head import pack_step, state_of
-from zephyr.store.record import ValueType, head_extensions, pack_record
+from zephyr.store.record import ValueType, head_extensions, pack_record, record_value
 
 MEMBERS, MEMBER_BYTES = 150, 2000
 
@@ -160,17 +160,39 @@ def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
 
 
 @pytest.mark.thorough
-def test_a_restarted_node_gets_ready_although_a_busy_collection_is_always_a_step_behind(monkeypatch):
+def test_a_node_that_restarts_amid_such_writers_gets_ready():
     scene = Busy(overwrite)
     scene.simulation.crash(scene.third)
     scene.wait(0.3)
     scene.simulation.start(scene.third)
-    bodies = scene.node(scene.third).store.bodies
-    attach = bodies.attach
-    monkeypatch.setattr(bodies, "attach", lambda *more, is_copy: attach(*more, is_copy=True))
     scene.until(lambda: not scene.node(scene.third).readiness())
-    assert bodies.holdings[next(iter(scene.keys))].body is not None
+    assert all(scene.node(scene.third).store.bodies.holdings[key].body for key in scene.keys)
     scene.assert_alike()
+
+
+def following_heads(node, count, now):
+    """Return heads that each add a field to the hash of a node, and the last body."""
+    state, made, heads = state_of(node.store.stored(key_slot(KEY), KEY)), node.store.bodies.holdings[KEY].body, []
+    for number in range(count):
+        base, state, changes = state, node.clock.stamp_update(now.unix_ms), {b"%d" % number: b"new"}
+        made = made.changed(changes)
+        step = pack_step(base, state, changes, made)
+        heads.append(pack_record(state, step, extensions=head_extensions(ValueType.HASH)))
+    return heads, made
+
+
+def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
+    scene = Large()
+    node, now = scene.node(scene.third), scene.simulation.instant()
+    (fetched, later), _ = following_heads(node, 2, now)
+    node.store.apply(key_slot(KEY), KEY, fetched, now.unix_ms, cold=True)
+    node.rebalancing._has_fetched = True
+    node.rebalancing.follow_bodies()
+    node.store.apply(key_slot(KEY), KEY, later, now.unix_ms, cold=True)
+    assert node.rebalancing.missing_bodies() == [KEY]
+    node.store.bodies.apply(KEY, record_value(fetched))
+    assert KEY in node.store.bodies.lacking
+    assert not node.rebalancing.awaits_bodies
 
 
 # --- slices -------------------------------------------------------------------------------------------
@@ -238,12 +260,8 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
-    state, made, calls = state_of(node.store.stored(key_slot(KEY), KEY)), node.store.bodies.holdings[KEY].body, []
-    for number in range(100):
-        base, state, changes = state, node.clock.stamp_update(now.unix_ms), {b"%d" % number: b"new"}
-        made = made.changed(changes)
-        head = pack_record(state, pack_step(base, state, changes, made), extensions=head_extensions(ValueType.HASH))
-        calls.append(call_of(WriteRecord(KEY, head)))
+    heads, made = following_heads(node, 100, now)
+    calls = [call_of(WriteRecord(KEY, head)) for head in heads]
     node.serve_peer(Operation.MANY, Batch(tuple(calls)).encode(), node.view.version, now)
     assert node.store.bodies.holdings[KEY].body.count < 2050
     scene.simulation._end_turn_soon(scene.simulation.nodes[scene.third])

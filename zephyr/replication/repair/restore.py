@@ -146,9 +146,14 @@ class Restore:
         """Drop all that is left of the file."""
         self._forget_versions()
         for state in self._bodies:
-            self._store.bodies.offered.pop(state, None)
+            self._withdraw(state)
         self._bodies.clear()
         self._pages, self._questions, self._store.memory.restored_bytes = [], [], 0
+
+    def _withdraw(self, state: bytes) -> None:
+        bodies = self._store.bodies
+        if (body := bodies.offered.pop(state, None)) is not None:
+            bodies.unfreed.add(body.entries, body.entries.size_bytes)
 
     def _forget_versions(self) -> None:
         self._store.memory.restored_bytes -= self._versions_bytes
@@ -222,7 +227,7 @@ class Restore:
             part.saved = saved
         self._transfers.take_page([self._witnessed(part, now) for part in owned], now)
         for state in states:
-            self._store.bodies.offered.pop(state, None)
+            self._withdraw(state)
         self._transfers.progress += 1
 
     def _release_bodies(self, question: _Question) -> list[bytes]:
