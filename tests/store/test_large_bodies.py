@@ -125,7 +125,7 @@ def in_slices(step, body):
 def test_a_step_of_changes_and_cuts_gives_the_same_body_in_slices_of_bounded_work(monkeypatch, is_ranked):
     monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
     monkeypatch.setattr(ordered, "PASS_KEYS_MAX", 20)
-    monkeypatch.setattr(body_module, "RUN_ENTRIES_MAX", 100)
+    monkeypatch.setattr(ordered, "RUN_KEYS_MAX", 100)
     rng, body, model = random.Random(2), empty_body(is_ranked=is_ranked), {}
     for _ in range(12):
         pairs = []

@@ -15,7 +15,7 @@ from typing import Final, TypeAlias
 from mmh3 import mmh3_32_digest
 from msgspec.msgpack import Decoder, encode
 
-from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, LEAF_WORK, Loader, Ordered, bound_between
+from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, Loader, Ordered, bound_between
 from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 Changes: TypeAlias = dict[bytes, bytes | None]
@@ -26,9 +26,9 @@ RANKED_VALUE_BYTES: Final = 8
 PAGE_BYTES_MAX: Final = 256 << 10
 PAGE_LEAVES_MAX: Final = 256
 """Limits of a page of a snapshot, unless one leaf is larger. The receiver checks a page in about 1 ms."""
-RUN_ENTRIES_MAX: Final = 8192
-RUN_BYTES_MAX: Final = 1 << 20
-"""Limits of the entries that are sorted together, so that those of one leaf rewrite it once."""
+CUT_MEMBERS_MAX: Final = 4096
+CUT_BYTES_MAX: Final = 1 << 20
+"""Limits of the members that a cut finds at once."""
 SWEEP_SHARE: Final = 24
 """To remove more than one in this many members, a pass through all leaves is cheaper than finding each."""
 _BY_HASH: Final = b"\0"
@@ -107,24 +107,22 @@ class Body:
 
     def changing(self, changes: Changes, meter: Meter) -> Work[Body]:
         """Make the body after any number of changes."""
-        tree, run_bytes = self.entries, 0
-        run: dict[bytes, bytes | None] = {}
+        by_hash: dict[bytes, bytes | None] = {}
+        by_value: dict[bytes, bytes | None] = {}
         for member, value in changes.items():
-            place, size_bytes = _place(member), len(member) + len(value or b"")
-            run[place] = value
-            if self.is_ranked:
-                before = self.entries.get(place)
-                if before is not None:
-                    run[_BY_VALUE + before + member] = None
-                if value is not None:
-                    run[_BY_VALUE + value + member] = b""
-            if meter.pauses(ITEM_WORK + 4 * size_bytes + (LEAF_WORK if self.is_ranked and self.count else 0)):
+            by_hash[_place(member)] = value
+            if self.is_ranked and value is not None:
+                by_value[_BY_VALUE + value + member] = b""
+            if meter.pauses(2 * ITEM_WORK + 4 * len(member)):
                 yield
-            run_bytes += size_bytes
-            if len(run) >= RUN_ENTRIES_MAX or run_bytes >= RUN_BYTES_MAX:
-                tree = yield from tree.changing(run, meter)
-                run, run_bytes = {}, 0
-        tree = yield from tree.changing(run, meter)
+        replaced: dict[bytes, bytes] = {}
+        tree = yield from self.entries.changing(by_hash, meter, replaced if self.is_ranked else None)
+        for place, before in replaced.items():
+            by_value.setdefault(_BY_VALUE + before + place[_MEMBER_AT:], None)
+            if meter.pauses(2 * ITEM_WORK + 4 * len(place)):
+                yield
+        if by_value:
+            tree = yield from tree.changing(by_value, meter)
         return Body(tree, is_ranked=self.is_ranked)
 
     def cutting(self, start: int, stop: int, meter: Meter) -> Work[Body]:
@@ -133,8 +131,8 @@ class Body:
             return (yield from self.sweeping(self.span(start, stop), meter))
         tree = self.entries
         while start < stop:
-            end = min(stop, start + RUN_ENTRIES_MAX // 2)
-            while end > start + 1 and self.sort_keys_bytes(start, end) > RUN_BYTES_MAX:
+            end = min(stop, start + CUT_MEMBERS_MAX)
+            while end > start + 1 and self.sort_keys_bytes(start, end) > CUT_BYTES_MAX:
                 end = (start + end) // 2
             run: dict[bytes, bytes | None] = {}
             for sort_key in self.sort_keys(start, end):

@@ -34,7 +34,7 @@ _STATE_AT: Final = -23
 _BASE_AT: Final = -39
 _PAIRS_AT: Final = -43
 assert _PAIRS_AT == -STEP_BYTES_MIN
-CHANGES_MAX: Final = 32_768
+CHANGES_MAX: Final = 100_000
 """Limit of the pairs that are held decoded while a step is applied."""
 _NIL: Final = 0xC0
 _BIN_8: Final = 0xC4

@@ -24,8 +24,12 @@ SPARSE: Final = 4
 CHILD_BYTES: Final = 112
 """Memory of a child beside the lengths of its leaf and its bound: two object headers, and its places in three lists."""
 NODE_BYTES: Final = 288
-LEAF_WORK: Final = 12 * ITEM_WORK
+LEAF_WORK: Final = 16 * ITEM_WORK
 """The work of decoding or encoding a leaf, beside its bytes."""
+RUN_KEYS_MAX: Final = 8192
+"""Limit of the changed keys that are sorted at once."""
+SAMPLED_KEYS: Final = 61
+"""One in this many tells where runs begin."""
 PASS_KEYS_MAX: Final = 2048
 PASS_BYTES_MAX: Final = 1 << 20
 """Limits of the changes in one pass through the tree. They may all go to one leaf, so the pass cannot end earlier."""
@@ -92,14 +96,18 @@ class Row:
 
 
 class _Edit:
-    """Changes, and how many of them have been made."""
+    """The changes of some keys, and how many of them have been made."""
 
-    def __init__(self, changes: dict[bytes, bytes | None], meter: Meter) -> None:
+    def __init__(
+        self, changes: dict[bytes, bytes | None], keys: list[bytes], meter: Meter, replaced: dict[bytes, bytes] | None
+    ) -> None:
+        keys.sort()
         self.changes = changes
-        self.keys = sorted(changes)
+        self.keys = keys
+        self.replaced = replaced
         self.done = 0
         self.meter = meter
-        meter.work += len(changes) * ITEM_WORK
+        meter.work += len(keys) * ITEM_WORK
 
     def pass_end(self) -> int:
         """Return the number of the first key that the next pass leaves out."""
@@ -209,18 +217,24 @@ class Ordered:
                 yield self.children[at], count
             start -= count
 
-    def changing(self, changes: dict[bytes, bytes | None], meter: Meter) -> Work[Ordered]:
-        """Make the map with these values. None removes a key. They are sorted at once, so pass some thousand."""
-        edit, tree = _Edit(changes, meter), self
-        while edit.done < len(edit.keys):
-            if tree.count:
-                tree = tree._changed(edit, edit.pass_end()).root(tree.height)
-            else:
-                row = Row([], [], [])
-                _change_leaf(row, b"", _EMPTY_LEAF, edit, edit.pass_end())
-                tree = row.root(0)
-            if meter.pauses():
-                yield
+    def changing(
+        self, changes: dict[bytes, bytes | None], meter: Meter, replaced: dict[bytes, bytes] | None = None
+    ) -> Work[Ordered]:
+        """Make the map with these values. None removes a key. `replaced` gets the values that the keys had."""
+        tree, runs = self, [list(changes)]
+        if len(changes) > RUN_KEYS_MAX:
+            runs = yield from _in_runs(runs[0], meter)
+        for run in runs:
+            edit = _Edit(changes, run, meter, replaced)
+            while edit.done < len(run):
+                if tree.count:
+                    tree = tree._changed(edit, edit.pass_end()).root(tree.height)
+                else:
+                    row = Row([], [], [])
+                    _change_leaf(row, b"", _EMPTY_LEAF, edit, edit.pass_end())
+                    tree = row.root(0)
+                if meter.pauses():
+                    yield
         return tree
 
     def _changed(self, edit: _Edit, end: int) -> Row:
@@ -333,6 +347,22 @@ def _up_to(node: Ordered, last: bytes) -> Row:
     return row
 
 
+def _in_runs(keys: list[bytes], meter: Meter) -> Work[list[list[bytes]]]:
+    """Divide keys into runs of neighbors, so that most leaves are made only once."""
+    step = max(1, RUN_KEYS_MAX // SAMPLED_KEYS // 4)
+    starts = sorted(keys[::SAMPLED_KEYS])[step::step]
+    runs: list[list[bytes]] = [[] for _ in range(len(starts) + 1)]
+    for key in keys:
+        at: int = bisect_right(starts, key)
+        runs[at].append(key)
+        if len(runs[at]) == RUN_KEYS_MAX:
+            runs.append(runs[at])
+            runs[at] = []
+        if meter.pauses(2 * ITEM_WORK):
+            yield
+    return runs
+
+
 def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> None:
     """Append a leaf to a row, after the changes before `end`."""
     keys, values = _unpack(leaf)
@@ -344,6 +374,8 @@ def _change_leaf(row: Row, bound: bytes, leaf: bytes, edit: _Edit, end: int) -> 
         at: int = bisect_left(keys, key)
         value, exists = edit.changes[key], at < len(keys) and keys[at] == key
         edit.meter.work += 2 * ITEM_WORK + 8 * (len(key) + len(value or b""))
+        if exists and edit.replaced is not None:
+            edit.replaced[key] = values[at]
         if value is None:
             if exists:
                 del keys[at], values[at]
