@@ -6,10 +6,10 @@ import tracemalloc
 import pytest
 from one_key import KEY, OneKey
 
-from zephyr.redis import collection, draft, globs, large, scans
+from zephyr.redis import collection, draft, globs, large, members, scans
 from zephyr.redis.replies import Error
 from zephyr.store import slices
-from zephyr.store.large import body, ordered
+from zephyr.store.large import ordered
 
 COUNT = 1200
 NAMES = [b"m%d" % number for number in range(COUNT)]
@@ -30,6 +30,7 @@ def in_script(command):
 FILL = {"hash": words("hset", *PAIRS[::-1]), "set": words("sadd", *NAMES), "zset": words("zadd", *PAIRS)}
 CASES = {
     **{f"a new {kind}": ("", [command]) for kind, command in FILL.items()},
+    "a packed set that turns large": ("", [words("zadd 1 m7 2 x"), FILL["zset"], words("zrank x")]),
     "hset": ("hash", [words("hset", *PAIRS)]),
     "hdel": ("hash", [words("hdel", *NAMES[1:])]),
     "hmget": ("hash", [words("hmget", *NAMES)]),
@@ -68,8 +69,9 @@ def shorten_slices(monkeypatch):
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     monkeypatch.setattr(collection, "PIECE_MEMBERS_MAX", 50)
     monkeypatch.setattr(large, "PENDING_MEMBERS_MAX", 4)
+    monkeypatch.setattr(members, "SORTED_IN_PLACE_MAX", 100)
     monkeypatch.setattr(ordered, "PASS_KEYS_MAX", 50)
-    monkeypatch.setattr(body, "RUN_ENTRIES_MAX", 200)
+    monkeypatch.setattr(ordered, "RUN_KEYS_MAX", 200)
 
 
 def assert_sliced_alike(monkeypatch, key, block):

@@ -44,7 +44,7 @@ def _fields(key: Draft) -> Members:
 def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
     if len(words) % 2:
         raise CommandError(wrong_arity(command))
-    return dict(zip(words[::2], words[1::2], strict=True))
+    return {words[at]: words[at + 1] for at in range(0, len(words), 2)}
 
 
 @HASHES.command("hset", -4, FAST_GROW, version=2, is_brief=True)

@@ -54,10 +54,11 @@ class Growth:
         """Return whether a changed collection is stored in the large form."""
         if isinstance(collection, LargeMembers) or not isinstance(collection, Members):
             return isinstance(collection, LargeMembers)
-        size_bytes = collection.size_bytes
-        return (
-            size_bytes > self._value_max or max(size_bytes, collection.count() * PACKED_MEMBER_BYTES) > self._packed_max
-        )
+        return self.outgrows(collection.count(), collection.size_bytes)
+
+    def outgrows(self, count: int, size_bytes: int) -> bool:
+        """Return whether this many members of this size are too much for the packed form."""
+        return size_bytes > self._value_max or max(size_bytes, count * PACKED_MEMBER_BYTES) > self._packed_max
 
     def check_step(self, size_bytes: int) -> None:
         """Refuse a step that would not fit into a head."""

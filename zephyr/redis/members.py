@@ -14,12 +14,15 @@ from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.collection import Collection, Kind, Members, Ranked
 from zephyr.redis.draft import Draft
 from zephyr.redis.large import LargeMembers
+from zephyr.redis.packed import PackedRanked
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes, reply_bytes
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work
 
 DRAW_WORK: Final = 32 * ITEM_WORK
 """The work of choosing one member at random."""
+SORTED_IN_PLACE_MAX: Final = 4096
+"""With more new members, a sorted set turns large before it takes them. Each would move all later ones."""
 
 
 def open_members(key: Draft, kind: Kind) -> Members:
@@ -44,6 +47,13 @@ def put_all(key: Draft, members: Members, changes: dict[bytes, bytes]) -> Work[i
             yield
     if changes:
         key.grow(more_bytes)
+    if (
+        added > SORTED_IN_PLACE_MAX
+        and isinstance(members, PackedRanked)
+        and key.growth is not None
+        and key.growth.outgrows(members.count() + added, members.size_bytes + more_bytes)
+    ):
+        members = yield from key.enlarging(members)
     for member, value in changes.items():
         members.set(member, value)
         if key.pauses(members.set_work()):

@@ -17,7 +17,7 @@ from zephyr.config import Settings
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
-from zephyr.redis.blocks import BlockRun, has_script, is_one_command, objection, reply_bytes_max
+from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.large import Growth
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
@@ -213,6 +213,7 @@ class Updater:
     ) -> None:
         """`is_too_large` returns whether a key and its record can never fit into memory."""
         self._value_max = settings.value_max
+        self._reply_bytes_max = min(reply_bytes_max(settings.value_max), PAYLOAD_BYTES_MAX)
         self.is_too_large = is_too_large
         self._cluster_version = cluster_version
         self._growth = Growth(settings)
@@ -248,9 +249,9 @@ class Updater:
 
     def block_run(self, draft: Draft, request: UpdateRequest) -> BlockRun:
         """Return the run of an update's commands. Before cluster version 3, peers may read only short frames."""
-        is_long = draft.cluster_version >= 3 and is_one_command(request.commands)
-        bytes_max = min(reply_bytes_max(self._value_max), PAYLOAD_BYTES_MAX) if is_long else 0
-        return BlockRun(draft, request.commands, self._scripts, bytes_max)
+        run = BlockRun(draft, request.commands, self._scripts)
+        run.single_bytes_max = self._reply_bytes_max if draft.cluster_version >= 3 else 0
+        return run
 
     def note_slow(self, request: UpdateRequest) -> None:
         """Remember the scripts of an update that has taken the work of a whole round."""
