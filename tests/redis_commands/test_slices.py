@@ -3,11 +3,12 @@
 import copy
 import tracemalloc
 
+import msgpack
 import pytest
 from one_key import KEY, OneKey
 
 from zephyr.redis import collection, draft, globs, large, members, scans
-from zephyr.redis.replies import Error
+from zephyr.redis.replies import Error, unpack_reply, unpacking_reply
 from zephyr.store import slices
 from zephyr.store.large import ordered
 
@@ -208,3 +209,14 @@ def test_a_script_may_name_its_key_twice(server, call):
         for command in prepare, script, words("mget"), words("exists"):
             assert key(*command) == server(*command), (prepare, command)
     assert "uses another" in key(b"eval", b"return redis.call('exists', KEYS[1], 'other')", b"1", KEY).text
+
+
+@pytest.mark.parametrize(
+    "data", [b"", b"\x01", b"\x92\xc4\x00", b"\x91\xc4\x00", b"\x92\x90\x90", b"\x90\xc4\x00", b"\x92\xc1", b"\xdd\xff"]
+)
+def test_malformed_pairs_are_refused_in_slices_too(data):
+    packed = msgpack.packb([msgpack.ExtType(3, data)])
+    with pytest.raises(ValueError):  # noqa: PT011
+        unpack_reply(packed)
+    with pytest.raises(ValueError):  # noqa: PT011
+        slices.at_once(unpacking_reply(packed, slices.Meter()))

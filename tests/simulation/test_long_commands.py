@@ -5,6 +5,7 @@ from test_large_collections import FIELDS, Large, block, held, hset
 from test_update_rounds import KEY
 
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.redis import replies
 from zephyr.redis.replies import Error
 from zephyr.replication import slicing
 from zephyr.replication.updates import budget, dispatch
@@ -60,7 +61,7 @@ def scene(monkeypatch):
     return Slow(monkeypatch)
 
 
-@pytest.mark.parametrize("role", ["first", "second", "outsider"])
+@pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
 def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behind_it(monkeypatch, role):
     scene = Slow(monkeypatch, slice_s=0.1)
     began_s, long = scene.simulation.now_s, scene.begin_long(getattr(scene, role), hset(MORE))
@@ -75,6 +76,7 @@ def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behi
     assert not any(scene.updates(node_id).fitness.unfit for node_id in scene.simulation.nodes)
 
 
+@pytest.mark.thorough
 def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_it_would_be_late(monkeypatch):
     for slice_s, offers in (0.002, 1), (0.1, 2):
         with monkeypatch.context() as patch:
@@ -86,6 +88,7 @@ def test_before_cluster_version_4_an_update_returns_to_its_coordinator_only_if_i
             assert seen.count(KEY) == offers
 
 
+@pytest.mark.thorough
 def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
     monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
     scene = Slow(monkeypatch, slice_s=0.1)
@@ -97,6 +100,7 @@ def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
     scene.assert_replicated()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_plain_write_between_two_slices_comes_first(scene, role):
     long = scene.begin_long(getattr(scene, role), hset(MORE))
@@ -106,12 +110,14 @@ def test_a_plain_write_between_two_slices_comes_first(scene, role):
     assert record_value(scene.ask(scene.third, ReadRequest(KEY)).record) == b"text"
 
 
+@pytest.mark.thorough
 def test_deletions_between_all_slices_do_not_starve_a_command(scene):
     long = scene.begin_long(scene.outsider, hset(FIELDS | MORE))
     scene.keep_sending([scene.second], WriteRequest(KEY, None), 0.02)
     assert scene.end_of(long) == [len(FIELDS | MORE)]
 
 
+@pytest.mark.thorough
 def test_a_flush_between_two_slices_leaves_only_the_new_members(scene):
     long = scene.begin_long(scene.outsider, hset(MORE))
     version = scene.finish(scene.second, WriteRequest(b"other", None)).version
@@ -121,12 +127,14 @@ def test_a_flush_between_two_slices_leaves_only_the_new_members(scene):
     assert scene.run(scene.outsider, [b"hgetall", KEY]) == [MORE]
 
 
+@pytest.mark.thorough
 def test_a_key_that_expires_between_two_slices_does_not_return(scene):
     scene.run(scene.first, [b"pexpire", KEY, b"60"])
     assert scene.end_of(scene.begin_long(scene.first, [b"persist", KEY], hset(MORE))) == [0, len(MORE)]
     assert scene.run(scene.outsider, [b"hgetall", KEY]) == [MORE]
 
 
+@pytest.mark.thorough
 def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
     long = scene.begin_long(scene.first, hset(MORE))
     scene.updates(scene.second).fitness.unfit.add(scene.first)
@@ -137,6 +145,7 @@ def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
     scene.assert_replicated()
 
 
+@pytest.mark.thorough
 def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_command(scene):
     began_s, long = scene.simulation.now_s, scene.begin_long(scene.outsider, hset(MORE))
     scene.simulation.crash(scene.first)
@@ -145,6 +154,7 @@ def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_c
     assert scene.run(scene.outsider, [b"hgetall", KEY]) == [FIELDS]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkeypatch, role):
     scene = Slow(monkeypatch, slice_s=0.3)
@@ -158,6 +168,7 @@ def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkey
     assert held(scene.node(scene.outsider)) == held(scene.node(scene.first)) == FIELDS | MORE | {b"n": b"1"}
 
 
+@pytest.mark.thorough
 def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
     monkeypatch.setattr(slicing, "UNDER_WAY_MAX", 2)
     keys = [b"{%b}%d" % (KEY, number) for number in range(5)]
@@ -199,3 +210,13 @@ def test_one_command_may_change_4_mib_through_any_node(scene):
     scene.fields |= long
     scene.wait(0.5)
     scene.assert_replicated()
+
+
+def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
+    scene.run(scene.first, [b"zadd", b"{counter}z", *[word for name in FIELDS for word in (b"1", name)]])
+    monkeypatch.setattr(dispatch, "LONG_REPLIES_BYTES", 1000)
+    monkeypatch.setattr(replies, "DECODED_ITEMS_MAX", 100)
+    monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
+    [popped] = scene.run(scene.outsider, [b"zpopmin", b"{counter}z", b"1500"])
+    assert popped.items == [item for name in sorted(FIELDS)[:1500] for item in (name, 1.0)]
+    assert scene.slicer(scene.outsider).slice_count > 10

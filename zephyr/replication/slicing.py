@@ -6,11 +6,13 @@ give up what they have done, because each holds memory that nothing else counts.
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from zephyr.protocol.model import Instant
 from zephyr.replication.jobs import Context
 from zephyr.replication.updates.budget import TURN_WORK_MAX, Budget
+from zephyr.store.slices import Sliced, Work
 
 UNDER_WAY_MAX: Final = 4
 """Limit of the tasks that keep their progress."""
@@ -30,6 +32,32 @@ class Task:
     def forget(self) -> None:
         """Drop the progress, so that the next slice is the first again."""
         raise NotImplementedError
+
+
+class WorkTask(Task):
+    """The task of one generator."""
+
+    def __init__(
+        self, begin: Callable[[], Work[Any]], on_turn: Callable[[Instant], bool], done: Callable[[Any, Instant], None]
+    ) -> None:
+        """`on_turn` returns whether the work is still wanted, and `done` takes its result."""
+        self._begin = begin
+        self._on_turn = on_turn
+        self._done = done
+        self._sliced: Sliced[Any] | None = None
+
+    def is_wanted(self, now: Instant) -> bool:  # noqa: D102
+        return self._on_turn(now)
+
+    def advance(self, now: Instant) -> bool:  # noqa: D102
+        sliced = self._sliced = self._sliced or Sliced(self._begin())
+        if not sliced.advance():
+            return False
+        self._done(sliced.result(), now)
+        return True
+
+    def forget(self) -> None:  # noqa: D102
+        self._sliced = None
 
 
 class Slicer:

@@ -14,13 +14,16 @@ from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import reference_in
-from zephyr.redis.replies import Error, pack_reply, unpack_reply
+from zephyr.redis.replies import Error, Reply, pack_reply, unpack_reply, unpacking_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
+from zephyr.store.slices import Meter, Work
 
 UPDATE_BYTES: Final = 2 * KEY_BYTES_MAX
 """Upper bound for an update without its value and conditions, and for its outcome."""
 CONDITION_BYTES: Final = VERSIONS_MAX * (VERSION_BYTES + 2)
 assert CONDITIONS_MAX * CONDITION_BYTES + UPDATE_BYTES <= FRAME_OVERHEAD_BYTES
+LONG_REPLIES_BYTES: Final = 2 << 20
+"""Longer replies are decoded in slices."""
 _BLOCK: Final = Decoder(list[Annotated[list[bytes], Meta(min_length=1)]])
 _FAILURES: Final = {"": None, **{failure.value: failure for failure in Failure}}
 
@@ -98,7 +101,16 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
     )
 
 
-def decode_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Outcome | None:
+def decoding_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Work[Outcome | None]:
+    """Like `decode_outcome`, for replies above `LONG_REPLIES_BYTES`."""
+    try:
+        replies = yield from unpacking_reply(reply.replies, Meter())
+    except ValueError:
+        return None
+    return decode_outcome(reply, request, replies)
+
+
+def decode_outcome(reply: UpdateOutcome, request: UpdateRequest, decoded: Reply = None) -> Outcome | None:
     """Return the outcome in the reply to a request. None if it is malformed."""
     record = reply.record
     needs_record = request.kind == "increment" and not reply.failure
@@ -109,7 +121,7 @@ def decode_outcome(reply: UpdateOutcome, request: UpdateRequest) -> Outcome | No
     outcome.hinted = reply.hinted
     if request.kind == "commands" and failure is None:
         try:
-            replies = outcome.replies = unpack_reply(reply.replies)
+            replies = outcome.replies = unpack_reply(reply.replies) if decoded is None else decoded
         except ValueError:
             return None
         if not (isinstance(replies, Error) or (isinstance(replies, list) and len(replies) == len(request.commands))):
