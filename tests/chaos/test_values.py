@@ -14,11 +14,12 @@ from zephyr.chaos.checks.history import (
     KeyFact,
     Recovered,
     Run,
+    Sample,
     read_history,
     write_history,
 )
 from zephyr.chaos.checks.key_model import NEVER, run_step
-from zephyr.chaos.checks.troubles import LOST_FILE
+from zephyr.chaos.checks.troubles import LOST_FILE, MINORITY_HAS_ETCD
 from zephyr.chaos.checks.values import check_values
 from zephyr.cli import main
 
@@ -202,6 +203,13 @@ def test_updates_are_judged_again_as_soon_as_the_owners_agree(replies, count):
     text = "0-10 incr 9 -> 9 | 600-610 incr 1 -> {} | 620-630 incr 1 -> {}".format(*replies)
     agreed = KeyFact("agreed", "key", "", 0.5, ("put", "string", "5"))
     assert violations(text, *TWO_LOST, owned_by("n1", "n2", "n3"), agreed, knows=True) == count
+
+
+@pytest.mark.parametrize(("faults", "count"), [((), 1), ((Fault(MINORITY_HAS_ETCD, (), 0.03, 0.03),), 0)])
+def test_with_facts_two_rings_excuse_nothing_while_the_majority_reaches_etcd(faults, count):
+    nodes = ("n1", "n2", "n3")
+    samples = [*(Sample(node, 0.015, "", nodes) for node in nodes), Sample("n1", 0.02, "", (*nodes, "n4"))]
+    assert violations(SET_A + "40-50 get -> nil", *samples, *faults, knows=True) == count
 
 
 def test_a_file_keeps_the_facts_of_keys(tmp_path):
