@@ -95,7 +95,7 @@ async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, ta
 
 
 @pytest.mark.thorough
-async def test_release_0_2_gives_everything_once_its_redis_port_is_named(start_cluster, copy):
+async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_named(start_cluster, copy):
     program = releases.program(releases.BY_CLUSTER_VERSION[2])
     [old] = (await start_cluster(1, etcd=False, redis=True, program=program)).nodes
     [new] = (await start_cluster(1, etcd=False, redis=True)).nodes
@@ -105,6 +105,8 @@ async def test_release_0_2_gives_everything_once_its_redis_port_is_named(start_c
     assert "add redis://HOST:PORT to --from" in err
     assert copy(f"http://{old.http},redis://{old.redis}", "--to", new.http)[0] == 0
     assert_filled(new.redis.partition(":")[2])
+    assert copy(new.http, "--to", f"http://{old.http},redis://{old.redis}", "--overwrite")[0] == 0
+    assert_filled(old.redis.partition(":")[2])
 
 
 def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):

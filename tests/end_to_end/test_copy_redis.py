@@ -1,6 +1,7 @@
 """`zephyr copy` from and to real Redis servers."""
 
 import contextlib
+import itertools
 import json
 import shutil
 import subprocess
@@ -16,6 +17,7 @@ from waiting import NEVER_S, WAIT_MAX_S, block_until
 from zephyr.chaos.drivers.processes import on_loopback
 from zephyr.client import Client
 from zephyr.client.copy import redis_source, redis_target
+from zephyr.client.copy.values import Value
 from zephyr.local.etcd import free_port
 
 pytestmark = pytest.mark.skipif(not shutil.which("redis-server"), reason="needs redis-server")
@@ -229,6 +231,115 @@ def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, betwe
         assert dump(either) == {}
 
 
+@pytest.mark.parametrize("members", [1, 600])
+@pytest.mark.parametrize("kind", ADDERS)
+def test_a_collection_that_is_refused_leaves_the_old_value(ports, old, ours, copy, *, kind, members):
+    with client(old) as source, client(ours) as target:
+        add(source, kind, "key", range(members - 1), size=700)
+        add(source, kind, "key", [members], size=1 << 20)
+        target.hset("key", "old", 1)
+        target.expire("key", TTL_S)
+    for url in (ports[3], ours):
+        assert "could not copy key" in copy(old, url, "--overwrite")[2]
+        assert dump(ours) == {b"key": ({b"old": b"1"}, True)}
+
+
+def test_a_collection_that_only_its_last_command_refuses_leaves_the_old_value_in_redis(ours, back, copy, monkeypatch):
+    with client(ours) as source, client(back) as target:
+        source.zadd("key", {"a": 1})
+        target.set("key", "old")
+    monkeypatch.setattr(redis_target, "_adding", lambda kind, key, _page: [kind.add, key, b"no score", b"a"])
+    assert "could not copy key" in copy(ours, back, "--overwrite")[2]
+    assert dump(back) == {b"key": (b"old", False)}
+
+
+def test_a_ttl_that_the_target_refuses_publishes_nothing(old, either, copy, between_pages, monkeypatch):
+    with client(old) as source:
+        add(source, "set", "key", range(600), size=70)
+    monkeypatch.setattr(Value, "ttl_ms", lambda _value: 1 << 63)
+    assert "could not copy key" in copy(old, either)[2]
+    assert dump(either) == {}
+
+
+@pytest.fixture(params=[("old", "ours"), ("ours", "back")], ids=["from Redis", "to Redis"])
+def direction(request):
+    return [*map(request.getfixturevalue, request.param)]
+
+
+def generation(connection, kind, number):
+    """Replace the key by a collection that shares no member with the other generations."""
+    add(connection, kind, "next", range(1000 * number, 1000 * number + 600), size=70)
+    connection.rename("next", "key")
+    return contents(connection)
+
+
+def change_the_middle(connection, kind, number):
+    """Change a member that was read long ago and one that is still to be read, but neither the size nor the head."""
+    if kind == "list":
+        for index in (60, 590):
+            connection.lset("key", index, number)
+    elif kind == "set":
+        connection.spop("key", 30)
+        add(connection, kind, "key", range(1000 * number, 1000 * number + 30), size=70)
+    else:
+        for name in contents(connection)[b"key"][0] if number == 1 else ():
+            connection.hset("key", name, -1) if kind == "hash" else connection.zadd("key", {name: -1})
+    return contents(connection)
+
+
+@pytest.mark.parametrize("change", [generation, change_the_middle])
+@pytest.mark.parametrize("kind", ADDERS)
+def test_a_collection_that_keeps_changing_is_copied_in_one_of_its_states(direction, copy, between_pages, kind, change):
+    with client(direction[0]) as source:
+        states = [generation(source, kind, 0)]
+        pages = itertools.count()
+        between_pages(lambda _scratch: next(pages) % 4 == 2 and states.append(change(source, kind, len(states))))
+        assert copy(*direction)[1].startswith(b"1 copied")
+    assert len(states) > 1
+    assert dump(direction[1]) in states
+
+
+def test_a_collection_that_changes_and_is_too_long_for_one_command_fails(direction, copy, between_pages, monkeypatch):
+    monkeypatch.setattr(redis_source, "AT_ONCE_MEMBERS_MAX", 100)
+    with client(direction[0]) as source, client(direction[1]) as target:
+        expected = generation(source, "hash", 0)
+        assert (copy(*direction)[0], dump(direction[1])) == (0, expected)
+        target.set("key", "old")
+        between_pages(lambda _scratch: source.hincrby("key", "count"))
+        assert "kept changing" in copy(*direction, "--overwrite")[2]
+    assert dump(direction[1]) == {b"key": (b"old", False)}
+
+
+def test_a_change_while_the_connection_was_broken_is_noticed(old, back, copy, between_pages):
+    with client(old) as source:
+        states = [generation(source, "set", 0)]
+
+        def interfere(_scratch):
+            if len(states) == 1:
+                source.client_kill_filter(_type="normal")
+                states.append(generation(source, "set", 1))
+
+        between_pages(interfere)
+        assert copy(old, back)[0] == 0
+    assert dump(back) in states
+
+
+@pytest.mark.parametrize("rights", [(), ("+watch",), ("+watch", "+multi"), ("+multi", "+exec")])
+def test_a_user_who_may_not_watch_gets_one_state_or_advice(old, ours, copy, between_pages, monkeypatch, *, rights):
+    url = f"redis://reader:{ANY_SECRET}@127.0.0.1:{old}"
+    with client(old) as source:
+        source.execute_command(
+            "ACL", "SETUSER", "reader", "reset", "on", f">{ANY_SECRET}", "~*", "+@read", "+info", *rights
+        )
+        states = [generation(source, "set", 0)]
+        between_pages(lambda _scratch: len(states) > 1 or states.append(generation(source, "set", 1)))
+        assert (copy(url, ours)[0], dump(ours)) == (0, states[0])
+        monkeypatch.setattr(redis_source, "AT_ONCE_MEMBERS_MAX", 100)
+        assert "needs WATCH, MULTI and EXEC" in copy(url, ours, "--overwrite")[2]
+        source.execute_command("ACL", "SETUSER", "reader", "+watch", "+multi", "+exec")
+        assert (copy(url, ours, "--overwrite")[0], dump(ours)) == (0, states[1])
+
+
 def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
     with client(old) as source, client(either) as target:
         add(source, "hash", "large", range(600), size=70)
@@ -315,7 +426,9 @@ def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_
 
 
 @pytest.mark.thorough
-async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(start_cluster, old, copy, between_pages, tmp_path):
+async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(
+    start_cluster, old, back, copy, between_pages, *, tmp_path
+):
     files = ClientSecrets(tmp_path)
     nodes = (await start_cluster(3, redis=True)).nodes
     with client(old) as source:
@@ -330,6 +443,8 @@ async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(start_cluster
         assert copy(nodes[1].http, f"https://{http}", "--ca", ca, "--token", SECRETS["write"])[0] == 0
         with client(port, password=SECRETS["read"], ssl=True, ssl_ca_certs=ca) as target:
             assert contents(target) == dump(old)
+        assert copy(f"https://{http}", back, "--ca", ca, "--from-token", SECRETS["read"])[0] == 0
+        assert dump(back) == dump(old)
 
 
 @pytest.mark.thorough

@@ -1,7 +1,7 @@
 """Copying keys between ZephyrCache clusters of any release and Redis servers.
 
 Keys travel one by one, because batches neither report TTLs nor take conditions. Memory holds one page of keys, and for
-each thread one value or one page of a collection.
+each thread one value, one page of a collection, or all of one that keeps changing.
 
     values          what a source gives to a target
     cluster         a cluster at its HTTP port, as either side
@@ -77,7 +77,7 @@ def _copy_key(source: Source, target: Target, listed: Listed, *, overwrite: bool
     attempts_left = ATTEMPTS_MAX
     while True:
         try:
-            value = source.read(listed.database, listed.key)
+            value = source.read(listed.database, listed.key, has_changed=attempts_left < ATTEMPTS_MAX)
             if value is None or value.ttl_ms() == 0:
                 return KeyResult(listed, "gone")
             outcome = target.write(database, listed.key, value, overwrite=overwrite)

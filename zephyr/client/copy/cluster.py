@@ -78,16 +78,16 @@ class Cluster:
                 yield [Listed(database, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
                 cursor = page["cursor"]
 
-    def read(self, database: int, key: bytes) -> Value | None:
+    def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value."""
         if not self._has_by_http(database):
-            return RedisSource(self._redis_port(database)).read(database, key)
+            return RedisSource(self._redis_port(database)).read(database, key, has_changed=has_changed)
         asked_s = monotonic_s()
         found = self._client.request("GET", _target(key, database))
         if is_miss(found):
             return None
         if found.status == 409:
-            return RedisSource(self._redis_port(0)).read(database, key)
+            return RedisSource(self._redis_port(0)).read(database, key, has_changed=has_changed)
         _checked(found)
         described = current_value_headers(found.headers) if self._is_first_release else found.headers
         ttl = described.get("x-zephyr-ttl")

@@ -1,4 +1,8 @@
-"""Reading keys from a Redis port. It needs only commands that read, INFO and CLUSTER SLOTS."""
+"""Reading keys from a Redis port, with commands that change nothing.
+
+A collection is read in one state. A short one takes one command. A long one is read in pages, which spares the server,
+and WATCH tells whether it has changed meanwhile. If it has, or WATCH is not allowed, it takes one command too.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from zephyr.client.copy.resp import Command
+from zephyr.client.copy.resp import Command, ErrorReply
 from zephyr.client.copy.servers import Address, Link, Servers
 from zephyr.client.copy.values import (
     KINDS,
@@ -27,11 +31,10 @@ from zephyr.system.clock import monotonic_s
 
 PAGE_KEYS = 1000
 PAGE_MEMBERS = 1000
-"""A collection with no more members is read by one command, and so at one moment."""
 PAGE_LIST_ITEMS = 10_000
-"""More, because any change of a list spoils the pages that were read before it."""
-DRIFT_MAX = 0.1
-"""A scan misses or adds members that come and go meanwhile. Beyond this share, the collection counts as replaced."""
+"""More, because Redis walks a list to the start of each page."""
+AT_ONCE_MEMBERS_MAX = 1_000_000
+"""No longer collection is read by one command, which blocks Redis for about a second at this size."""
 NO_EXPIRY = -1
 _CHANGED = "it kept changing while it was read"
 
@@ -72,9 +75,9 @@ class RedisSource:
         while cursor != b"0":
             yield self._servers.run_at(address, database, page)
 
-    def read(self, database: int, key: bytes) -> Value | None:
+    def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value. The members of a collection are read as they are needed."""
-        reader = _Reader(self._servers, database, key)
+        reader = _Reader(self._servers, database, key, has_changed=has_changed)
         [type_name] = reader.ask([b"TYPE", key])
         if type_name == "none":
             return None
@@ -103,10 +106,11 @@ def _key_counts(link: Link) -> dict[int, int]:
 class _Reader:
     """The commands on one key."""
 
-    def __init__(self, servers: Servers, database: int, key: bytes) -> None:
+    def __init__(self, servers: Servers, database: int, key: bytes, *, has_changed: bool) -> None:
         self.value = Value()
         self._run = partial(servers.run, database, key)
         self._key = key
+        self._has_changed = has_changed
         self._link: Link | None = None
 
     def ask(self, *commands: Command) -> list[Any]:
@@ -136,50 +140,56 @@ class _Reader:
 
     def _pages(self, kind: Kind) -> Iterator[list[bytes]]:
         [length] = self.ask([kind.length, self._key])
-        if length <= (PAGE_LIST_ITEMS if kind is LIST else PAGE_MEMBERS):
+        is_short = length <= (PAGE_LIST_ITEMS if kind is LIST else PAGE_MEMBERS)
+        watching, refusal = (None, "") if is_short else self._run(self._watch)
+        if is_short or (length <= AT_ONCE_MEMBERS_MAX and (self._has_changed or watching is None)):
             try:
                 [words] = self.ask([kind.whole[0], self._key, *kind.whole[1:]])
             except RefusedKeyError:  # A few large members can exceed the limit of a reply.
-                pass
+                watching, refusal = self._run(self._watch)
             else:
                 if not words:
                     raise ChangedError(_CHANGED)
-                yield words
+                page_words = PAGE_MEMBERS * kind.width
+                yield from (words[at : at + page_words] for at in range(0, len(words), page_words))
                 return
-        yield from self._list_pages(length) if kind is LIST else self._scanned_pages(kind)
+        if watching is None:
+            raise ChangedError(f"a collection of this size needs WATCH, MULTI and EXEC at the source: {refusal}")
+        yield from self._watched_pages(kind, watching)
+
+    def _watch(self, link: Link) -> tuple[Link | None, str]:
+        """Return the link that now watches only this key, or else the server's refusal."""
+        replies = link.connection.exchange([b"MULTI"], [b"EXEC"], [b"WATCH", self._key])
+        refusals = [reply.text for reply in replies if isinstance(reply, ErrorReply)]
+        return (None, refusals[0]) if refusals else (link, "")
+
+    def _watched_pages(self, kind: Kind, watching: Link) -> Iterator[list[bytes]]:
+        [length] = self.ask([kind.length, self._key])
+        count = 0
+        for words in self._list_pages(length) if kind is LIST else self._scanned_pages(kind):
+            count += len(words) // kind.width
+            if self._link is not watching or count > length:  # A watch ends with its connection.
+                raise ChangedError(_CHANGED)
+            yield words
+        is_unchanged = self._run(lambda link: link is watching and link.ask([b"MULTI"], [b"EXEC"])[-1] is not None)
+        if not is_unchanged or not 0 < count == length:
+            raise ChangedError(_CHANGED)
 
     def _scanned_pages(self, kind: Kind) -> Iterator[list[bytes]]:
         seen: set[bytes] = set()
-        scopes: set[str] = set()
-        cursor = b"0"
-        while cursor != b"0" or not scopes:
-            [(cursor, words)] = self.ask([kind.scan, self._key, cursor, b"COUNT", b"%d" % PAGE_MEMBERS])
-            assert self._link is not None
-            scopes.add(self._link.cursor_scope)
+        cursor = None
+        while cursor != b"0":
+            [(cursor, words)] = self.ask([kind.scan, self._key, cursor or b"0", b"COUNT", b"%d" % PAGE_MEMBERS])
             fresh = []
             for at in range(0, len(words), kind.width):
                 if words[at] not in seen:
                     seen.add(words[at])
                     fresh += words[at : at + kind.width]
             yield fresh
-        [length] = self.ask([kind.length, self._key])
-        if len(scopes) > 1 or not length or abs(len(seen) - length) > DRIFT_MAX * length:
-            raise ChangedError(_CHANGED)
 
     def _list_pages(self, length: int) -> Iterator[list[bytes]]:
-        """Pages are cut by position, so the list must keep its length and its head."""
-
-        def page(start: int) -> list[bytes]:
-            end = b"%d" % (start + PAGE_LIST_ITEMS - 1)
-            words, now = self.ask([b"LRANGE", self._key, b"%d" % start, end], [b"LLEN", self._key])
-            if now != length or not words:
-                raise ChangedError(_CHANGED)
-            return list(words)
-
-        yield (head := page(0))
-        yield from map(page, range(PAGE_LIST_ITEMS, length, PAGE_LIST_ITEMS))
-        if page(0) != head:
-            raise ChangedError(_CHANGED)
+        for start in range(0, length, PAGE_LIST_ITEMS):
+            yield self.ask([b"LRANGE", self._key, b"%d" % start, b"%d" % (start + PAGE_LIST_ITEMS - 1)])[0]
 
     def _check_field_expiry(self, fields: list[bytes]) -> None:
         """From Redis 7.4 and Valkey 9 on, a field can have its own TTL. A copy would keep it for ever."""

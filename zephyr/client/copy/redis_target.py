@@ -1,7 +1,8 @@
 """Writing keys to a Redis port, each at once or not at all.
 
-A small collection is one transaction. A large one is built under a scratch key, which then takes the key's place. If
-the copy is killed, the scratch key expires.
+A small collection is one transaction. That cannot put back what it has deleted, so one that replaces a value is tried
+under a scratch key first. A large collection is built under a scratch key, which then takes the key's place. If the
+copy is killed, the scratch key expires.
 """
 
 from __future__ import annotations
@@ -9,12 +10,13 @@ from __future__ import annotations
 import contextlib
 import secrets
 from collections.abc import Iterator
-from functools import partial
+from functools import cache, partial
 from itertools import chain, count
 
 from zephyr.client.copy.resp import Command
 from zephyr.client.copy.servers import Link, Servers
 from zephyr.client.copy.values import ChangedError, Item, Kind, Value, Written
+from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError
 from zephyr.ring.slots import key_slot
 
@@ -48,7 +50,7 @@ class RedisTarget:
         pages = _pages(value.items)
         first, second = next(pages), next(pages, None)
         if second is None:
-            return run(partial(_write_small, key, value, _adding(kind, key, first), overwrite=overwrite))
+            return run(partial(_write_small, key, value, first, overwrite=overwrite))
         scratch, length = _scratch_key(key), 0
         try:
             for page in chain([first, second], pages):
@@ -79,9 +81,18 @@ def _adding(kind: Kind, key: bytes, page: list[Item]) -> Command:
 
 def _scratch_key(key: bytes) -> bytes:
     """Return a new name in the key's slot."""
-    slot = key_slot(key)
-    tag = next(tag for number in count() if key_slot(tag := b"%d" % number) == slot)
-    return b"%b{%b}:%b" % (SCRATCH_PREFIX, tag, secrets.token_hex(8).encode())
+    return b"%b{%b}:%b" % (SCRATCH_PREFIX, _tags()[key_slot(key)], secrets.token_hex(8).encode())
+
+
+@cache
+def _tags() -> dict[int, bytes]:
+    """Return a hash tag for each slot."""
+    tags: dict[int, bytes] = {}
+    numbers = count()
+    while len(tags) < SLOTS:
+        tag = b"%d" % next(numbers)
+        tags.setdefault(key_slot(tag), tag)
+    return tags
 
 
 def _write_string(key: bytes, value: Value, link: Link, *, overwrite: bool) -> Written:
@@ -91,13 +102,17 @@ def _write_string(key: bytes, value: Value, link: Link, *, overwrite: bool) -> W
     return "copied" if link.ask([b"SET", key, value.data, *options])[0] else "kept"
 
 
-def _write_small(key: bytes, value: Value, adding: Command, link: Link, *, overwrite: bool) -> Written:
+def _write_small(key: bytes, value: Value, page: list[Item], link: Link, *, overwrite: bool) -> Written:
+    assert value.kind is not None
+    if link.ask([b"UNWATCH"], [b"WATCH", key], [b"EXISTS", key])[-1]:
+        if not overwrite:
+            return "kept"
+        scratch = _scratch_key(key)
+        link.ask([b"UNWATCH"], [b"MULTI"], _adding(value.kind, scratch, page), [b"UNLINK", scratch], [b"EXEC"])
     if (ttl_ms := value.ttl_ms()) == 0:
         return "gone"
-    if not overwrite and link.ask([b"UNWATCH"], [b"WATCH", key], [b"EXISTS", key])[-1]:
-        return "kept"
     expiry = [[b"PEXPIRE", key, b"%d" % ttl_ms]] if ttl_ms else []
-    if link.ask([b"MULTI"], [b"UNLINK", key], adding, *expiry, [b"EXEC"])[-1] is None:
+    if link.ask([b"MULTI"], [b"UNLINK", key], _adding(value.kind, key, page), *expiry, [b"EXEC"])[-1] is None:
         raise ChangedError("clients of the target kept changing it")
     return "copied"
 
@@ -117,12 +132,14 @@ def _publish(scratch: bytes, key: bytes, value: Value, length: int, link: Link, 
         return "gone"
     if link.ask([value.kind.length, scratch])[0] != length:
         raise ChangedError("the target did not keep all of it; check its memory")
-    expiry = [b"PEXPIRE", scratch, b"%d" % ttl_ms] if ttl_ms else [b"PERSIST", scratch]
+    if ttl_ms:  # Apart from the move, which must not run if this fails.
+        link.ask([b"PEXPIRE", scratch, b"%d" % ttl_ms])
+    lasting = [] if ttl_ms else [[b"PERSIST", scratch]]  # With the move, or a killed copy would leave it for ever.
     if link.is_zephyr:  # It has no RENAMENX.
         move = [b"COPY", scratch, key, *([b"REPLACE"] if overwrite else [])]
     else:
         move = [b"RENAME" if overwrite else b"RENAMENX", scratch, key]
-    _, is_moved, _, exists = link.ask(expiry, move, _renewal(scratch), [b"EXISTS", key])
+    *_, is_moved, _, exists = link.ask(*lasting, move, _renewal(scratch), [b"EXISTS", key])
     if not is_moved and (overwrite or not exists):
         raise ChangedError("the target did not keep all of it; check its memory")
     return "copied" if is_moved else "kept"

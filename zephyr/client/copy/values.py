@@ -68,7 +68,7 @@ class Value:
     """What a string that was written by HTTP has besides its data."""
     kind: Kind | None = None
     items: Iterator[Item] = field(default_factory=lambda: iter(()))
-    """Each member once. It reads the source, and raises ChangedError instead of ending early."""
+    """Each member of one state, once. It reads the source, and raises ChangedError at the end if that has changed."""
     size_bytes: int = 0
     expires_s: float | None = None
     """On the monotonic clock of this process, so that the two sides need not agree on the time."""
@@ -95,8 +95,8 @@ class Source(Side, Protocol):
     def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
         """Yield pages of keys. A key may appear twice."""
 
-    def read(self, database: int, key: bytes) -> Value | None:
-        """Return a key's value, or None if it is gone."""
+    def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
+        """Return a key's value, or None if it is gone. With `has_changed`, pages have failed: avoid them."""
 
 
 class Target(Side, Protocol):
