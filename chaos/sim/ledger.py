@@ -1,6 +1,7 @@
 """Keys that rest during a restart, or change once, and the checks of what becomes of them.
 
 - `none-revived`: no read returns a value that an acknowledged write or deletion has replaced, whatever was lost.
+  The exception is that of the guarantees: an owner has missed the write, and the others forget it before the repair.
 - `none-lost`: each key keeps its value, unless half of its owners or more have lost their data.
 """
 
@@ -14,8 +15,9 @@ from typing import TypeAlias
 from zephyr.chaos.checks.checkers import Verdict
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.protocol.limits import memory_shares
-from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
-from zephyr.store.record import record_value
+from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, WriteRequest
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_is_tombstone, record_value
 from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
 
 SLOT_COUNT = 8
@@ -36,7 +38,7 @@ class Ledger:
         self._wait_until = wait_until
         self._acknowledged: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
         self._unknown: dict[bytes, set[bytes | None]] = {key: set() for key in KEYS}
-        """The values of writes with an unknown outcome since the acknowledged one."""
+        """The values of writes with an unknown outcome since the acknowledged one, and those of that exception."""
         self._count = 0
         self._revived, self._lost = Verdict("none-revived"), Verdict("none-lost")
 
@@ -60,7 +62,22 @@ class Ledger:
         shares = memory_shares(settings)
         remembered = shares.ghosts_max + shares.tombstones // TOMBSTONE_OVERHEAD_BYTES
         count = int(1.2 * remembered * max(1, nodes / settings.replicas))
+        before = self._missed()
         self._ask([WriteRequest(b"many/" + self._value(), None) for _ in range(count)])
+        for _, key, value in before & self._missed():
+            self._unknown[key].add(value)
+
+    def _missed(self) -> set[tuple[NodeId, bytes, bytes]]:
+        """Return each running node that has missed a write of a key, with the value that it still serves."""
+        simulation = self._simulation
+        return {
+            (node_id, key, record_value(record))
+            for node_id in filter(simulation.is_running, simulation.nodes)
+            for key in KEYS
+            if (record := simulation.nodes[node_id].node.store.stored(key_slot(key), key))
+            and not record_is_tombstone(record)
+            and record_value(record) != self._acknowledged[key]
+        }
 
     def read_back(self, *, may_lose: bool) -> None:
         """Read each key, and judge the answers."""
