@@ -2,8 +2,10 @@
 
 import pytest
 from test_large_collections import FIELDS, Large, block, held, hset
+from test_mixed import assert_green
 from test_update_rounds import KEY
 
+from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis import replies
 from zephyr.redis.replies import Error
@@ -220,3 +222,12 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
     [popped] = scene.run(scene.outsider, [b"zpopmin", b"{counter}z", b"1500"])
     assert popped.items == [item for name in sorted(FIELDS)[:1500] for item in (name, 1.0)]
     assert scene.slicer(scene.outsider).slice_count > 10
+
+
+@pytest.mark.thorough
+def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
+    verdicts, holds_for = [], Decision.holds_for
+    monkeypatch.setattr(slices, "SLICE_WORK", 30_000)
+    monkeypatch.setattr(Decision, "holds_for", lambda *given: verdicts.append(holds_for(*given)) or verdicts[-1])
+    assert_green(MixedRun(1))
+    assert verdicts.count(True) > 10
