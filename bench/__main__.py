@@ -38,6 +38,7 @@ from bench import (
     ring,
     size,
     store,
+    turns,
 )  # fmt: skip
 from bench.builds import program_of
 from bench.compare import Comparison
@@ -49,7 +50,7 @@ from zephyr.installation import IS_COMPILED
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, large, http, commits, replication, size, growth, failover, others, overload, ring, store, memory,
+        resp, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store, memory,
         eviction, detection, idle,
     )
 ]  # fmt: skip
@@ -98,11 +99,20 @@ def _measure(row: Row, console: Console) -> Finding:
 @click.option(
     "--keys", default=KEYS, type=click.IntRange(10_000), help="Scales size and growth; implies --no-document."
 )
+@click.option("--cases", default="", help="A regular expression for the cases of longest-turn; implies --no-document.")
 def main(
-    names: tuple[str, ...], json_path: Path, against: str, rounds: int | None, keys: int, *, document: bool, quick: bool
+    names: tuple[str, ...],
+    json_path: Path,
+    against: str,
+    rounds: int | None,
+    keys: int,
+    *,
+    cases: str,
+    document: bool,
+    quick: bool,
 ) -> None:
     """Measure the cost of ZephyrCache against baselines of the same run."""
-    OPTIONS.against, OPTIONS.is_quick, OPTIONS.keys = against, quick, keys
+    OPTIONS.against, OPTIONS.is_quick, OPTIONS.keys, OPTIONS.cases = against, quick, keys, cases
     OPTIONS.rounds = rounds or (QUICK_ROUNDS if quick else OPTIONS.rounds)
     only = [part for name in names for part in name.replace(",", " ").split()]
     try:
@@ -129,7 +139,7 @@ def main(
     if only:
         json_path = json_path.with_name("results-part.json") if json_path == Path("bench/results.json") else json_path
     write_json(findings, json_path)
-    if document and IS_COMPILED and not quick and against == RELEASE and keys == KEYS:
+    if document and IS_COMPILED and not quick and against == RELEASE and keys == KEYS and not cases:
         update_document(findings, DOCUMENT)
     sys.exit(1 if any(finding.measured is None for finding in findings) else 0)
 

@@ -39,6 +39,8 @@ class Options:
     rounds: int = 7
     is_quick: bool = False
     keys: int = KEYS
+    cases: str = ""
+    """A regular expression for the cases of `longest-turn`."""
     rows: frozenset[str] = frozenset()
     """Names of the selected rows."""
 

@@ -1,0 +1,101 @@
+"""A blocking Redis client that returns errors as values, and never retries."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+from collections.abc import Iterator, Sequence
+from typing import Any, Self, TypeAlias
+
+Words: TypeAlias = list[bytes]
+WAIT_MAX_S = 120.0
+"""Only a hang reaches it: it is twice the nodes' `--request-timeout`."""
+_END = b"the end of the replies"
+
+
+class Error(str):
+    """An error reply."""
+
+    __slots__ = ()
+
+
+CLOSED = Error("the node has closed the connection")
+SILENT = Error(f"no reply within {WAIT_MAX_S:g} s")
+
+
+def words_of(*items: bytes | str | int) -> Words:
+    """Return a command. Text is split at spaces."""
+    return [word for item in items for word in ([item] if isinstance(item, bytes) else str(item).encode().split())]
+
+
+def errors_in(reply: Any) -> Iterator[Error]:
+    """Yield the errors of a reply, at any depth."""
+    if type(reply) is Error:
+        yield reply
+    elif type(reply) is list and not {Error, list}.isdisjoint(map(type, reply)):
+        for item in reply:
+            yield from errors_in(item)
+
+
+class Wire:
+    """One connection. Maps and sets become lists."""
+
+    def __init__(self, port: int, protocol: int = 2) -> None:
+        self._socket = socket.create_connection(("127.0.0.1", port), WAIT_MAX_S)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._file = self._socket.makefile("rb", 1 << 18)
+        if protocol != 2:
+            self("HELLO", protocol)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._file.close()
+        self._socket.close()
+
+    def __call__(self, *items: bytes | str | int) -> Any:
+        """Return the reply to one command."""
+        return self.pipeline([words_of(*items)])[0]
+
+    def pipeline(self, commands: Sequence[Words]) -> list[Any]:
+        """Send all commands, and then read one reply for each."""
+        pieces = []
+        for words in commands:
+            pieces += [b"*%d\r\n" % len(words), *[b"$%d\r\n%b\r\n" % (len(word), word) for word in words]]
+        with contextlib.suppress(OSError):  # The replies show it.
+            self._socket.sendall(b"".join(pieces))
+        return [self._next() for _ in commands]
+
+    def rest(self) -> list[Any]:
+        """End any subscription or transaction, and return the unread replies. The last is an error if that fails."""
+        replies = self.pipeline([[b"RESET"], [b"ECHO", _END]])
+        while replies[-1] not in (_END, CLOSED, SILENT):
+            replies.append(self._next())
+        return replies[:-2] if replies[-1] == _END else replies
+
+    def _next(self) -> Any:
+        try:
+            reply = self._read()
+            while type(reply) is str and reply[:1].isdigit():  # A line for a monitor.
+                reply = self._read()
+        except TimeoutError:
+            return SILENT
+        except (OSError, EOFError):
+            return CLOSED
+        return reply
+
+    def _read(self) -> Any:
+        line = self._file.readline()
+        if not line.endswith(b"\r\n"):
+            raise EOFError
+        kind, text = line[:1], line[1:-2]
+        if kind == b"_" or (kind in b"$*" and text == b"-1"):
+            return None
+        if kind in b"$=":
+            return self._file.read(int(text) + 2)[:-2]
+        if kind in b"*>~%":
+            return [self._read() for _ in range(int(text) * (2 if kind == b"%" else 1))]
+        if kind in b"+-":
+            return (str if kind == b"+" else Error)(text.decode(errors="replace"))
+        return int(text) if kind == b":" else text
