@@ -10,6 +10,8 @@ it needs a place among the calls of its key. If the product has done less or mor
     outcome unknown        it may be gone, but only after a write          each write and removal may have taken effect
     any other error        none: nothing has changed                       none
 
+If a node dies during the write of a large collection, the new key may be left empty, as docs/guarantees.md says.
+
 An unknown outcome is an error for the check `calm`, unless another client has emptied one of the keys in between.
 """
 
@@ -43,6 +45,8 @@ class _Sent:
     until_s: float = 0.0
     outcome: CallOutcome = "ok"
     existed: bool = False
+    may_lack_body: bool = False
+    """Whether it has referred to a large collection, and a node has ended before its outcome."""
 
 
 class MoveClient:
@@ -93,11 +97,14 @@ class MoveClient:
             self._refused(Outcome(Failure.UNAVAILABLE, "the node has ended"))
             return
         sent = self._look_into(request) if isinstance(request, UpdateRequest) else None
+        lives = [item for item in self._simulation.nodes.values() if not item.stopped]
 
         def done(outcome: Outcome) -> None:
             self._has_failed |= outcome.failure not in (None, Failure.PRECONDITION)
             if sent is not None and (word := _word_for(outcome)) != "fail":
                 sent.until_s, sent.outcome, sent.existed = self._simulation.now_s, word, outcome.existed
+                is_reference = reference_in(request.commands if isinstance(request, UpdateRequest) else ()) is not None
+                sent.may_lack_body = is_reference and word == "info" and any(item.stopped for item in lives)
                 assert sent.content != _UNSEEN or word != "ok", "a state was written that no node had"
                 self._sent += [sent] if sent.content != _UNSEEN else []
             self.go_on(outcome)
@@ -136,6 +143,8 @@ class MoveClient:
                 ended.steps[0][0] == "copy" or ended.replies == (None,) or (write.outcome == "ok" and not write.existed)
             )
             yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
+            if write.may_lack_body:
+                yield put._replace(outcome="info", steps=(("drop",),))
         if ended.outcome == "info":
             yield from map(self._removal, removals if writes and writes[0].outcome == "ok" else [])
         elif ended.replies != (1,):

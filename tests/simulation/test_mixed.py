@@ -2,6 +2,7 @@
 
 import pytest
 
+from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.sim import mixed_scenarios
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
@@ -12,9 +13,10 @@ from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
+from zephyr.replication.updates.rounds import Line
 from zephyr.replication.writes import outbid
 from zephyr.store.large.bodies import Bodies
-from zephyr.store.large.head import NO_STATE, base_of, changes_in, state_of
+from zephyr.store.large.head import NO_STATE, base_of, changes_in, is_head, state_of
 from zephyr.store.memory import Memory
 from zephyr.updates.updater import Updater
 
@@ -142,3 +144,27 @@ def test_a_change_that_is_applied_to_the_wrong_base_is_red(monkeypatch):
     monkeypatch.setattr(Bodies, "apply", applies_a_change_to_the_latest_body)
     with pytest.raises(AssertionError, match="the tally has"):
         [MixedRun(seed).run() for seed in (6, 5, 12, 13, 14, 15, 20, 21)]
+
+
+@pytest.mark.thorough
+def test_a_copy_whose_node_dies_before_any_owner_has_the_body_may_empty_its_target(monkeypatch):
+    monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)
+    run, write, ended = MixedRun(4), Line._write, []
+    simulation = run.simulation
+
+    def write_and_die(line, proposal, read, now):
+        write(line, proposal, read, now)
+        if line.key == b"big/moved/set" and is_head(proposal.record):
+            simulation.at(simulation.now_s + 0.0001, lambda: simulation.crash(line.rounds.context.id))
+
+    def client():
+        yield Call(-1, "redis", "n1", "big/set", (("sfill", "0", "600", "0"),))
+        yield Call(-2, "redis", "n1", "big/moved/set", (("set", "old"),))
+        ended.append((yield Call(-3, "redis", "n1", "big/set", (("copyover", "big/moved/set"),))))
+
+    monkeypatch.setattr(Line, "_write", write_and_die)
+    run.kinds, run.kills, run._big_burst = [], False, id
+    run._stall_and_move = lambda: run._clients.start(client())
+    assert violations(run) == []
+    last = [call for call in simulation.history.calls if call.key == "big/moved/set"][-1]
+    assert (ended[0].outcome, last.replies) == ("info", ("",))
