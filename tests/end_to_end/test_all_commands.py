@@ -6,6 +6,7 @@ ZEPHYRCACHE_SWEEP_SEED=7 gives other small values, nodes and protocols.
 import os
 
 import pytest
+from waiting import block_until
 
 from tools.sweep.nodes import Nodes
 from tools.sweep.runner import Runner
@@ -14,6 +15,7 @@ from tools.sweep.small import small_cases
 from zephyr.installation import IS_COMPILED
 
 SEED = int(os.environ.get("ZEPHYRCACHE_SWEEP_SEED", "0"))
+QUICK_STEP = 13
 PARTS = [("absent",), ("packed",), ("many",), None]
 """The sizes of data of each test, and then all others. Tests can run side by side."""
 
@@ -21,27 +23,33 @@ pytestmark = pytest.mark.timeout(1200)
 
 
 @pytest.fixture
-def sweep(tmp_path):
+def nodes(tmp_path):
+    nodes = Nodes(tmp_path)
+    try:
+        nodes.start()
+        yield nodes
+    finally:
+        nodes.stop()
+
+
+@pytest.fixture
+def sweep(nodes):
     def run(cases):
         assert cases
-        nodes.start()
         runner = Runner(nodes, SEED)
         problems = [text for case in selected(cases) for text in runner.run(case)]
         assert not problems, "\n".join([f"Replay one with: python -m tools.sweep --seed {SEED} PATTERN", *problems])
 
-    nodes = Nodes(tmp_path)
-    yield run
-    nodes.stop()
+    return run
 
 
-def test_each_command_replies_alike_in_all_forms(sweep):
-    sweep([*small_cases(SEED, 1)])
+def test_a_sample_of_the_commands_replies_alike_in_all_forms(sweep):
+    sweep([*small_cases(SEED, ROUNDS)][::QUICK_STEP])
 
 
 @pytest.mark.thorough
-def test_each_command_replies_alike_on_each_size_and_on_a_wrong_type(sweep):
-    once = {str(case) for case in small_cases(SEED, 1)}
-    sweep([case for case in small_cases(SEED, ROUNDS) if str(case) not in once])
+def test_each_command_replies_alike_in_all_forms_on_each_size_and_on_a_wrong_type(sweep):
+    sweep([case for number, case in enumerate(small_cases(SEED, ROUNDS)) if number % QUICK_STEP])
 
 
 @pytest.mark.thorough
@@ -52,3 +60,11 @@ def test_commands_succeed_at_their_limits_and_change_nothing_above_them(sweep, s
         return next(part for part in PARTS if part is None or case.data.size in part)
 
     sweep([case for case in large_cases() if part_of(case) == sizes and not case.is_slow])
+
+
+@pytest.mark.thorough
+def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
+    assert nodes.take_faults() == []
+    nodes.all[0].process.process.kill()
+    block_until(lambda: any("member-dead" in text for text in nodes.take_faults()), "the death is logged")
+    assert f"{nodes.all[0].process.id} has exited" in nodes.take_faults()

@@ -8,7 +8,7 @@ from builds import TESTS
 from tools.sweep.case import Case, Expected, Form, Limit
 from tools.sweep.data import KEY
 from tools.sweep.selection import large_cases
-from tools.sweep.shapes import FLAGS, OF_THE_CONNECTION, PAGED, SHAPES, UNORDERED, VARYING
+from tools.sweep.shapes import BY_ENCODING, FLAGS, OF_THE_CONNECTION, SHAPES, UNORDERED, VARYING
 from tools.sweep.small import WORDS
 from tools.sweep.verdicts import Result, broken_promises, differences, failures
 from tools.sweep.wire import CLOSED, Error
@@ -27,7 +27,7 @@ def case(expected=Expected.EITHER):
 
 def test_each_declared_command_has_a_shape():
     assert set(SHAPES) == set(FLAGS), "give the command a row in tools/sweep/shapes.py"
-    assert set(SHAPES) >= VARYING | UNORDERED | PAGED | OF_THE_CONNECTION
+    assert set(SHAPES) >= VARYING | UNORDERED | BY_ENCODING | OF_THE_CONNECTION
 
 
 def test_each_kind_of_argument_has_small_values():

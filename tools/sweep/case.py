@@ -72,8 +72,8 @@ class Case:
     """The reply to the last command, if the case is about it."""
     prelude: Callable[[], Sequence[Words]] = list
     """Commands that run before, at another node. Their connection stays open and reads nothing more."""
-    loses_subscriber: bool = False
-    """Whether the node must close that connection."""
+    loses_subscriber: bool | None = False
+    """Whether the node must close that connection. None if the manual lets that depend on the machine's speed."""
     is_slow: bool = False
     """Whether it takes several seconds, so that only the benchmark runs it by default."""
 

@@ -24,6 +24,9 @@ LUA_WORDS_MAX = 7900
 """Lua's `unpack` takes no more."""
 HARD_PATTERN = (b"*" + b"x" * 30 + b"?") * 31 + b"*" + b"x" * 30 + b"y"
 assert len(HARD_PATTERN) == NAME_BYTES_MAX
+_SLOW_WORDS = 50_000
+_ALWAYS_RUN = ("zadd", "smismember", "rpush", "lpush", "rpushx", "lpushx")
+"""Other commands with so many words count as slow. They still reach their limits with fewer and longer words."""
 _COLLECTIONS = ("hash", "set", "zset")
 
 
@@ -200,7 +203,7 @@ def _repetition_cases(name: str, repeated: Part) -> Iterator[Case]:
         detail: str, size_bytes: int, room: Room, size: str, expected: Expected, limit: Limit, *forms: Form
     ) -> Case:
         data = Data(size, own if own in TYPES else "string") if own else Data()
-        is_slow = size_bytes == 8 and not room.is_exceeded and repeated.kinds()[0] in KEYS
+        is_slow = room.size_bytes // (size_bytes + room.word_bytes) > _SLOW_WORDS and name not in _ALWAYS_RUN
         build = partial(_filled, name, repeated, size_bytes, room)
         return Case(name, detail, build, data, expected, limit, forms or tuple(Form), is_slow=is_slow)
 

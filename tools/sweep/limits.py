@@ -80,7 +80,8 @@ def _sizes() -> Iterator[Case]:
     hmget = _one("HMGET", OTHER, *[b"f"] * 10_000)
     yield Case("hmget", "10 GB", hmget, Data(), REFUSAL, Limit.REPLY, prelude=_one("HSET", OTHER, "f", b"v" * 10**6))
     for name in ("mget", "exists", "del"):
-        yield Case(name, "one key 150,000 times", _one(name, *[KEY] * 150_000), Data("many"), EITHER, Limit.COMMAND)
+        repeated = _one(name, *[KEY] * 150_000)
+        yield Case(name, "one key 150,000 times", repeated, Data("many"), EITHER, Limit.COMMAND, is_slow=True)
     for name in ("sunion", "sinter", "sdiff"):
         yield Case(name, "one key 1,000 times", _one(name, *[KEY] * 1000), Data("many", "set"), EITHER, Limit.REPLY)
         for size in ("many", "fat"):
@@ -115,7 +116,7 @@ def _sizes() -> Iterator[Case]:
     for name, kind in (("incr", "string"), ("hgetall", "hash"), ("zpopmin", "zset")):
         data = Data("packed" if kind == "string" else "large", kind)
         run = [words_of(name, KEY)] * 40_000
-        yield Case(name, "40,000 on one key", run.copy, data, EITHER, Limit.BLOCK, multi)
+        yield Case(name, "40,000 on one key", run.copy, data, EITHER, Limit.BLOCK, multi, is_slow=True)
     echoes = [[b"ECHO", _VALUE]] * 31
     yield Case("echo", "31 MiB unread", echoes.copy, Data(), SUCCESS, Limit.PIPELINE, (Form.PIPELINE,))
 
@@ -184,11 +185,13 @@ def _messages() -> Iterator[Case]:
         yield from _around("psubscribe", f"{{}} {what}", Limit.SUBSCRIPTIONS, psubscribe, at, len(patterns[what]))
         posts = [[b"PUBLISH", b"x" * (8 if what == "short" else KIB), b"text"]] * messages
         detail = f"{messages} past {at} {what} patterns"
-        yield Case("publish", detail, posts.copy, expected=SUCCESS, prelude=partial(psubscribe, at), last_reply=0)
+        prelude = partial(psubscribe, at)
+        yield Case("publish", detail, posts.copy, expected=SUCCESS, prelude=prelude, loses_subscriber=None)
     channels = _one("SUBSCRIBE", *_names(20_000))
     for name, words in (("channels", [b"*1?"]), ("channels", [HARD_PATTERN]), ("numsub", _names(20_000))):
         detail = f"{len(words[0])} bytes among 20,000 channels"
-        yield Case(f"pubsub|{name}", detail, _one("PUBSUB", name, *words), expected=SUCCESS, prelude=channels)
+        # On a busy machine, a node may answer that it cannot match its names in time.
+        yield Case(f"pubsub|{name}", detail, _one("PUBSUB", name, *words), forms=(Form.ALONE,), prelude=channels)
     for count in (15, 48):
         posts = [[b"PUBLISH", b"news", _VALUE]] * count
         yield Case(

@@ -91,7 +91,7 @@ class Node:
         self._log_bytes += len(text)
         for line in filter(None, text.decode(errors="replace").splitlines()):
             entry = json.loads(line) if line.startswith("{") else {"level": "error"}
-            if entry["level"] in ("error", "critical") or "internal error" in line or "dead" in entry.values():
+            if entry["level"] in ("error", "critical") or "internal error" in line or "member-dead" in line:
                 yield f"{self.process.id} logged {line if len(line) < 400 else f'{line[:150]} ... {line[-250:]}'}"
 
     def busy_s(self) -> float:

@@ -28,6 +28,8 @@ _CALL_ALL = (
     b"replies[#replies + 1] = redis.pcall(unpack(ARGV, at + 1, last)) at = last + 1 end return replies"
 )
 _COUNTING = {"string": "STRLEN", "list": "LLEN", "hash": "HLEN", "set": "SCARD", "zset": "ZCARD"}
+_LISTING = {"hash": b"HGETALL", "set": b"SMEMBERS"}
+"""Their dumps have no fixed order."""
 _LOOKING_UP = {"hash": b"HMGET", "set": b"SMISMEMBER", "zset": b"ZMSCORE"}
 _PLACES = ("the first owner", "the second owner", "the third owner", "the other node")
 
@@ -76,8 +78,11 @@ def _state(wire: Wire, key: bytes, probes: Words | None) -> object:
     kind, expiry = wire.pipeline([[b"TYPE", key], [b"PEXPIRETIME", key]])
     if kind not in _COUNTING:
         return kind
-    reading = [_LOOKING_UP[kind], key, *probes] if probes and kind in _LOOKING_UP else [b"DUMP", key]
+    is_probed = probes and kind in _LOOKING_UP
+    reading = [_LOOKING_UP[kind], key, *(probes or ())] if is_probed else [_LISTING.get(kind, b"DUMP"), key]
     count, content = wire.pipeline([words_of(_COUNTING[kind], key), reading])
+    if not is_probed and kind in _LISTING and type(content) is list:
+        content = sorted(zip(content[::2], content[1::2], strict=True) if kind == "hash" else content)
     digest = hashlib.sha256(content if type(content) is bytes else repr(content).encode()).hexdigest()[:8]
     return f"{kind} of {count}, {'expiring, ' * (expiry != -1)}digest {digest}"
 
@@ -157,7 +162,8 @@ class Runner:
     @staticmethod
     def _writes_other_keys(case: Case, commands: Sequence[Words], prelude: Sequence[Words]) -> bool:
         is_wide = case.command in ("mset", "exec") and sum(map(len, commands)) > 50
-        return is_wide or any(words[0] in (b"SET", b"MSET") for words in prelude) or case.command.startswith("flush")
+        fills = any(words[0] in (b"SET", b"MSET") for words in prelude)
+        return is_wide or fills or case.command in ("select", "flushdb", "flushall")
 
     @staticmethod
     def _neighbours(case: Case, form: Form, commands: Sequence[Words], *, is_read: bool) -> list[Words]:

@@ -122,8 +122,8 @@ VARYING = {
 """Their replies depend on chance, the time or earlier cases."""
 UNORDERED = {"hgetall", "hkeys", "hvals", "smembers", "sunion", "sinter", "sdiff", "keys"}
 """The order of their replies means nothing."""
-PAGED = {"hscan", "sscan", "zscan"}
-"""Their pages depend on when a collection has become large."""
+BY_ENCODING = {"hscan", "sscan", "zscan", "dump", "object|encoding"}
+"""Their replies depend on when a collection has become large, which is at the end of a step."""
 OF_THE_CONNECTION = {
     "multi", "exec", "discard", "watch", "quit", "reset", "monitor", "hello", "subscribe", "unsubscribe", "psubscribe",
     "punsubscribe", "ssubscribe", "sunsubscribe",

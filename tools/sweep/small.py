@@ -104,9 +104,8 @@ def _arguments(part: Part, rng: Random, *, is_again: bool = False) -> Words:
 
 
 def _command(name: str, rng: Random) -> Words:
-    words = [
-        rng.choice(ODD) if word != KEY and rng.random() < ODD_SHARE else word for word in _arguments(SHAPES[name], rng)
-    ]
+    words = _arguments(SHAPES[name], rng)
+    words = [rng.choice(ODD) if word not in (KEY, OTHER) and rng.random() < ODD_SHARE else word for word in words]
     if rng.random() < ODD_SHARE:
         words = rng.choice([words[:-1], [*words, rng.choice(ODD)]])
     return [*words_of(name.replace("|", " ")), *words]

@@ -11,7 +11,7 @@ from typing import Any
 from tools.sweep.case import Case, Expected, Form, Limit
 from tools.sweep.data import KEY, SMALL
 from tools.sweep.extremes import BLOCK_BYTES_MAX, LUA_WORDS_MAX
-from tools.sweep.shapes import KEYS, OF_THE_CONNECTION, PAGED, SHAPES, UNORDERED, VARYING, key_type
+from tools.sweep.shapes import BY_ENCODING, KEYS, OF_THE_CONNECTION, SHAPES, UNORDERED, VARYING, key_type
 from tools.sweep.wire import CLOSED, SILENT, Error, Words, errors_in
 from zephyr.redis.commands import COMMANDS
 
@@ -20,6 +20,7 @@ _FAILURE = re.compile(r"internal error|outcome unknown|unavailable|overloaded|de
 _MISTAKE = re.compile(r"syntax error|wrong number of arg|unknown (sub)?command|WRONGTYPE", re.IGNORECASE)
 """These do not say which limit a command exceeds."""
 _SCRIPT_TIME = "s of CPU time"
+_ANY_REPLY = "any reply"
 _FEW_THOUSAND = 5000
 """The manual advises against longer listings and changes in scripts and transactions."""
 _short = reprlib.Repr()
@@ -72,8 +73,8 @@ def failures(case: Case, result: Result) -> Iterator[str]:
     for error in dict.fromkeys(errors_in([result.replies, result.beside])):
         if _FAILURE.search(error) or error == SILENT or (error == CLOSED and case.command != "quit"):
             yield f"got {short(error)}"
-    if result.is_prelude_closed != case.loses_subscriber:
-        yield f"has {'not ' * case.loses_subscriber}disconnected the other client"
+    if case.loses_subscriber not in (None, result.is_prelude_closed):
+        yield f"has {'' if result.is_prelude_closed else 'not '}disconnected the other client"
 
 
 def broken_promises(case: Case, count: int, result: Result) -> Iterator[str]:
@@ -114,7 +115,7 @@ def _agree(name: str, one: Any, two: Any, form: Form, protocol: int) -> bool:
         return True
     if name in UNORDERED and type(one) is type(two) is list:
         return sorted(one) == sorted(two)
-    return name in VARYING or name in PAGED
+    return name in VARYING or name == _ANY_REPLY
 
 
 def _is_comparable(case: Case, commands: Sequence[Words], form: Form) -> bool:
@@ -123,6 +124,15 @@ def _is_comparable(case: Case, commands: Sequence[Words], form: Form) -> bool:
     if form is Form.SCRIPT:
         return all(map(_runs_in_script, commands))
     return form is Form.PIPELINE or case.command not in OF_THE_CONNECTION
+
+
+def _names(case: Case, commands: Sequence[Words]) -> list[str]:
+    """Return the name by which to compare each reply. After a random command, all replies vary."""
+    if case.command in VARYING or len(commands) == 1:
+        return [case.command] * len(commands)
+    own = {case.command.partition("|")[0]: case.command}
+    names = [own.get(name, name) for name in [words[0].lower().decode() for words in commands]]
+    return [_ANY_REPLY if name in BY_ENCODING else name for name in names]
 
 
 def differences(case: Case, commands: Sequence[Words], protocol: int, first: Result, other: Result) -> Iterator[str]:
@@ -136,9 +146,7 @@ def differences(case: Case, commands: Sequence[Words], protocol: int, first: Res
     pairs = [*zip(first.replies, other.replies, strict=False)]
     if other.form is Form.PIPELINE:
         pairs += zip(first.beside, other.beside, strict=True)
-    names = [words[0].lower().decode() for words in commands] + [case.command] * len(pairs)
-    if case.command in VARYING:
-        names = [case.command] * len(pairs)
+    names = _names(case, commands) + [case.command] * len(pairs)
     if places := [at for at, pair in enumerate(pairs) if not _agree(names[at], *pair, other.form, protocol)]:
         one, two = pairs[places[0]]
         words = commands[places[0]] if places[0] < len(commands) else "a neighbour"
