@@ -10,7 +10,7 @@ from zephyr.api import keyspace
 from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.protocol.model import Failure
-from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX
+from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, PATTERN
 from zephyr.protocol.tokens import Role, TokenLine
 from zephyr.redis.globs import TURN_WORK_MAX, Glob
 
@@ -278,3 +278,31 @@ async def test_patterns_that_get_both_count_among_the_subscriptions_to_events(re
     redis.send(["PSUBSCRIBE", *patterns])
     await redis.read(len(patterns))
     assert "at most 64" in await redis("PSUBSCRIBE -*")
+
+
+async def test_many_subscriptions_begin_in_slices_and_are_confirmed_together(served, redis):
+    names = [*range(2500), 7, "+sdown", 2499]
+    redis.send(["PSUBSCRIBE", *names])
+    counts = set()
+    while (count := served.node.hub.subscribers.count) < 2500:
+        counts.add(count)
+        await asyncio.sleep(0)
+    assert counts == {0, 1000, 2000}
+    assert [reply[2] for reply in await redis.read(len(names))] == [*range(1, 2501), 2500, 2501, 2501]
+
+
+async def test_a_command_whose_last_slice_has_no_room_adds_nothing(served, redis):
+    assert "patterns at this node" in await redis(["PSUBSCRIBE", *(f"{n:20}" for n in range(3500))])
+    assert served.node.hub.subscribers.count == 0
+
+
+async def test_a_command_that_loses_its_room_between_slices_ends_its_connection(served, redis):
+    subscribers = served.node.hub.subscribers
+    redis.send(["PSUBSCRIBE", *(f"{n:20}" for n in range(3000))])
+    for _ in iter(lambda: subscribers.count, 1000):
+        await asyncio.sleep(0)
+    for number in range(30):
+        subscribers.add(-1, PATTERN, b"%1000d" % number, 0.0)
+    assert await redis.ended() == b""
+    redis.writer.close()
+    await until(lambda: subscribers.count == 30)

@@ -27,7 +27,9 @@ from zephyr.redis.publishing import checked_name
 from zephyr.redis.replies import CommandError
 
 SUBSCRIPTIONS_MAX: Final = 20_000
-"""Limit for one connection. Adding or removing them all takes a few tens of milliseconds."""
+"""Limit for one connection. Checking or removing them all takes a few tens of milliseconds."""
+SLICE_NAMES_MAX: Final = 1000
+"""Limit of the subscriptions that one turn of the event loop adds."""
 EVENTS_MAX: Final = 64
 """Limit of those to Sentinel's events."""
 ATTEMPTS_MAX: Final = 3
@@ -38,6 +40,8 @@ _EVENT_PATTERN: Final = re.compile(rb"%b%b[-a-z*]{0,32}|switch-master|failover-e
 """The patterns that name one of Sentinel's events."""
 _OPEN_PATTERN: Final = re.compile(rb"\*|%b\*[-a-z*]{0,32}" % _SIGN)
 """Those that name none, but that clients use for all of them."""
+_EVENT_STARTS: Final = frozenset(b"+-[*sf")
+"""Their first bytes. Most names need no other test."""
 _PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
 _WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
 """The ends of the names of commands."""
@@ -59,34 +63,45 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
     if not all(_is_event(session, kind, name) for name in names[:SUBSCRIPTIONS_MAX]):
         session.commands.access.require(session.caller, Role.READ)
     _check_request(session, names)
-    held = session.subscriptions[kind]
-    new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
-    if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
-        raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
-    shared = tuple([name for name, is_shared in new.items() if is_shared])
-    events = _event_count(session, kind, new)
-    if (
-        events
-        and events + sum([_event_count(session, *item) for item in enumerate(session.subscriptions)]) > EVENTS_MAX
-    ):
-        raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
-    if shared and not await _join(session, SubscribeRequest(session.id, kind, shared)):
-        # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
-        session.leave("unserved-subscriber")
-        return Encoded(b"", b"")
+    held, new = session.subscriptions[kind], _admitted(session, kind, names)
     replies: list[bytes] = []
-    for name in names:
-        if name not in held:
-            held[name] = new[name]
-            session.subscription_count += 1
-        replies.append(_confirmation(session, kind, b"subscribe", name))
+    for start in range(0, len(names), SLICE_NAMES_MAX):
+        if len(names) > SLICE_NAMES_MAX:
+            await asyncio.sleep(0)
+        some = names[start : start + SLICE_NAMES_MAX]
+        shared = tuple([name for name in some if name not in held and new[name]])
+        if shared and not await _join(session, SubscribeRequest(session.id, kind, shared), may_refuse=not start):
+            # After an error, ioredis forgets the subscriptions that it was restoring. Without a reply, it tries again.
+            session.leave("unserved-subscriber")
+            return Encoded(b"", b"")
+        for name in some:
+            if name not in held:
+                held[name] = new[name]
+                session.subscription_count += 1
+            replies.append(_confirmation(session, kind, b"subscribe", name))
     data = b"".join(replies)
     return Encoded(data, data)
 
 
+def _admitted(session: Session, kind: int, names: tuple[bytes, ...]) -> dict[bytes, bool]:
+    """Return the new names, and whether each is for the core. Raises `CommandError` unless all of them fit."""
+    held, node = session.subscriptions[kind], session.commands.node
+    new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
+    if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
+        raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+    if events := _event_count(session, kind, new):
+        events += sum([_event_count(session, other, known) for other, known in enumerate(session.subscriptions)])
+    if events > EVENTS_MAX:
+        raise CommandError(f"ERR a connection has at most {EVENTS_MAX} subscriptions to Sentinel's events")
+    shared = [name for name, is_shared in new.items() if is_shared]
+    if node is not None and (objection := node.hub.subscribers.objection(session.id, kind, shared)):
+        raise CommandError(f"ERR {objection}")
+    return new
+
+
 def _is_event(session: Session, kind: int, name: bytes) -> bool:
     """Return whether a subscription is only for Sentinel's events."""
-    if session.is_cluster or kind == SHARD_CHANNEL:
+    if not name or name[0] not in _EVENT_STARTS or session.is_cluster or kind == SHARD_CHANNEL:
         return False
     if kind == CHANNEL:
         return _EVENT_CHANNEL.fullmatch(name) is not None
@@ -97,7 +112,9 @@ def _is_event(session: Session, kind: int, name: bytes) -> bool:
 
 def _is_open(session: Session, kind: int, name: bytes) -> bool:
     """Return whether a subscription gets Sentinel's events although messages may match it too."""
-    return kind == PATTERN and not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
+    if kind != PATTERN or not name or name[0] not in _EVENT_STARTS:
+        return False
+    return not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
 
 
 def _event_count(session: Session, kind: int, names: dict[bytes, bool]) -> int:
@@ -105,19 +122,27 @@ def _event_count(session: Session, kind: int, names: dict[bytes, bool]) -> int:
     return sum([not is_shared or _is_open(session, kind, name) for name, is_shared in names.items()])
 
 
-async def _join(session: Session, request: SubscribeRequest) -> bool:
-    """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now."""
+async def _join(session: Session, request: SubscribeRequest, *, may_refuse: bool) -> bool:
+    """Return in the turn of the event loop in which the core has added the subscriptions. False if it cannot now.
+
+    An error would say that the command has added nothing, so only its first slice `may_refuse`.
+    """
     commands = session.commands
     objection = "" if commands.node is None else commands.node.hub.version_objection
     # An open pattern may be that of a client of Sentinel. The upgrade disconnects it.
     if objection and not all(request.kind == PATTERN and _OPEN_PATTERN.fullmatch(name) for name in request.names):
-        raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
+        if may_refuse:
+            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
+        return False
     try:
         for _ in range(ATTEMPTS_MAX):
             if _result(await commands.ask(session.caller, Role.READ, request)).existed:
                 return True
     except RefusedError as refused:
-        if not refused.problem.retryable:
+        if may_refuse and not refused.problem.retryable:
+            raise
+    except CommandError:
+        if may_refuse:
             raise
     return False
 
