@@ -1,17 +1,19 @@
-"""The upgrades from releases 0.1 and 0.2, on real processes under load."""
+"""The upgrades from releases 0.1, 0.2 and 0.3, on real processes under load."""
 
 import base64
+import contextlib
 
 import pytest
 from full_nodes import FullNodes
 from upgrading import NEW, RedisData, Upgrade, old_program
+from upgrading_collections import Collections, HeavyCommands, Subscribers
 from waiting import WAIT_MAX_S, until
 
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
 
-FENCED = {1: "run the same release", 2: "upgrade this node"}
+FENCED = {1: "run the same release", 2: "upgrade this node", 3: "upgrade this node"}
 
 
 async def identities(cluster):
@@ -97,6 +99,53 @@ async def test_no_key_is_lost_or_revived_by_upgrade_rollback_kills_and_finish(
     traffic = upgrade.traffic
     figure("requests served", traffic.done, f"and {len(traffic.failed)} failed")
     assert len(traffic.failed) < traffic.done / 20, traffic.failed[:10]
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("is_long", [False, pytest.param(True, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd-long"])
+async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_and_subscribers(
+    start_cluster, figure, tmp_path, is_long
+):
+    old = old_program(3)
+    flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s"]
+    cluster = await start_cluster(3, *flags, etcd=not is_long, program=old, redis=True)
+    first, second, third = cluster.nodes
+    heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
+    parts = [Collections(), Subscribers(cluster.nodes, stack), heavy]
+    async with stack, Upgrade(cluster, keys=500, parts=parts) as upgrade:
+        await upgrade.roll(NEW, first)
+        for node, owner in [(first, second), (second, first), *[(first, first), (second, third)] * is_long]:
+            await heavy.run(node, owner)
+        assert f"{third.id} knows only version 3" in (await upgrade.command("finish")).stderr
+        await upgrade.roll(NEW, second, third)
+        status = await upgrade.status()
+        assert (status["cluster_version"], status["state"]) == (3, "ready")
+        [(_, cluster_id)] = await identities(cluster)
+        await heavy.fill_with_long_members(first, "long", 10_000)
+        assert not await heavy.prune(first, "long", 10_000)
+        assert "needs cluster version 4" in heavy.refusals[-1]
+
+        for program in (old, NEW):
+            await upgrade.roll(program, *(cluster.nodes if is_long else [first]))
+        await upgrade.finish()
+        assert await identities(cluster) == {(4, cluster_id)}
+        assert await heavy.prune(second, "long", 10_000)
+        if is_long:
+            refusals = [*heavy.refusals]
+            await heavy.run(first, second)
+            assert heavy.refusals == refusals
+            await upgrade.stop(third)
+            third.program = old
+            cluster.start(third)
+            await until(lambda: third.ended, "the old release exits")
+            assert (third.process.returncode != 0, FENCED[3] in third.log.read_text()) == (True, True)
+            third.kill()
+            await upgrade.start(third, NEW)
+    figure("commands refused", len(heavy.refusals), "; ".join(heavy.refusals))
+    assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
+    for node in cluster.nodes:
+        assert node.log.read_text().count("state-loaded ") >= (3 if is_long else 1)
+        assert "Traceback" not in node.log.read_text()
 
 
 @pytest.mark.timeout(600)

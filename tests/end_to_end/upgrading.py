@@ -217,18 +217,19 @@ class Traffic:
 class Upgrade:
     """The operator's steps. Each restart waits for a healthy cluster, and then checks the data of that node."""
 
-    def __init__(self, cluster, *, keys=5000, value_bytes=100):
+    def __init__(self, cluster, *, keys=5000, value_bytes=100, parts=()):
         self.cluster = cluster
         self.data = DataSet(cluster, keys, value_bytes)
-        self.redis_data = RedisData() if cluster.nodes[0].redis else None
+        self.parts = [RedisData(), *parts] if cluster.nodes[0].redis else []
+        """What is written, changed and checked through the Redis port."""
         self.traffic = Traffic(cluster)
         self._tasks = asyncio.TaskGroup()
 
     async def __aenter__(self):
         await self.wait_healthy()
         await self.data.write(self.cluster.nodes[0])
-        if self.redis_data:
-            await self.redis_data.write(self.cluster.nodes[0])
+        for part in self.parts:
+            await part.write(self.cluster.nodes[0])
         await self._tasks.__aenter__()
         self._tasks.create_task(self.traffic.run())
         return self
@@ -243,9 +244,9 @@ class Upgrade:
 
     async def check(self, node):
         await self.data.check(node)
-        if self.redis_data:
-            await self.redis_data.change(node)
-            await self.redis_data.check(node)
+        for part in self.parts:
+            await part.change(node)
+            await part.check(node)
 
     async def wait_healthy(self):
         """Wait until every running node reports a healthy cluster of exactly those nodes."""

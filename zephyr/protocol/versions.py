@@ -4,7 +4,7 @@
     1         0.1
     2         0.2       the cluster id, and messages that can grow
     3         0.3       messages, the origin of updated records, and questions about earlier writes
-    4         0.4
+    4         0.4       cuts in the steps of large sorted sets, and the command LEND for RENAME and COPY
 
 The ring record holds the cluster's version. Each member announces the highest version that it knows, reads all formats
 up to that one, and sends those of the cluster's version (`zephyr.protocol.identity`).
