@@ -8,6 +8,8 @@ from one_key import KEY, OneKey
 
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
+from zephyr.redis.replies import Error
+from zephyr.redis.requests import run_without_key
 from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 
@@ -238,3 +240,9 @@ def test_long_lists_enter_lua_whole_unless_their_hashes_collide_for_too_long():
     digits = [b"%05d" % number for number in range(40_000)]
     colliding = [b"x" * 70 + b"%bx%bx%bx" % (text[:2], text[2:4], text[4:] * 2) for text in digits]
     assert "CPU time" in key(b"eval", b"return 1", b"1", KEY, *colliding).text
+
+
+@pytest.mark.parametrize(("instructions", "is_refused"), [(980_000, False), (1_010_000, True)])
+def test_the_limit_of_instructions_counts_only_those_of_the_script(instructions, is_refused):
+    script = [b"eval", b"for i = 1, %d do end" % instructions, b"0"]
+    assert isinstance(run_without_key(script, Scripts(), 0, 1 << 20), Error) == is_refused

@@ -146,7 +146,7 @@ def _scripts() -> Iterator[Case]:
         return [[b"EVAL", b"redis.call('set', KEYS[1], 'changed') " + text.encode() % number, b"1", KEY]]
 
     for what, limit, text, at, above in (
-        ("{} instructions", Limit.SCRIPT_TIME, "for i = 1, %d do end", 900_000, 1_050_000),
+        ("{} instructions", Limit.SCRIPT_TIME, "for i = 1, %d do end", 980_000, 1_010_000),
         ("{} commands", Limit.SCRIPT_TIME, "for i = 1, %d do redis.call('get', KEYS[1]) end", 1000, 100_000),
         ("{} slow steps", Limit.SCRIPT_TIME, "local s = ('x'):rep(2^20) for i = 1, %d do s:upper() end", 2, 100_000),
         ("{} MiB", Limit.SCRIPT_MEMORY, "local s, t = ('x'):rep(2^20), {} for i = 2, %d do t[i] = s .. i end", 9, 14),

@@ -17,6 +17,12 @@ end
 
 local function check_limits() spend(check_every) end
 
+-- Lua counts a hook's own instructions too. Setting it again starts the count anew.
+local function hook()
+  spend(check_every)
+  debug.sethook(hook, "", check_every)
+end
+
 -- What the libraries share -----------------------------------------------------------------------------
 
 local BYTES_PER_INSTRUCTION = 8
@@ -167,7 +173,7 @@ function host.start(script, keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
   main, thread = script, coroutine.create(script)
   host.renew()
-  debug.sethook(thread, check_limits, "", check_every)
+  debug.sethook(thread, hook, "", check_every)
 end
 
 function host.extend(list, more)
