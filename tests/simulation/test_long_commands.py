@@ -10,7 +10,7 @@ from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequ
 from zephyr.redis import replies
 from zephyr.redis.replies import Error
 from zephyr.replication import slicing
-from zephyr.replication.updates import budget, dispatch
+from zephyr.replication.updates import budget, dispatch, fitness
 from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
 from zephyr.store import slices
 from zephyr.store.record import record_value
@@ -222,6 +222,19 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
     [popped] = scene.run(scene.outsider, [b"zpopmin", b"{counter}z", b"1500"])
     assert popped.items == [item for name in sorted(FIELDS)[:1500] for item in (name, 1.0)]
     assert scene.slicer(scene.outsider).slice_count > 10
+
+
+def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkeypatch):
+    scene = Slow(monkeypatch, slice_s=0.3)
+    monkeypatch.setattr(fitness, "DOUBT_S", -1.0)
+    monkeypatch.setattr(fitness, "LATE_LOADED_ROUND_TRIPS", 0)
+    monkeypatch.setattr(fitness, "LATE_MAX", 1)
+    scene.begin_long(scene.first, hset(MORE))
+    scene.updates(scene.outsider).fitness.doubt(scene.first, scene.simulation.instant())
+    scene.begin(scene.outsider, ReadRequest(KEY))  # It ends the turn.
+    scene.wait(0.5)
+    assert scene.slicer(scene.first).tasks
+    assert scene.unfit() == []
 
 
 @pytest.mark.thorough

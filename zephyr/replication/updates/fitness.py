@@ -14,11 +14,13 @@ must end soon after the fault.
 An owner that gets the CPU in short bursts answers each probe, but most of them *late*: long after the time that
 distance and the latency of the other peers explain. One stall is no reason to pass it over, because two nodes then
 compete for its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that
-is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival.
+is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival. So does one
+with long work in slices, which a rival would make start again.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from math import inf
@@ -84,7 +86,8 @@ class _History:
 class Fitness:
     """This node's opinion of the other owners, and its answers to their probes."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, has_long_work: Callable[[], bool]) -> None:
+        self._has_long_work = has_long_work
         self.unfit = context.routes.unfit
         """The owners that are passed over."""
         self._is_busy = False
@@ -104,7 +107,8 @@ class Fitness:
     def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
         """Return the answer to a peer's single update. If that is a probe, say whether this node is busy."""
         [outcome] = outcomes
-        if self._is_busy and outcome.failure in _PASSED and key_name(key).startswith(_KEY_PREFIX):
+        is_probe = key_name(key).startswith(_KEY_PREFIX)
+        if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
             outcome.detail = _BUSY
         return outcome
 
