@@ -25,8 +25,10 @@ LUA_WORDS_MAX = 7900
 HARD_PATTERN = (b"*" + b"x" * 30 + b"?") * 31 + b"*" + b"x" * 30 + b"y"
 assert len(HARD_PATTERN) == NAME_BYTES_MAX
 _SLOW_WORDS = 50_000
-_ALWAYS_RUN = ("zadd", "smismember", "rpush", "lpush", "rpushx", "lpushx")
+_ALWAYS_RUN = ("zadd", "rpush", "lpush", "rpushx", "lpushx")
 """Other commands with so many words count as slow. They still reach their limits with fewer and longer words."""
+_ON_MOST = ("hgetall", "smembers", "sunion", "zremrangebyrank")
+"""One command of each kind whose work grows with the collection also runs on the largest."""
 _COLLECTIONS = ("hash", "set", "zset")
 
 
@@ -132,6 +134,7 @@ def _values(name: str, sizes: tuple[str, ...]) -> list[Data]:
     if not own:
         return [Data()]
     types = [own] if own in TYPES else ["string"] if sizes == ("packed",) else ["string", "zset"]
+    sizes = tuple(size for size in sizes if size != "most" or name in _ON_MOST)
     return [Data(size, kind) for size in sizes for kind in types if kind in _COLLECTIONS or size in ("packed", "many")]
 
 

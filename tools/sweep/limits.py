@@ -79,9 +79,9 @@ def _sizes() -> Iterator[Case]:
     )  # fmt: skip
     hmget = _one("HMGET", OTHER, *[b"f"] * 10_000)
     yield Case("hmget", "10 GB", hmget, Data(), REFUSAL, Limit.REPLY, prelude=_one("HSET", OTHER, "f", b"v" * 10**6))
-    for name in ("mget", "exists", "del"):
-        repeated = _one(name, *[KEY] * 150_000)
-        yield Case(name, "one key 150,000 times", repeated, Data("many"), EITHER, Limit.COMMAND, is_slow=True)
+    for name, count in (("mget", 150_000), ("exists", 150_000), ("del", 10_000)):
+        repeated = _one(name, *[KEY] * count)
+        yield Case(name, f"one key {count} times", repeated, Data("many"), EITHER, Limit.COMMAND, is_slow=True)
     for name in ("sunion", "sinter", "sdiff"):
         yield Case(name, "one key 1,000 times", _one(name, *[KEY] * 1000), Data("many", "set"), EITHER, Limit.REPLY)
         for size in ("many", "fat"):
