@@ -69,7 +69,8 @@ def config_resetstat(session: Session) -> object:
 
 def info(session: Session, *names: bytes) -> object:
     """INFO [section ...]."""
-    wanted = {name.lower() for name in names} or {b"default"}
+    known = {b"all", b"everything", b"default", *[title.lower().encode() for title in _SECTIONS]}
+    wanted = known.intersection(map(bytes.lower, names or (b"default",)))
     is_all = not wanted.isdisjoint((b"all", b"everything"))
     store = session.commands.served_node().status(session.commands.now()).store
     sections = [
