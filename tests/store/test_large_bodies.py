@@ -295,3 +295,11 @@ def test_a_large_body_is_freed_in_slices(monkeypatch):
         store.bodies.work_slice()
     assert counts[0] == 2000
     assert max(map(int.__sub__, counts, [*counts[1:], 0])) <= 10 * 8 * 8
+
+
+def test_maps_that_differ_in_very_many_places_are_charged_without_a_look_at_their_leaves(monkeypatch):
+    before = empty_body(is_ranked=False).changed({b"%d" % number: b"" for number in range(4000)})
+    after = before.changed({b"%d" % number: b"new" for number in range(60)})
+    exact_bytes = sharing.unshared_bytes(before.entries, after.entries)
+    monkeypatch.setattr(sharing, "COMPARED_NODES_MAX", 30)
+    assert exact_bytes < sharing.unshared_bytes(before.entries, after.entries) < before.entries.size_bytes

@@ -174,6 +174,7 @@ class LargeMembers(Ranked):
             meter = Meter()
             self._use(at_once(self._body.changing(self._pending, meter)))
             self._meter.work += meter.work
+            self._meter.replaced_bytes += meter.replaced_bytes
         return self._body
 
     def _use(self, body: Body) -> None:

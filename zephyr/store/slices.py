@@ -32,7 +32,7 @@ class Meter:
     def __init__(self) -> None:
         self.work = 0
         self.replaced_bytes = 0
-        """Memory of the leaves that it has made again. Until its result is published, they exist twice."""
+        """Memory of the leaves and nodes that it has made again. They exist twice until its result is published."""
         self._slice_end = SLICE_WORK
 
     def is_full(self) -> bool:

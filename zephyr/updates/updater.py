@@ -82,7 +82,7 @@ class Decision:
         self.work = 0
         """That of the last slice, in the unit of `zephyr.store.slices`."""
         self.replaced_bytes = 0
-        """Memory of the leaves that the longest update has made again."""
+        """Memory of the leaves and nodes that the updates have made again."""
         self.fault = ""
         """Describes an unexpected exception in one of the updates, which has failed alone."""
         self._updater = updater
@@ -161,12 +161,13 @@ class Decision:
     def _runs(self, run: BlockRun, request: UpdateRequest) -> bool:
         """Run a slice of a block. Return whether it has ended."""
         draft = run.key
-        work_before = draft.meter.work
+        work_before, replaced_before = draft.meter.work, draft.meter.replaced_bytes
         has_ended = run.advance()
         self.work += draft.meter.work - work_before
         self._paused = None if has_ended else run
         if (base := self._base.body) is not None:
-            self.replaced_bytes = max(self.replaced_bytes, min(draft.meter.replaced_bytes, base.entries.size_bytes))
+            replaced_bytes = self.replaced_bytes + draft.meter.replaced_bytes - replaced_before
+            self.replaced_bytes = min(replaced_bytes, base.entries.size_bytes)
         if work_before <= ROUND_WORK_MAX < draft.meter.work:
             self._updater.note_slow(request)
         if has_ended:

@@ -34,7 +34,6 @@ from zephyr.store.large.head import (
 )
 from zephyr.store.large.holding import BRIDGE_BYTES_MAX, Holding, Lack
 from zephyr.store.large.loans import Loans
-from zephyr.store.large.ordered import EMPTY
 from zephyr.store.large.sharing import Unfreed, unshared_bytes
 from zephyr.store.large.states import KEPT_BYTES, Link, States
 from zephyr.store.large.steps import Backlogs, Log
@@ -114,12 +113,18 @@ class Bodies:
             self._draft_bytes[key] = size_bytes
         self._count()
 
-    def offer(self, key: Key, state: bytes, body: Body) -> None:
-        """Keep the body that a round has made, for this node's replica and for the owners that cannot make it."""
-        holding, size_bytes = self.holdings.get(key), 0
-        if self.loans.of(body) is None:
-            latest = None if holding is None else holding.body
-            size_bytes = unshared_bytes(body.entries, EMPTY if latest is None else latest.entries)
+    def offer(self, key: Key, state: bytes, body: Body, replaced_bytes: int) -> None:
+        """Keep the body that a round has made, for this node's replica and for the owners that cannot make it.
+
+        `replaced_bytes` is the memory of what the round has made again of the key's latest body.
+        """
+        holding, size_bytes = self.holdings.get(key), body.entries.size_bytes
+        if self.loans.of(body) is not None:
+            size_bytes = 0
+        elif holding is not None and holding.latest is not None and replaced_bytes:
+            size_bytes = min(size_bytes, replaced_bytes + max(0, size_bytes - holding.latest.body.entries.size_bytes))
+        elif holding is not None and holding.latest is not None:
+            size_bytes = unshared_bytes(body.entries, holding.latest.body.entries)
         self.offered[state], self._offered_bytes[state] = body, size_bytes
         self._new_bytes += size_bytes - self._draft_bytes.pop(key, 0)
         self._count()

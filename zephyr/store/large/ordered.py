@@ -23,6 +23,8 @@ SPARSE: Final = 4
 """What has shrunk to this fraction of its limits joins its neighbor."""
 CHILD_BYTES: Final = 112
 """Memory of a child beside the lengths of its leaf and its bound: two object headers, and its places in three lists."""
+PLACES_BYTES: Final = 24
+"""The part of that which each parent of a shared child has for itself."""
 NODE_BYTES: Final = 288
 LEAF_WORK: Final = 16 * ITEM_WORK
 """The work of decoding or encoding a leaf, beside its bytes."""
@@ -252,6 +254,7 @@ class Ordered:
             done = at + 1
         row.extend(self, done, len(self.bounds))
         edit.meter.work += LEAF_WORK
+        edit.meter.replaced_bytes += NODE_BYTES + PLACES_BYTES * len(self.children)
         return row
 
     def filtering(self, keeps: Callable[[bytes, bytes], bool], meter: Meter) -> Work[Ordered]:
@@ -267,6 +270,7 @@ class Ordered:
             if kept_keys and (is_full or len(kept) == count):
                 row.add_leaves(bound_between(last, kept_keys[0]), kept_keys, kept_values)
                 last, kept_keys, kept_values, kept_bytes = kept_keys[-1], [], [], 0
+            meter.replaced_bytes += PLACES_BYTES
             if len(kept) == count:
                 row.add(bound_between(last, keys[0]), leaf, count)
                 last = keys[-1]

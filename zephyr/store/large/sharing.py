@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from zephyr.store.large.ordered import CHILD_BYTES, Ordered
+from zephyr.store.large.ordered import CHILD_BYTES, PLACES_BYTES, Ordered
 
-PLACES_BYTES: Final = 24
-"""The part of `CHILD_BYTES` that each parent of a shared child has for itself."""
-COMPARED_NODES_MAX: Final = 4096
-"""If more nodes of one height differ, they count as a whole. Comparing their children would take over 5 ms."""
+COMPARED_NODES_MAX: Final = 256
+"""If more nodes of one height differ, they count as a whole. Comparing their children would take over 10 ms."""
 FREED_AT_ONCE_BYTES_MAX: Final = 1 << 20
-FREED_NODES_MAX: Final = 1024
+FREED_NODES_MAX: Final = 512
 """Limit of nodes that one slice frees with their leaves, in about 3 ms."""
 
 
@@ -67,7 +65,7 @@ class _Level:
 
 
 def unshared_bytes(tree: Ordered, other: Ordered) -> int:
-    """Return the memory that a map keeps alive beside another. The work is in proportion to their difference."""
+    """Return the memory that a map keeps alive beside another, or more if they differ in very many places."""
     ours, theirs, size_bytes = _Level(tree), _Level(other), tree.size_bytes
     while ours.children and theirs.children:
         height = max(ours.height, theirs.height)

@@ -92,13 +92,13 @@ class States:
         if (twin := self.kept.get(link.state)) is not None:  # An undone step has made this state the latest again.
             self._drop(twin)
         self.kept[link.state] = link
-        self._measure(link)
+        self._charge(link, self._measure(link))
         self._review(link)
 
-    def _measure(self, link: Link) -> None:
+    def _measure(self, link: Link) -> int:
         following: Ordered = EMPTY if link.newer is None else link.newer.body.entries
         link.doubtful_bytes = 0
-        self._charge(link, unshared_bytes(link.body.entries, following) + KEPT_BYTES)
+        return unshared_bytes(link.body.entries, following) + KEPT_BYTES
 
     def _charge(self, link: Link, size_bytes: int) -> None:
         if link.is_recent:
@@ -139,10 +139,10 @@ class States:
         if older is not None:
             older.newer = newer
             older.doubtful_bytes += size_bytes
+            inherited_bytes = older.size_bytes + size_bytes
             if older.doubtful_bytes > older.body.entries.size_bytes * DOUBTFUL_SHARE:
-                self._measure(older)
-            else:
-                self._charge(older, older.size_bytes + size_bytes)
+                inherited_bytes = min(inherited_bytes, self._measure(older))
+            self._charge(older, inherited_bytes)
         return older
 
     # --- pins -----------------------------------------------------------------------------------------
