@@ -107,7 +107,7 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
     start_cluster, figure, tmp_path, is_long
 ):
     old = old_program(3)
-    flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s"]
+    flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s", "--evict-after", "1h"]
     cluster = await start_cluster(3, *flags, etcd=not is_long, program=old, redis=True)
     first, second, third = cluster.nodes
     heavy, stack = HeavyCommands(cluster), contextlib.AsyncExitStack()
@@ -116,6 +116,7 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
         await upgrade.roll(NEW, first)
         for node, owner in [(first, second), (second, first), *[(first, first), (second, third)] * is_long]:
             await heavy.run(node, owner)
+            await upgrade.wait_healthy()
         assert f"{third.id} knows only version 3" in (await upgrade.command("finish")).stderr
         await upgrade.roll(NEW, second, third)
         status = await upgrade.status()

@@ -9,6 +9,7 @@ from upgrading import TTL_S, RedisData
 from waiting import until
 
 SIZES = {"small": 5, "large": 1500}
+UNSERVED = ("-ERR outcome unknown", "-TRYAGAIN")
 
 
 def pairs(words):
@@ -119,7 +120,17 @@ class HeavyCommands:
         raise AssertionError(f"{owner.id} is no first owner")
 
     async def _works(self, node, command, expected):
-        [reply] = await RedisData.ask(node, 5, command)
+        """One long turn can get a node of 0.3 declared dead. A command that is safe to repeat is then repeated."""
+        replies = []
+
+        async def is_served():
+            replies.extend(await RedisData.ask(node, 5, command))
+            return command[0] in ("COPY", "RENAME") or not str(replies[-1]).startswith(UNSERVED)
+
+        await until(is_served, replies)
+        reply = replies[-1]
+        if reply == 0 and any(str(earlier).startswith(UNSERVED[0]) for earlier in replies):
+            return True  # `check` shows whether the earlier attempt has done it.
         if reply != expected:
             assert reply.startswith("-ERR ")
             assert any(reason in reply for reason in ("exceed", "too much work", "needs cluster version 4")), reply
