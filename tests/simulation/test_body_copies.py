@@ -34,6 +34,16 @@ def test_the_owners_fetch_a_body_from_a_writer_that_is_no_owner(monkeypatch):
     scene.assert_replicated(target)
 
 
+def test_a_copy_that_can_never_fit_evicts_nothing():
+    scene = Large()
+    head = scene.finish(scene.first, ReadRequest(KEY)).record
+    vast = head[:-23] + b"?" * 16 + head[-7:-6] + (1 << 40).to_bytes(6, "big")
+    outcome = scene.run(scene.first, [b"restore", KEY, b"0", reference_to(b"absent", vast), b"replace"])
+    assert not scene.node(scene.first).store.memory.evictions
+    assert outcome is Failure.TOO_LARGE
+    scene.assert_replicated()
+
+
 def write_as_in_0_3(replica, slot, key, record, now):
     return replica.store.apply(slot, key, record, now.unix_ms)
 

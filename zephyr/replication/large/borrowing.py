@@ -20,6 +20,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import body_bytes, is_ranked, state_of
 from zephyr.store.large.loans import Loan
+from zephyr.store.store import VALUE_SHARE_MAX
 
 PAGE_TIMEOUT_S: Final = 0.5
 ROOM_WAIT_S: Final = 0.005
@@ -43,6 +44,9 @@ class Borrowing(Job[ReadRequest]):
     def start(self, now: Instant) -> None:
         """Look here, or ask the first owner."""
         context = self.context
+        if self.loan.size_bytes > context.replica.store.bytes_max * VALUE_SHARE_MAX:  # It would evict all in vain.
+            self.end(refused("the item is larger than the memory bound", Failure.TOO_LARGE), now)
+            return
         self.placement = context.placements.of(self.slot)
         self._sources = sorted(self.placement.peers, key=context.routes.is_suspected)
         if self.loan.body is not None:
