@@ -148,6 +148,21 @@ def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
 
 
 @pytest.mark.thorough
+@pytest.mark.parametrize("role", ["second", "outsider"])
+def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(monkeypatch, role):
+    monkeypatch.setattr(dispatch, "EXTRA_S", 1.0)
+    scene = Slow(monkeypatch, slice_s=0.02)
+    coordinator = getattr(scene, role)
+    scene.updates(coordinator).fitness.unfit.add(scene.first)
+    monkeypatch.setattr(scene.updates(coordinator).fitness, "doubt", lambda *_: None)
+    long = scene.begin(coordinator, block(hset(MORE)))
+    scene.until(lambda: scene.slicer(scene.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
+    scene.updates(coordinator).fitness.unfit.clear()
+    scene.keep_sending([scene.first], block([b"hincrby", KEY, b"n", b"1"]), 0.1)
+    assert scene.end_of(long) == [len(MORE)]
+
+
+@pytest.mark.thorough
 def test_the_death_of_the_first_owner_between_two_slices_leaves_nothing_of_the_command(scene):
     began_s, long = scene.simulation.now_s, scene.begin_long(scene.outsider, hset(MORE))
     scene.simulation.crash(scene.first)

@@ -103,12 +103,16 @@ class Decision:
         """Return the same decision before its first slice, when it holds no memory."""
         return Decision(self._updater, self._base, self._requests, self._version, self._now_unix_ms)
 
+    def builds_on(self, base: Base) -> bool:
+        """Return whether a later read has found the key as it was."""
+        return base.is_like(self._base)
+
     def holds_for(self, base: Base, requests: Sequence[UpdateRequest], version: Version) -> bool:
         """Return whether a later read leads to the same decision. If so, the record gets that read's version."""
         count = self.count()
         if len(requests) < count or any(requests[at] is not self._requests[at] for at in range(count)):
             return False
-        if not base.is_like(self._base):
+        if not self.builds_on(base):
             return False
         if self.record:
             self.record = pack_entry(self._entry, version, base.origin)

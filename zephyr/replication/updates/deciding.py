@@ -4,7 +4,8 @@ For its first turns, it is like one that waits for the budget: it keeps its prom
 After that, it is *long*:
 
 - Each turn moves the deadlines of the key's updates, so a node that pauses or loses its quorum still ends them in time.
-- It reads the key again before it writes, under a new version. If it finds another value, it decides again.
+- It reads the key again before it writes, under a new version. If it finds another value, it decides again;
+  or it passes its updates on, if a round of the key's first owner has written that value.
 
 A coordinator waits only until the deadline that it has sent. So the owner returns its update as `TAKES_LONG`, without
 any effect, and the coordinator offers it again with `EXTRA_S`.
