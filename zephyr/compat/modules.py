@@ -48,7 +48,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "api.resp.failures": ("api.resp.run.failures",),
     "api.resp.handshake": ("api.resp.commands.handshake",),
     "api.resp.info": ("api.resp.commands.info",),
-    "api.resp.many_keys": ("api.resp.run.many_keys",),
+    "api.resp.many_keys": ("api.resp.run.many_keys", "api.resp.run.work"),
     "api.resp.mass_deletion": ("api.resp.run.mass_deletion",),
     "api.resp.masters": ("api.resp.cluster.masters",),
     "api.resp.monitor": ("api.resp.commands.monitor",),

@@ -6,14 +6,14 @@ Routing, COMMAND, roles, metrics and the manual's list all derive from the decla
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, Final, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 from zephyr.redis.collection import Kind
+from zephyr.redis.combining import Combine
 from zephyr.redis.replies import Reply
 
 Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""
-Combine: TypeAlias = Callable[[list[Any]], Reply]
 _Run = TypeVar("_Run", bound=Callable[..., object])
 
 EVAL: Final = b"eval"

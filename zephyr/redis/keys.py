@@ -4,14 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.redis.combining import total
 from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, Group
 from zephyr.redis.draft import Draft
 
 KEYS: Final = Group("Keys")
 
 
-@KEYS.command("unlink", -2, FAST_WRITE, version=2, is_brief=True, counts_as="delete", key_step=1, combine=sum)
-@KEYS.command("del", -2, WRITE, version=2, is_brief=True, counts_as="delete", key_step=1, combine=sum)
+@KEYS.command("unlink", -2, FAST_WRITE, version=2, is_brief=True, counts_as="delete", key_step=1, combine=total)
+@KEYS.command("del", -2, WRITE, version=2, is_brief=True, counts_as="delete", key_step=1, combine=total)
 def delete(key: Draft) -> int:
     """DEL key."""
     existed = key.exists
@@ -19,8 +20,8 @@ def delete(key: Draft) -> int:
     return int(existed)
 
 
-@KEYS.command("touch", -2, FAST_READ, version=2, is_brief=True, key_step=1, combine=sum)
-@KEYS.command("exists", -2, FAST_READ, version=2, is_brief=True, key_step=1, combine=sum)
+@KEYS.command("touch", -2, FAST_READ, version=2, is_brief=True, key_step=1, combine=total)
+@KEYS.command("exists", -2, FAST_READ, version=2, is_brief=True, key_step=1, combine=total)
 def exists(key: Draft) -> int:
     """EXISTS key."""
     return int(key.exists)

@@ -9,6 +9,7 @@ from msgspec.msgpack import encode
 
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of
 from zephyr.redis.collection import Collection, Kind, Members
+from zephyr.redis.combining import difference, intersection, union
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all, sample
@@ -113,23 +114,9 @@ def sscan(key: Draft, cursor: bytes, *words: bytes) -> Work[Reply]:
     return scan_page(key, SET, cursor, words, None)
 
 
-def _union(sets: list[Any]) -> Reply:
-    return _as_set(dict.fromkeys([member for one in sets for member in one.items]))
-
-
-def _intersection(sets: list[Any]) -> Reply:
-    common = set(sets[0].items).intersection(*[other.items for other in sets[1:]])
-    return _as_set([member for member in sets[0].items if member in common])
-
-
-def _difference(sets: list[Any]) -> Reply:
-    left = set(sets[0].items).difference(*[other.items for other in sets[1:]])
-    return _as_set([member for member in sets[0].items if member in left])
-
-
-@SETS.command("sdiff", -2, READ, version=3, is_listing=True, key_step=1, combine=_difference)
-@SETS.command("sinter", -2, READ, version=3, is_listing=True, key_step=1, combine=_intersection)
-@SETS.command("sunion", -2, READ, version=3, is_listing=True, key_step=1, combine=_union)
+@SETS.command("sdiff", -2, READ, version=3, is_listing=True, key_step=1, combine=difference)
+@SETS.command("sinter", -2, READ, version=3, is_listing=True, key_step=1, combine=intersection)
+@SETS.command("sunion", -2, READ, version=3, is_listing=True, key_step=1, combine=union)
 @SETS.command("smembers", 2, READ, version=3, is_listing=True)
 def smembers(key: Draft) -> Work[Reply]:
     """SMEMBERS key, and one key's share of SUNION, SINTER and SDIFF."""

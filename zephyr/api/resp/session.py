@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import Callable
-from typing import Final
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
 
 from zephyr.api.admission import Caller
 from zephyr.api.batch import Batch
@@ -15,6 +15,7 @@ from zephyr.api.queues import Stage
 from zephyr.api.resp.cluster.masters import Masters
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.commands.script_cache import ClearingLimits, ScriptCache
+from zephyr.api.resp.run.pace import Pace
 from zephyr.api.resp.run.queued import Transaction, Watch
 from zephyr.api.resp.run.statistics import Statistics
 from zephyr.api.resp.spec import Spec
@@ -61,6 +62,8 @@ class Shared:
         self.monitor_backlogs = Backlogs(MONITOR_BYTES_MAX)
         """Apart from those of subscribers, so that a slow monitor takes none of their room."""
         self.delivered_count = 0
+        self.long_work = asyncio.Lock()
+        """The queue of `Pace`."""
         self.commands.metrics.sources.append(self._metrics)
 
     def next_seed(self) -> int:
@@ -97,6 +100,7 @@ class Session:
         self.commands = api.commands
         self.caller = caller
         self.id = client_id
+        self.pace = Pace(api.long_work)
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
         self.last_command = "NULL"
@@ -182,6 +186,19 @@ class Session:
         """Return the key with this name in the selected database."""
         return in_database(self.database, name)
 
+    def spawn(self, work: Coroutine[Any, Any, Any], done: Callable[[asyncio.Task[Any]], None]) -> asyncio.Task[Any]:
+        """Start a task for this client. `done` is called when it ends, unless it is cancelled."""
+        task, tasks = asyncio.get_running_loop().create_task(work), self.api.listener.tasks
+
+        def end(ended: asyncio.Task[Any]) -> None:
+            tasks.discard(ended)
+            if not ended.cancelled():
+                done(ended)
+
+        tasks.add(task)
+        task.add_done_callback(end)
+        return task
+
     async def pass_heavy_gate(self, stage: Stage) -> None:
         """Wait for a turn among batches and scans. Raises `RefusedError`."""
         gate = self.caller.gate = self.commands.admission.heavy
@@ -195,6 +212,9 @@ class Session:
     async def complete(self, batch: Batch) -> None:
         """Run a batch until each operation has its result. Raises `RefusedError` if none of it can begin."""
         ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
-        end = self.commands.run_batch(self.caller, batch, ends.put_nowait) or await ends.get()
+        end: Batch | Exception | None = self.commands.run_batch(self.caller, batch, ends.put_nowait)
+        if end is None:
+            end = await ends.get()
+            self.pace.begin(monotonic_s())
         if isinstance(end, Exception):
             raise end

@@ -23,7 +23,9 @@ from zephyr.api.limits import checked_key
 from zephyr.api.queues import Stage
 from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.commands import databases
-from zephyr.api.resp.run import many_keys, mass_deletion
+from zephyr.api.resp.run import mass_deletion
+from zephyr.api.resp.run.execution import run_alone
+from zephyr.api.resp.run.work import OnKeys
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX
@@ -160,8 +162,15 @@ class _Script:
             return _not_allowed(words)
         _check_keys(words[1:] if command.last_key < 0 else words[1:2])
         if command.is_read:
-            return await many_keys.run(self._session, _spec_of(command), words)
+            return await self._read(command, words)
         return Error(READ_ONLY) if self._words[0] == EVAL_RO else await self._delete([*dict.fromkeys(words[1:])])
+
+    async def _read(self, command: Command, words: list[bytes]) -> Reply:
+        spec = _spec_of(command)
+        reply = await run_alone(self._session, spec, OnKeys(spec, words, None if command.last_key < 0 else words[1]))
+        if isinstance(reply, Exception):
+            raise reply
+        return cast("Reply", reply)
 
     async def _list(self, name: bytes, arguments: list[bytes]) -> Reply:
         session = self._session

@@ -1,4 +1,4 @@
-"""The messages of a transaction. They leave together, after all its writes.
+"""The messages of a transaction or a script. They leave together, after all its writes.
 
     its writes                      its messages                  PUBLISH replies
     all ran                         are sent                      the number of receivers
@@ -14,24 +14,43 @@ import asyncio
 from typing import Final, Literal, TypeAlias
 
 from zephyr.api.commands import Commands
-from zephyr.api.resp.run.failures import error_reply, refusal_of
+from zephyr.api.errors import RefusedError
+from zephyr.api.resp.run.failures import UNKNOWN_STATUS, error_reply, refusal_of, status_of
+from zephyr.api.resp.run.many_keys import Pending
+from zephyr.api.resp.run.work import RECEIVERS
 from zephyr.protocol.posts import UNKNOWN_POSTS, Post
-from zephyr.redis.replies import Error, Publishing
+from zephyr.redis.blocks import has_script
+from zephyr.redis.replies import CommandError, Error, Publishing
 
 Fate: TypeAlias = Literal["ran", "failed", "unknown"]
-RECEIVERS: Final = object()
-"""Stands for the reply to a PUBLISH until that is known."""
 _NOT_SENT: Final = Error("ERR the message was not sent, because a write of its transaction failed")
 
 
 class Announcement:
-    """Sends the messages of one transaction, or of one of its parts."""
+    """Sends the messages of one `Execution`."""
 
     def __init__(self, commands: Commands) -> None:
+        self.is_expected = False
+        """Whether a command has published, or is a script that may."""
         self.fates: set[Fate] = set()
         """What has become of the writes."""
         self._commands = commands
         self._is_sent = False
+
+    def note_failure(self, error: Exception) -> None:
+        """Note a write that has failed."""
+        is_known = isinstance(error, CommandError | RefusedError) and status_of(error) != UNKNOWN_STATUS
+        self.fates.add("failed" if is_known else "unknown")
+
+    def note_blocks(self, command: Pending) -> None:
+        """Note what has become of a command that may write on keys."""
+        for share in command.shares:
+            if isinstance(share.result, Exception):
+                self.note_failure(share.result)
+            elif share.is_discarded:
+                self.fates.add("failed")
+            else:
+                self.fates.add("unknown" if share.has_lost_replies and has_script(share.block) else "ran")
 
     async def send(self, replies: list[object]) -> None:
         """Send the messages of the replies that are `Publishing`, and put the final replies in their place."""

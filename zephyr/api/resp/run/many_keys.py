@@ -2,40 +2,29 @@
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, NoReturn
 
 from zephyr.api import errors
 from zephyr.api.batch import VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import RefusedError
-from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.queues import Stage
 from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.run.failures import UNKNOWN_STATUS, refusal_of, status_of
+from zephyr.api.resp.run.work import OnKeys
 from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.spec import Kind, Spec
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request
-from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.blocks import has_script
 from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
 from zephyr.redis.requests import replies_for, request_for, watch_condition
 
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
-KEYS_PER_TURN_MAX: Final = 1024
-"""The event loop turns after this many keys of a command were split off, or got their requests."""
 ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
-
-
-class Partial(NamedTuple):
-    """A reply with failures inside, and the status under which metrics count it."""
-
-    reply: Any
-    status: int
 
 
 @dataclass(slots=True, eq=False)
@@ -50,6 +39,8 @@ class Share:
     """A read has room for its record. Replies that repeat the value take this much more, once they are encoded."""
     is_discarded: bool = False
     """Whether the block has exceeded a limit, and so has changed nothing."""
+    has_lost_replies: bool = False
+    """Whether the block has run, but its replies have found no room."""
 
 
 class Pending(NamedTuple):
@@ -59,27 +50,28 @@ class Pending(NamedTuple):
     shares: list[Share]
     places: list[int]
     """The position of the command in each of the shares."""
+    value_max: int
 
-    def reply(self) -> Reply:
-        """Combine the replies of all keys. Raises the failure of any of them."""
-        results = [share.result for share in self.shares]
-        places = zip(results, self.places, strict=True)
-        return combined(self.spec, [result[place] if isinstance(result, list) else result for result, place in places])
+    def combine(self) -> Generator[None, None, object]:
+        """Return the reply to the command, or its failure."""
+        results: list[Any] = []
+        for index, share in enumerate(self.shares):
+            result = share.result
+            results.append(result[self.places[index]] if isinstance(result, list) else result)
+        return combine(self.spec, results, self.value_max)
 
 
-def combined(spec: Spec, replies: list[Any]) -> Reply:
-    """Return the reply to a command, given the reply or the exception of each key. Raises the worst exception."""
-    failures = [reply for reply in replies if isinstance(reply, Exception)]
-    if failures and len(failures) < len(replies) and "write" in spec.flags:
-        raise RefusedError(_UNKNOWN, f"{len(failures)} of {len(replies)} keys failed: {failures[0]}")
+def combine(spec: Spec, results: list[Any], value_max: int) -> Generator[None, None, object]:
+    """Return the reply to a command or its failure, given that of each key."""
+    failures = [result for result in results if isinstance(result, Exception)]
+    if failures and len(failures) < len(results) and "write" in spec.flags:
+        return RefusedError(_UNKNOWN, f"{len(failures)} of {len(results)} keys failed: {failures[0]}")
     if failures:
-        raise max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS).with_traceback(None)
-    first: Reply = next((reply for reply in replies if type(reply) is Error), replies[0])
-    return first if spec.combine is None or len(replies) == 1 or type(first) is Error else spec.combine(replies)
-
-
-def within_limit(reply: Reply, value_max: int) -> Reply:
-    """Return the reply to a command, or an error if it is too large."""
+        return max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS)
+    first = next((result for result in results if type(result) is Error), results[0])
+    if spec.combine is None or len(results) == 1 or type(first) is Error:
+        return first
+    reply = yield from spec.combine(results)
     return reply if reply_bytes(reply) <= VALUES_BYTES_MAX + value_max else _too_large(value_max)
 
 
@@ -112,43 +104,25 @@ class Blocks:
 
     def __init__(self, session: Session, stage: Stage = Stage.NEW) -> None:
         self.shares: dict[Key, Share] = {}
+        self._has_scripts = False
         self._stage = stage
         self._session = session
         self._value_max = session.commands.settings.value_max
         self._room_bytes = VALUES_BYTES_MAX + self._value_max
 
-    async def add(self, spec: Spec, words: list[bytes]) -> Pending:
-        """Split a command of `Kind.KEYS`. If one of its keys or values is invalid, none of it is added."""
-        _, last, step = spec.keys
-        if last > 0:
-            return self.add_one(spec, words[1], words)
-        if (len(words) - 1) % step:
-            raise CommandError(wrong_arity(spec.name))
-        checked_key(min(words[1::step], key=len))
-        checked_key(max(words[1::step], key=len))
-        if step > 1:
-            check_value_length(self._value_max, max(map(len, words[2::step])))
-            last_values = dict(zip(words[1::2], words[2::2], strict=True))
-            words = [words[0], *[word for pair in last_values.items() for word in pair]]
-        pending = Pending(spec, [], [])
-        for at in range(1, len(words), step):
-            self._append(pending, words[at], [words[0], *words[at : at + step]])
-            if not len(pending.shares) % KEYS_PER_TURN_MAX:
-                await asyncio.sleep(0)
+    async def add(self, command: OnKeys) -> Pending:
+        """Add a command to the block of each of its keys."""
+        session, pending = self._session, Pending(command.spec, [], [], self._value_max)
+        self._has_scripts |= command.spec.kind is Kind.SCRIPT
+        for name, words in command.shares():
+            key = session.key(name)
+            share = self.shares.get(key) or self.shares.setdefault(key, Share(key))
+            pending.shares.append(share)
+            pending.places.append(len(share.block))
+            share.block.append(words)
+            if session.pace.is_over():
+                await session.pace.turn()
         return pending
-
-    def add_one(self, spec: Spec, name: bytes, words: list[bytes]) -> Pending:
-        """Add a command on one key."""
-        pending = Pending(spec, [], [])
-        self._append(pending, name, words)
-        return pending
-
-    def _append(self, pending: Pending, name: bytes, words: list[bytes]) -> None:
-        key = self._session.key(name)
-        share = self.shares.get(key) or self.shares.setdefault(key, Share(key))
-        pending.shares.append(share)
-        pending.places.append(len(share.block))
-        share.block.append(words)
 
     def keeps(self, size_bytes: int) -> bool:
         """Count a reply, and return whether it is within the limit of one command or transaction."""
@@ -159,10 +133,12 @@ class Blocks:
         """Return what replaces a reply beyond that limit."""
         return _too_large(self._value_max)
 
-    async def run(self, *, has_scripts: bool = False) -> None:
+    async def run(self) -> None:
         """Give each share its result. Those with a script go last, as an unlock does in a pipeline."""
         shares, self.shares = [*self.shares.values()], {}
-        if has_scripts:
+        if not shares:
+            return
+        if self._has_scripts:
             await self._run_all([share for share in shares if not has_script(share.block)])
         await self._run_all([share for share in shares if share.result is None])
 
@@ -170,13 +146,13 @@ class Blocks:
         session = self._session
         batch = _ShareBatch(session.commands.settings.request_timeout, self._result)
         try:
-            for count, share in enumerate(shares, 1):
+            for share in shares:
                 try:
                     batch.add_share(share, self._request(share))
                 except CommandError as error:
                     share.result = error.with_traceback(None)
-                if not count % KEYS_PER_TURN_MAX:
-                    await asyncio.sleep(0)
+                if session.pace.is_over():
+                    await session.pace.turn()
             if len(shares) > LIGHT_KEYS_MAX:
                 await session.pass_heavy_gate(self._stage)
             await session.complete(batch)
@@ -208,20 +184,11 @@ class Blocks:
         if size_bytes > self._session.largest_bytes:
             self._session.largest_key, self._session.largest_bytes = share.key, size_bytes
         if not self.keeps(size_bytes):
+            share.has_lost_replies = True
             return [self.too_large()] * len(replies)
         if is_read and size_bytes - len(outcome.record or b"") > TINY_BYTES:
             share.more_bytes = size_bytes - len(outcome.record or b"")
         return replies
-
-
-async def run(session: Session, spec: Spec, words: list[bytes]) -> Reply:
-    """Run a command of `Kind.KEYS` with several keys."""
-    blocks = Blocks(session)
-    pending = await blocks.add(spec, words)
-    if len(blocks.shares) > 1 and "write" in spec.flags:
-        session.api.splits[spec.name] += 1
-    await blocks.run()
-    return pending.reply()
 
 
 def refuse(_session: Session | None = None, *_arguments: bytes) -> NoReturn:

@@ -7,27 +7,25 @@ same part, so they are still one atomic block.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
+from zephyr.api.resp.run.pace import Pace
 from zephyr.api.resp.run.queued import Queued
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
 """A part that has reached either size ends as soon as none of its keys is used again."""
-BYTES_PER_TURN_MAX: Final = 256 << 10
-"""Splitting lets the event loop turn after commands of this size."""
 
 
-async def split(commands: list[Queued]) -> list[list[Queued]]:
+async def split(commands: list[Queued], pace: Pace) -> list[list[Queued]]:
     """Return the parts of a transaction in their order. There is at least one."""
     if len(commands) <= PART_COMMANDS_USUAL and part_bytes(commands) <= PART_BYTES_USUAL:
         return [commands]
     last_uses: dict[bytes, int] = {}
-    turn_bytes = 0
     for place, command in enumerate(commands):
         last_uses.update(dict.fromkeys(command.names(), place))
-        turn_bytes = await _take_turns(turn_bytes + command.size_bytes)
+        if pace.is_over():
+            await pace.turn()
     parts: list[list[Queued]] = [[]]
     reach = size_bytes = 0
     for place, command in enumerate(commands):
@@ -37,18 +35,11 @@ async def split(commands: list[Queued]) -> list[list[Queued]]:
         parts[-1].append(command)
         size_bytes += command.size_bytes
         reach = max([reach, *map(last_uses.__getitem__, command.names())])
-        turn_bytes = await _take_turns(turn_bytes + command.size_bytes)
+        if pace.is_over():
+            await pace.turn()
     return parts
 
 
 def part_bytes(part: list[Queued]) -> int:
     """Return the memory of a part's commands."""
     return sum([command.size_bytes for command in part])
-
-
-async def _take_turns(turn_bytes: int) -> int:
-    """Let the event loop turn if this turn has handled enough. Return the bytes that the current turn has handled."""
-    if turn_bytes <= BYTES_PER_TURN_MAX:
-        return turn_bytes
-    await asyncio.sleep(0)
-    return 0

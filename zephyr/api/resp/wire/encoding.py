@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from zephyr.redis.replies import Array, Error, Listing, Typed, double_text
 
@@ -23,6 +24,8 @@ class Pieces:
     pieces: list[bytes]
 
 
+PIECE_ITEMS_MAX: Final = 1024
+"""A reply with more items is *long*, and is encoded piece by piece. The number is even, for pairs."""
 NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
 
 
@@ -32,7 +35,7 @@ def verbatim(text: str) -> Encoded:
     return Encoded(encode(data, 2), b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data))
 
 
-def encode(reply: object, protocol: int) -> bytes:  # noqa: C901  # one for each type
+def encode(reply: object, protocol: int) -> bytes:
     """Encode a reply. A tuple is a set in RESP3."""
     if type(reply) is bytes:
         return b"$%d\r\n%b\r\n" % (len(reply), reply)
@@ -48,28 +51,79 @@ def encode(reply: object, protocol: int) -> bytes:  # noqa: C901  # one for each
         return reply.resp2 if protocol == 2 else reply.resp3
     if type(reply) is Pieces or type(reply) is Listing:
         return b"".join(reply.pieces)
-    if type(reply) is dict:
-        head = b"*%d\r\n" % (2 * len(reply)) if protocol == 2 else b"%%%d\r\n" % len(reply)
-        return b"".join([head, *[encode(item, protocol) for pair in reply.items() for item in pair]])
     if type(reply) is float:
         return encode(double_text(reply), 2) if protocol == 2 else b",%b\r\n" % double_text(reply)
-    if type(reply) is Array:
-        return _encode_array(reply, protocol)
     if type(reply) is Typed:
         return encode(reply.plain(), 2) if protocol == 2 else _encode_typed(reply)
-    assert isinstance(reply, list | tuple), type(reply)
-    head = b"~%d\r\n" % len(reply) if type(reply) is tuple and protocol == 3 else b"*%d\r\n" % len(reply)
-    return b"".join([head, *[encode(item, protocol) for item in reply]])
+    items = _items_of(reply)
+    return _head(reply, len(items), protocol) + _encode_items(reply, items, protocol)
 
 
-def _encode_array(array: Array, protocol: int) -> bytes:
-    items = [encode(item, protocol) for item in array.items]
-    if protocol == 2:
-        return b"".join([b"*%d\r\n" % len(items), *items])
-    if not array.is_pairs:
-        return b"".join([b"~%d\r\n" % len(items), *items])
-    pairs = [b"*2\r\n" + items[at] + items[at + 1] for at in range(0, len(items), 2)]
-    return b"".join([b"*%d\r\n" % len(pairs), *pairs])
+def _items_of(array: object) -> list[Any]:
+    if type(array) is list:
+        return array
+    if type(array) is Array:
+        return array.items
+    if type(array) is dict:
+        return [item for pair in array.items() for item in pair]
+    assert isinstance(array, tuple), type(array)
+    return [*array]
+
+
+def _head(array: object, count: int, protocol: int) -> bytes:
+    if protocol == 2 or type(array) is list:
+        return b"*%d\r\n" % count
+    if type(array) is dict:
+        return b"%%%d\r\n" % (count // 2)
+    return b"*%d\r\n" % (count // 2) if type(array) is Array and array.is_pairs else b"~%d\r\n" % count
+
+
+def _encode_items(array: object, items: list[Any], protocol: int) -> bytes:
+    encoded = [encode(item, protocol) for item in items]
+    if protocol == 3 and type(array) is Array and array.is_pairs:
+        encoded = [b"*2\r\n" + encoded[at] + encoded[at + 1] for at in range(0, len(encoded), 2)]
+    return b"".join(encoded)
+
+
+def is_long(reply: object) -> bool:
+    """Return whether a reply must go through `encode_into`, because `encode` would hold up the event loop."""
+    return _count(reply) > PIECE_ITEMS_MAX
+
+
+def _count(reply: object) -> int:
+    """Count the items at any depth, but not far beyond `PIECE_ITEMS_MAX`."""
+    if type(reply) is list:
+        count = len(reply)
+        for item in reply:
+            if count > PIECE_ITEMS_MAX:
+                break
+            count += _count(item)
+        return count
+    if type(reply) is Array:
+        return len(reply.items)
+    if type(reply) is dict:
+        return 2 * len(reply)
+    return PIECE_ITEMS_MAX + 1 if type(reply) is Pieces or type(reply) is Listing else 0
+
+
+def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[None, None, None]:
+    """Append a reply of any length to a list, with a pause after each piece."""
+    if type(reply) is Pieces or type(reply) is Listing:
+        pieces += reply.pieces
+    elif not is_long(reply):
+        pieces.append(encode(reply, protocol))
+        yield
+    else:
+        items = _items_of(reply)
+        pieces.append(_head(reply, len(items), protocol))
+        for start in range(0, len(items), PIECE_ITEMS_MAX):
+            some = items[start : start + PIECE_ITEMS_MAX]
+            if not is_long(some):
+                pieces.append(_encode_items(reply, some, protocol))
+                yield
+                continue
+            for item in some:
+                yield from encode_into(pieces, item, protocol)
 
 
 def _encode_typed(reply: Typed) -> bytes:

@@ -1,0 +1,61 @@
+"""Replies that take several turns of the event loop."""
+
+import itertools
+
+import pytest
+from waiting import until
+
+from zephyr.api.resp.wire import encoding
+from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
+from zephyr.redis import combining
+from zephyr.redis.replies import Array, Error
+
+ITEMS = [b"%d" % number for number in range(10)]
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize(
+    "reply",
+    [
+        ITEMS,
+        [None, 1, 1.5, "OK", Error("ERR no"), [], [ITEMS, [ITEMS]], Pieces([b":1", b"\r\n"]), (b"a", b"b")],
+        Array(ITEMS, is_pairs=False),
+        Array([b"a", 1.0] * 5, is_pairs=True),
+        dict(zip(ITEMS, ITEMS, strict=True)),
+    ],
+)
+def test_a_reply_in_pieces_has_the_bytes_of_one_that_is_encoded_at_once(monkeypatch, reply, protocol):
+    monkeypatch.setattr(encoding, "PIECE_ITEMS_MAX", 4)
+    pieces = []
+    pauses = len([*encode_into(pieces, reply, protocol)])
+    assert (b"".join(pieces), pauses >= 3) == (encode(reply, protocol), True)
+
+
+@pytest.mark.parametrize(
+    ("combine", "model"),
+    [(combining.union, set.union), (combining.intersection, set.intersection), (combining.difference, set.difference)],
+)
+def test_sets_combine_in_steps_as_they_would_at_once(monkeypatch, combine, model):
+    monkeypatch.setattr(combining, "ITEMS_PER_STEP", 2)
+    subsets = [[*subset] for size in range(4) for subset in itertools.combinations(ITEMS[:3], size)]
+    for sets in itertools.product(subsets, repeat=3):
+        steps = combine([Array(one, is_pairs=False) for one in sets])
+        with pytest.raises(StopIteration) as end:
+            [next(steps) for _ in range(20)]
+        assert sorted(end.value.value.items) == sorted(model(*map(set, sets)))
+
+
+async def test_replies_keep_their_order_when_every_step_takes_a_turn(served, redis, monkeypatch):
+    many = range(3000)
+    await redis(["RPUSH", "l", *many], ["SADD", "s", *many], "SADD t 7 x", ["SET", "v", bytes(100_000)])
+    commands = [
+        "LRANGE l 0 -1", "GET v", "INCR l", "SINTER s t", "PING", "SUNION t s", "MGET v none", "LRANGE l 1 -1",
+        ["MGET", *many], ["SMISMEMBER", "none", *many], "NONSENSE", "MULTI", "LRANGE l 0 -1", "SDIFF s t", "EXEC",
+        ["SCRIPT", "EXISTS", *many], "ECHO end",
+    ]  # fmt: skip
+    expected = [await redis(command) for command in commands]
+    monkeypatch.setattr("zephyr.api.resp.run.pace.SLICE_S", -1.0)
+    other = await served.connect()
+    other.send(*commands)
+    assert await redis(*commands) == expected == await other.read(len(commands))
+    await until(lambda: not (served.admission.responses.used_bytes or served.api.listener.tasks))

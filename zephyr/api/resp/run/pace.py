@@ -1,0 +1,54 @@
+"""The one rule by which long work for Redis clients shares the event loop.
+
+Work runs for a slice, and then queues behind all other long work of its node. So a turn of the loop has about one
+slice, however many clients have such work.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Generator, Iterator
+from typing import Any, Final
+
+from zephyr.system.clock import monotonic_s
+
+SLICE_S: Final = 0.005
+
+
+class Pace:
+    """The slice of one connection."""
+
+    def __init__(self, queue: asyncio.Lock) -> None:
+        self._queue = queue
+        self._ends_s = 0.0
+
+    def begin(self, now_s: float) -> None:
+        """Begin a slice, because the loop has turned."""
+        self._ends_s = now_s + SLICE_S
+
+    def is_over(self) -> bool:
+        """Return whether the work must call `turn` before it goes on."""
+        return monotonic_s() > self._ends_s
+
+    async def turn(self) -> None:
+        """Wait for the next slice."""
+        async with self._queue:
+            await asyncio.sleep(0)
+        self.begin(monotonic_s())
+
+    def finishes(self, steps: Iterator[None]) -> bool:
+        """Take the steps of a generator until the slice is over. Return whether it has ended."""
+        for _ in steps:  # noqa: SIM110  # compiled, `all` would take every step first
+            if self.is_over():
+                return False
+        return True
+
+    async def run(self, steps: Generator[None, None, Any]) -> Any:
+        """Take all steps of a generator, and return its result."""
+        while True:
+            try:
+                next(steps)
+            except StopIteration as end:
+                return end.value
+            if self.is_over():
+                await self.turn()

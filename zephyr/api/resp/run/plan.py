@@ -1,0 +1,89 @@
+"""How a command runs. Pipelines and transactions both ask here, when the command's turn has come.
+
+    command                              plan
+    on keys, or a script with a key      `OnKeys`
+    of several steps                     `Task`
+    PUBLISH                              `Publishing`, with `RECEIVERS` as its reply
+    any other                            its reply. That of a script without a key may be `Publishing`
+
+A plan either *slides* through the window of a pipeline (`zephyr.api.resp.run.window`), or is part of an `Execution`.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final
+
+from zephyr.api.limits import check_value_length, checked_key
+from zephyr.api.resp.commands import clearing, scripts
+from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Task
+from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Kind, Spec
+from zephyr.redis.arguments import wrong_arity
+from zephyr.redis.publishing import may_publish, post_of
+from zephyr.redis.replies import CommandError, Publishing
+from zephyr.redis.scripts import LISTS_KEYS, script_key
+
+_HMGET: Final = "hmget"
+
+
+def plan(session: Session, spec: Spec, words: list[bytes]) -> object:
+    """Return the plan of a command whose number of words fits. Raises `CommandError` or `RefusedError`."""
+    match spec.kind:
+        case Kind.KEYS:
+            return OnKeys(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
+        case Kind.SCRIPT:
+            return _script(session, spec, spec.call(session, words))
+        case Kind.PUBLISH:
+            session.commands.access.require(session.caller, spec.role)
+            return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
+        case Kind.TASK:
+            return Task(partial(spec.call, session, words))
+        case Kind.LOCAL:
+            return spec.call(session, words)
+
+
+def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
+    """If one key or value is invalid, the command runs on none."""
+    step = spec.keys[2]
+    if (len(words) - 1) % step:
+        raise CommandError(wrong_arity(spec.name))
+    checked_key(min(words[1::step], key=len))
+    checked_key(max(words[1::step], key=len))
+    if step > 1:
+        check_value_length(session.commands.settings.value_max, max(map(len, words[2::step])))
+        last_values = dict(zip(words[1::2], words[2::2], strict=True))
+        words = [words[0], *[word for pair in last_values.items() for word in pair]]
+    return OnKeys(spec, words, None)
+
+
+def _script(session: Session, spec: Spec, words: list[bytes]) -> object:
+    name = script_key(words)
+    if name is not None:
+        return OnKeys(spec, words, name, may_publish=may_publish(words[1], words))
+    reply = scripts.run_here(session, words)
+    if type(reply) is scripts.NoRoom:
+        return Task(partial(scripts.run_with_room, session, words, reply), uses_keys=False)
+    return Task(partial(clearing.run, session, words)) if reply == LISTS_KEYS else reply
+
+
+def is_plain(spec: Spec, words: list[bytes]) -> bool:
+    """Return whether a command is its own plan, as most are: it is valid, has one key, and slides.
+
+    One whose reply can far exceed the record does not, because only an `Execution` waits for room for that.
+    """
+    fewest, most = spec.one_key
+    if not fewest <= len(words) <= most:
+        return False
+    if spec.is_random:
+        return len(words) <= 2 or not words[2].startswith(b"-")
+    return spec.name != _HMGET or len(set(words[2:])) == len(words) - 2
+
+
+def slides(session: Session, spec: Spec, words: list[bytes], keys_max: int) -> bool:
+    """Return whether another command slides too: a script on a key that cannot publish, or a read of a few keys."""
+    if spec.kind is Kind.SCRIPT:
+        has_key = len(words) > 3 and words[2] != b"0"
+        return has_key and not session.api.scripts.may_publish(words, if_unknown=False)
+    is_read = spec.kind is Kind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
+    return is_read and 1 < len(words) - 1 <= keys_max
