@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.run.table import TABLE
 from zephyr.chaos.checks.calls import MOVES, Call
 from zephyr.chaos.checks.key_model import choices, is_step, run_step
 from zephyr.chaos.mixed.redis_words import commands_of, step_reply

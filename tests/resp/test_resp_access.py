@@ -4,7 +4,7 @@ import pytest
 from api.http_served import QUICK
 from resp_wire import packed, serving
 
-from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.run.table import TABLE
 from zephyr.protocol.tokens import Role, TokenLine
 
 ROLES = (Role.MONITOR, Role.READ, Role.WRITE)

@@ -9,7 +9,7 @@ from api.http_served import until
 from resp_wire import serving
 from waiting import NEVER_S
 
-from zephyr.api.resp.run.statistics import CODES_MAX
+from zephyr.api.resp.statistics import CODES_MAX
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine

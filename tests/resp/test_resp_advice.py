@@ -2,7 +2,7 @@
 
 from resp_wire import serving
 
-from zephyr.api.resp.run.failures import error_reply, refusal_of
+from zephyr.api.resp.failures import error_reply, refusal_of
 from zephyr.protocol.model import Failure, Outcome
 from zephyr.protocol.versions import needs_version
 

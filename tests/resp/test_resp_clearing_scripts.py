@@ -9,7 +9,7 @@ from resp_wire import connected, serving
 from three_nodes import three_nodes
 from waiting import until
 
-from zephyr.api.resp.commands.script_cache import CLEARING_MAX
+from zephyr.api.resp.script_cache import CLEARING_MAX
 from zephyr.protocol.model import Failure
 from zephyr.protocol.tokens import Role, TokenLine
 

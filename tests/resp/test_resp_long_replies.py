@@ -54,7 +54,7 @@ async def test_replies_keep_their_order_when_every_step_takes_a_turn(served, red
         ["SCRIPT", "EXISTS", *many], "ECHO end",
     ]  # fmt: skip
     expected = [await redis(command) for command in commands]
-    monkeypatch.setattr("zephyr.api.resp.run.pace.SLICE_S", -1.0)
+    monkeypatch.setattr("zephyr.api.resp.pace.SLICE_S", -1.0)
     other = await served.connect()
     other.send(*commands)
     assert await redis(*commands) == expected == await other.read(len(commands))

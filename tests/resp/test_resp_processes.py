@@ -15,7 +15,7 @@ from resp_wire import connected
 from three_nodes import three_nodes
 from waiting import block_until, until
 
-from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.run.table import TABLE
 from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 

@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from zephyr.api.access import Role
-from zephyr.api.resp.cluster.redirects import PROOF_SLOTS, STICKY_S, Redirects
 from zephyr.api.resp.cluster.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
-from zephyr.api.resp.table import find
+from zephyr.api.resp.run.redirects import PROOF_SLOTS, STICKY_S, Redirects
+from zephyr.api.resp.run.table import find
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, Member
 from zephyr.protocol.operations import ReportSlotMap
@@ -22,7 +22,7 @@ PORTS = {"a": 1, "b": 2, "c": 3}
 class World:
     def __init__(self, monkeypatch):
         self.now_s, self.reports, self.nodes, self.topologies = 0.0, deque(), {}, {}
-        monkeypatch.setattr("zephyr.api.resp.cluster.redirects.monotonic_s", lambda: self.now_s)
+        monkeypatch.setattr("zephyr.api.resp.run.redirects.monotonic_s", lambda: self.now_s)
         for name in PORTS:
             self.nodes[name] = node = SimpleNamespace(
                 member=self.member(name),

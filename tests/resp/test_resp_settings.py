@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.run.table import TABLE
 from zephyr.config import Settings, parse_setting, validated
 from zephyr.errors import ConfigError
 from zephyr.runtime.supervisor import members_of

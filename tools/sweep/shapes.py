@@ -1,4 +1,4 @@
-"""The arguments of each command of `zephyr.api.resp.table`. A command without a row here fails a test.
+"""The arguments of each command of `zephyr.api.resp.run.table`. A command without a row here fails a test.
 
 string hash set zset list key   the key of the case, and the type that it holds (`key`: any)
 member, ttl, ...                an argument of a kind in `tools.sweep.small.WORDS`
@@ -12,7 +12,7 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from zephyr.api.resp.table import TABLE
+from zephyr.api.resp.run.table import TABLE
 
 _EXPIRY = "EX ttl|PX ttl|EXAT time|PXAT time"
 _SCAN = "cursor [MATCH pattern] [COUNT page]"

@@ -1,6 +1,6 @@
 """How a command on several keys makes one reply of those for each key.
 
-Sets can have millions of members, so each function is a generator that pauses after `ITEMS_PER_STEP` of them.
+Sets can have millions of members, so each function is a generator that pauses after each full `ITEMS_PER_STEP`.
 """
 
 from __future__ import annotations
@@ -26,13 +26,14 @@ def total(numbers: list[Any]) -> Combining:
     result = 0
     for piece in _pieces(numbers):
         result += sum(piece)
-        yield
+        if len(piece) == ITEMS_PER_STEP:
+            yield
     return result
 
 
 def all_ok(_replies: list[Any]) -> Combining:
     """MSET."""
-    yield
+    yield from ()
     return OK
 
 
@@ -41,7 +42,8 @@ def joined(arrays: list[Any]) -> Combining:
     values: list[Reply] = []
     for piece in _pieces(arrays):
         values += [array[0] for array in piece]
-        yield
+        if len(piece) == ITEMS_PER_STEP:
+            yield
     return values
 
 
@@ -54,7 +56,8 @@ def union(sets: list[Any]) -> Combining:
             members += [member for member in piece if member not in seen]
             if place < len(sets) - 1:
                 seen.update(piece)
-            yield
+            if len(piece) == ITEMS_PER_STEP:
+                yield
     return Array(members, is_pairs=False)
 
 
@@ -77,10 +80,12 @@ def _filtered(sets: list[Any], *, keeps_common: bool) -> Combining:
         theirs: set[Any] = set()
         for piece in _pieces(other.items):
             theirs.update(piece)
-            yield
+            if len(piece) == ITEMS_PER_STEP:
+                yield
         left: list[bytes | float] = []
         for piece in _pieces(members):
             left += [member for member in piece if (member in theirs) == keeps_common]
-            yield
+            if len(piece) == ITEMS_PER_STEP:
+                yield
         members = left
     return Array(members, is_pairs=False)

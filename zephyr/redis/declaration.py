@@ -10,7 +10,6 @@ from typing import Final, TypeAlias, TypeVar
 
 from zephyr.redis.collection import Kind
 from zephyr.redis.combining import Combine
-from zephyr.redis.replies import Reply
 
 Words: TypeAlias = Sequence[bytes]
 """A command as the client sent it: the name, then the arguments."""

@@ -22,7 +22,7 @@ LISTINGS: Final = (b"scan", b"keys")
 LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step")
 """Ends a script without a key at its first listing. It has changed nothing.
 
-`zephyr.api.resp.commands.clearing` runs it."""
+`zephyr.api.resp.run.clearing` runs it."""
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 _ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
@@ -149,7 +149,7 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
             return cast("Reply", reply)
         replies.append(reply)
     assert combine is not None
-    return combine(replies)
+    return (yield from combine(replies))
 
 
 def on_other_key(words: Words) -> Error:

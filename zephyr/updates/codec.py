@@ -13,7 +13,8 @@ from zephyr.protocol.limits import BATCH_BYTES_MAX, FRAME_OVERHEAD_BYTES
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
-from zephyr.redis.dumps import reference_in
+from zephyr.redis.dumps import STATE_PASSED as STATE_PASSED  # noqa: PLC0414  # replication takes it from here
+from zephyr.redis.dumps import lends, reference_in
 from zephyr.redis.replies import Error, Reply, pack_reply, unpack_reply, unpacking_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 from zephyr.store.slices import Meter, Work
@@ -76,6 +77,11 @@ def state_to_borrow(request: UpdateRequest) -> tuple[Key, bytes] | None:
     """Return the other key and the step of a large collection that an update refers to, and does not have yet."""
     reference = reference_in(request.commands)
     return None if reference is None or request.borrowed is not None else (reference.key, reference.step)
+
+
+def is_lending(request: UpdateRequest) -> bool:
+    """Return whether an update asks that the body of its key be kept for another key."""
+    return lends(request.commands)
 
 
 def frame_bytes(request: UpdateRequest, message: ForwardUpdate) -> int:

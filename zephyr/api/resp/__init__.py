@@ -1,8 +1,8 @@
-"""The Redis protocol (RESP), on the same listener and command layer as HTTP.
+"""The Redis protocol (RESP), on the same listener and command layer as HTTP. Each row uses only those below it.
 
-    connection   passes data to the parser in `wire/`, and its commands to the pipeline in `run/`
-    table        lists all commands, each as a `spec`
-    session      is what a command's handler gets
-
-`zephyr.redis` defines what a command does to one key. The handlers of the others are in `commands/` and `cluster/`.
+server, connection   the ports, and one client's way from bytes to replies
+run/                 the table of commands, and how they run in pipelines and transactions
+commands/            the handlers of those that `zephyr.redis` does not define
+session              what a handler gets, with the other modules of this folder
+cluster/, wire/      what Sentinel and cluster clients are told; parsing and encoding
 """

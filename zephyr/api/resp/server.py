@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import Masters
-from zephyr.api.resp.cluster.redirects import Redirects
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
 from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.connection import RedisConnection
+from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.session import Shared
 from zephyr.config import format_address
 from zephyr.node import Node

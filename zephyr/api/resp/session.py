@@ -14,11 +14,11 @@ from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
 from zephyr.api.resp.cluster.masters import Masters
 from zephyr.api.resp.cluster.topology import Topology
-from zephyr.api.resp.commands.script_cache import ClearingLimits, ScriptCache
-from zephyr.api.resp.run.pace import Pace
-from zephyr.api.resp.run.queued import Transaction, Watch
-from zephyr.api.resp.run.statistics import Statistics
+from zephyr.api.resp.pace import Pace
+from zephyr.api.resp.queued import Transaction, Watch
+from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.statistics import Statistics
 from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database

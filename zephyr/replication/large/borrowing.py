@@ -14,13 +14,13 @@ from typing import Any, Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
-from zephyr.redis.dumps import STATE_PASSED
 from zephyr.replication.jobs import Context, Job, refused
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import body_bytes, is_ranked, state_of
 from zephyr.store.large.loans import Loan
 from zephyr.store.store import VALUE_SHARE_MAX
+from zephyr.updates.codec import STATE_PASSED
 
 PAGE_TIMEOUT_S: Final = 0.5
 ROOM_WAIT_S: Final = 0.005

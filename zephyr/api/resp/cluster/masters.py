@@ -1,4 +1,4 @@
-"""The node that Sentinel's clients are sent to (`zephyr.api.resp.cluster.sentinel`)."""
+"""The node that Sentinel's clients are sent to (`zephyr.api.resp.commands.sentinel`)."""
 
 from __future__ import annotations
 

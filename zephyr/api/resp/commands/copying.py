@@ -6,7 +6,7 @@ import asyncio
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
-from zephyr.api.resp.run.failures import refusal_of
+from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.session import Session
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.model import Failure, Outcome

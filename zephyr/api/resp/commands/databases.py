@@ -12,8 +12,8 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
-from zephyr.api.resp.cluster.commands import passed_over
-from zephyr.api.resp.run.failures import succeeded
+from zephyr.api.resp.commands.cluster import passed_over
+from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
 from zephyr.config import SLOTS

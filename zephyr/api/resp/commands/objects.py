@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from zephyr.api.resp.run.failures import succeeded
+from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.protocol.model import ReadRequest
 from zephyr.redis.arguments import SYNTAX_ERROR, integer

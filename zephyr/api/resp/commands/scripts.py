@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from zephyr.api.reservation import TINY_BYTES
-from zephyr.api.resp.commands.script_cache import ScriptCache
+from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
 from zephyr.redis.blocks import SCRIPTS_OFF
 from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes

@@ -15,7 +15,7 @@ import structlog
 from zephyr.api import errors
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp.run.failures import succeeded
+from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session, Shared
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.encoding import Encoded, encode

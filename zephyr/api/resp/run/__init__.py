@@ -5,5 +5,4 @@ plan           says for both what a command has to do
 window         runs plans that may overlap, each as soon as its key is free
 execution      runs plans together, as one block for each key
 replies        encodes and counts what has ended
-pace           lets the event loop turn during long work
 """

@@ -8,11 +8,11 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.api.access import Role
-from zephyr.api.resp.run.reasons import UNREADABLE, unknown_name
+from zephyr.api.resp.reasons import UNREADABLE, unknown_name
+from zephyr.api.resp.run.table import TABLE
 from zephyr.api.resp.run.window import Call, room_bytes
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
-from zephyr.api.resp.table import TABLE
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed
 from zephyr.protocol.keys import Key

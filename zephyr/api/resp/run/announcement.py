@@ -15,7 +15,7 @@ from typing import Final, Literal, TypeAlias
 
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp.run.failures import UNKNOWN_STATUS, error_reply, refusal_of, status_of
+from zephyr.api.resp.failures import UNKNOWN_STATUS, error_reply, refusal_of, status_of
 from zephyr.api.resp.run.many_keys import Pending
 from zephyr.api.resp.run.work import RECEIVERS
 from zephyr.protocol.posts import UNKNOWN_POSTS, Post

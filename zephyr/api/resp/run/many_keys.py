@@ -11,7 +11,7 @@ from zephyr.api.batch import VALUES_BYTES_MAX, Batch, Result
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.api.reservation import TINY_BYTES
-from zephyr.api.resp.run.failures import UNKNOWN_STATUS, refusal_of, status_of
+from zephyr.api.resp.failures import UNKNOWN_STATUS, refusal_of, status_of
 from zephyr.api.resp.run.work import OnKeys
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec

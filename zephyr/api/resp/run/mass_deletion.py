@@ -11,7 +11,7 @@ from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.limits import checked_key
 from zephyr.api.queues import Stage
-from zephyr.api.resp.run.failures import UNKNOWN_STATUS, refusal_of, status_of
+from zephyr.api.resp.failures import UNKNOWN_STATUS, refusal_of, status_of
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.protocol.model import Failure, WriteRequest

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.resp.run.pace import Pace
-from zephyr.api.resp.run.queued import Queued
+from zephyr.api.resp.pace import Pace
+from zephyr.api.resp.queued import Queued
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20

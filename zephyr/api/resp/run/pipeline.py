@@ -20,11 +20,11 @@ from zephyr.api.resp.run import mass_deletion, publishing, transactions
 from zephyr.api.resp.run.execution import run_alone
 from zephyr.api.resp.run.plan import is_plain, plan, slides
 from zephyr.api.resp.run.replies import Replies
+from zephyr.api.resp.run.table import TABLE, find
 from zephyr.api.resp.run.window import Call, SlidingWindow, room_bytes
 from zephyr.api.resp.run.work import OnKeys, Partial, Task, Unfinished
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
-from zephyr.api.resp.table import TABLE, find
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked

@@ -15,7 +15,8 @@ from functools import partial
 from typing import Final
 
 from zephyr.api.limits import check_value_length, checked_key
-from zephyr.api.resp.commands import clearing, scripts
+from zephyr.api.resp.commands import scripts
+from zephyr.api.resp.run import clearing
 from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec

@@ -11,7 +11,7 @@ from typing import Final
 
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp.run.failures import error_reply, status_of, succeeded
+from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.run.work import Partial
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec

@@ -16,12 +16,12 @@ from typing import Final
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
+from zephyr.api.resp.failures import error_reply, status_of, succeeded
+from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
 from zephyr.api.resp.run.execution import Execution
-from zephyr.api.resp.run.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.run.many_keys import ACROSS_KEYS, Pending, Share, refuse
 from zephyr.api.resp.run.parts import part_bytes, split
 from zephyr.api.resp.run.plan import plan
-from zephyr.api.resp.run.queued import Queued, Transaction, Watch, aborted
 from zephyr.api.resp.run.work import RECEIVERS, Partial, Task, Unfinished
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec

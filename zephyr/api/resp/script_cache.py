@@ -25,7 +25,7 @@ CLEARING_MAX: Final = 4
 
 
 class ClearingLimits:
-    """The limits of scripts that clear (`zephyr.api.resp.commands.clearing`)."""
+    """The limits of scripts that clear (`zephyr.api.resp.run.clearing`)."""
 
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(CLEARING_MAX)

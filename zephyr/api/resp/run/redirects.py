@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
-from zephyr.api.resp.cluster.topology import HOLD_S, Topology
+from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S, Topology
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.config import SLOTS
@@ -24,7 +24,6 @@ STICKY_S: Final = 0.25
 """Longer than a MOVED takes to reach its client, and the commands that cross it to arrive here."""
 PROOF_SLOTS: Final = 64
 """A client that asks for so many of this node's slots in a row, and for no other, has the current map."""
-CUT_OFF: Final = "CLUSTERDOWN this node reaches too few of the others"
 
 assert STICKY_S < HOLD_S, "a peer sends no client back while its slot is still redirected here"
 

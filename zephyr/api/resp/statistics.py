@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from zephyr.api.resp.run.reasons import (
+from zephyr.api.resp.reasons import (
     OWN_CODES,
     REJECTIONS,
     ROUTINE_CODES,

@@ -8,10 +8,9 @@ from inspect import iscoroutinefunction
 from typing import Any, Final
 
 from zephyr.api.access import Role
-from zephyr.api.resp.cluster import commands as cluster
-from zephyr.api.resp.cluster import sentinel
 from zephyr.api.resp.commands import (
     clients,
+    cluster,
     copying,
     databases,
     handshake,
@@ -19,6 +18,7 @@ from zephyr.api.resp.commands import (
     monitor,
     objects,
     scripts,
+    sentinel,
     slowlog,
     subscriptions,
 )

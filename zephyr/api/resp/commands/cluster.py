@@ -10,8 +10,8 @@ import asyncio
 from math import inf
 from typing import Final
 
-from zephyr.api.resp.cluster.redirects import CUT_OFF
 from zephyr.api.resp.cluster.slot_map import SlotMap, hex_id
+from zephyr.api.resp.cluster.topology import CUT_OFF
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.config import SLOTS
