@@ -10,7 +10,7 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.resp.reasons import UNREADABLE, unknown_name
 from zephyr.api.resp.run.table import TABLE
-from zephyr.api.resp.run.window import Call, room_bytes
+from zephyr.api.resp.run.window import Call, room_bytes, sent_bytes
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
@@ -134,14 +134,6 @@ class Accounts:
 
 def _room_bytes(call: Call) -> int:
     return room_bytes([call])
-
-
-def sent_bytes(words: list[bytes]) -> int:
-    """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
-    size_bytes = 0
-    for word in words:
-        size_bytes += len(word)
-    return size_bytes
 
 
 def _size_bytes(words: Parsed) -> int:

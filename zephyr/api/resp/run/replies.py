@@ -13,8 +13,8 @@ from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.api.resp.failures import error_reply, refusal_of, status_of
 from zephyr.api.resp.run import many_keys
-from zephyr.api.resp.run.accounts import Accounts, sent_bytes
-from zephyr.api.resp.run.window import Call
+from zephyr.api.resp.run.accounts import Accounts
+from zephyr.api.resp.run.window import Call, sent_bytes
 from zephyr.api.resp.run.work import Partial
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec

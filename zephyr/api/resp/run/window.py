@@ -5,7 +5,8 @@
                            except for calls of the same script. It holds up only its own key
 
 Commands that have waited for a key in a row share one request if they can: reads share a read, and brief updates a
-round. Replies leave from the front, as soon as they are known.
+round. A limit that the request meets is nobody's outcome: nothing has changed, so they run again, one by one.
+Replies leave from the front, as soon as they are known.
 """
 
 from __future__ import annotations
@@ -18,9 +19,9 @@ from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.resp.spec import Spec
-from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
-from zephyr.redis.replies import Reply, reply_bytes
+from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
 from zephyr.redis.requests import read_bytes
 from zephyr.store.large.head import is_head
 
@@ -28,10 +29,13 @@ CALLS_MAX: Final = 256
 """Size of the window."""
 SHARING_MAX: Final = 32
 """Limit of the calls that share a request."""
+SHARING_BYTES_MAX: Final = 4 << 10
+"""A larger command shares no request, so that `SHARING_MAX` of them stay far below the limit of a block."""
 REPLIES_BYTES_USUAL: Final = 256 << 10
 """Once the unwritten replies have this size, or are expected to, only the first command may start."""
 REPLIES_BYTES_MAX: Final = 32 << 20
-"""Limit of the replies that are on their way, if all values turn out to have the largest size."""
+"""Limit of the replies that are on their way, if all values turn out to have the largest size. It is also that of
+the sets that one command combines."""
 
 
 class Call:
@@ -62,8 +66,12 @@ class Call:
         self.input_at = window.input_at
         self.group: list[Call] | None = None
         """All calls of its command, if that has several keys."""
+        self.listed_bytes = 0
+        """Within a group, the size of the members that it has read."""
         self.sharing: list[Call] | None = None
         """The later calls that its request serves too."""
+        self.is_alone = False
+        """Whether it has shared a request that met a limit."""
         self.script: bytes | None = None
         self.is_cleared = True
         """False while a script waits for earlier commands on other keys."""
@@ -73,6 +81,12 @@ class Call:
     def end(self, outcome: Outcome) -> None:
         """Take the outcome of its request."""
         self.window.on_outcome(self, outcome)
+
+    def can_share(self, *, is_read: bool) -> bool:
+        """Return whether it can be part of a shared read, or else of a shared update."""
+        if self.is_alone or not (type(self.request) is ReadRequest if is_read else self.is_brief_update):
+            return False
+        return sent_bytes(self.words) <= SHARING_BYTES_MAX
 
     def is_open_ended(self) -> bool:
         """Return whether its reply can be as large as a value."""
@@ -214,10 +228,8 @@ class SlidingWindow:
         request = call.request
         line, is_read = self._order.lines[request.key], type(request) is ReadRequest
         count = 0
-        if is_read or (line and call.is_brief_update):
-            while count < min(len(line), SHARING_MAX - 1) and (
-                type(line[count].request) is ReadRequest if is_read else line[count].is_brief_update
-            ):
+        if line and call.can_share(is_read=is_read):
+            while count < min(len(line), SHARING_MAX - 1) and line[count].can_share(is_read=is_read):
                 count += 1
         if count:
             sharing = call.sharing = line[:count]
@@ -259,6 +271,8 @@ class SlidingWindow:
             call.ended = self._commands.now()
         if call.sharing is not None:
             self._share(call, call.sharing, outcome)
+        if call.group is not None and type(outcome) is Outcome and type(outcome.replies) is list:
+            self._limit_group(call, outcome)
         self._order.release(call.request.key)
         self._notify()
 
@@ -266,6 +280,12 @@ class SlidingWindow:
         replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
         if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
             self._share_replies(first, others, replies if type(replies) is list else [])
+            return
+        if type(first.request) is UpdateRequest and isinstance(outcome, Outcome) and _has_met_limit(outcome):
+            first.outcome = first.sharing = None
+            for call in [first, *others]:
+                call.is_alone = True
+            self._order.lines[first.request.key][:0] = [first, *others]
             return
         if type(replies) is list:
             first.outcome = Outcome(replies=replies[:1])
@@ -287,6 +307,14 @@ class SlidingWindow:
         self._commands.counts.hits += len(answered[1:])
         self._order.lines[first.request.key][:0] = others[len(answered[1:]) :]
 
+    def _limit_group(self, call: Call, outcome: Outcome) -> None:
+        """Drop the members of a large set, if those that its command holds already leave no room for them."""
+        call.listed_bytes = read_bytes(outcome)
+        if sum([item.listed_bytes for item in call.group or ()]) > REPLIES_BYTES_MAX:
+            self._caller.room.give_back(call.listed_bytes)
+            call.listed_bytes = 0
+            call.outcome = CommandError(f"ERR the sets of one command exceed {REPLIES_BYTES_MAX} bytes")
+
     def take_ended(self) -> list[Call]:
         """Remove the whole commands at the front that have ended, and return their calls."""
         calls, count = self.calls, 0
@@ -301,6 +329,18 @@ class SlidingWindow:
         ended = calls[:count]
         del calls[:count]
         return ended
+
+
+def _has_met_limit(outcome: Outcome) -> bool:
+    return outcome.failure is Failure.TOO_LARGE or (outcome.failure is None and type(outcome.replies) is Error)
+
+
+def sent_bytes(words: list[bytes]) -> int:
+    """Return the size of a command. Its largest word can be any of them, as in `SET key value EX 60`."""
+    size_bytes = 0
+    for word in words:
+        size_bytes += len(word)
+    return size_bytes
 
 
 def room_bytes(calls: list[Call]) -> int:
