@@ -30,13 +30,13 @@ _HMGET: Final = "hmget"
 
 def plan(session: Session, spec: Spec, words: list[bytes]) -> object:
     """Return the plan of a command whose number of words fits. Raises `CommandError` or `RefusedError`."""
+    session.commands.access.require(session.caller, spec.role)  # It may have changed since MULTI.
     match spec.kind:
         case Kind.KEYS:
             return OnKeys(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
         case Kind.SCRIPT:
             return _script(session, spec, spec.call(session, words))
         case Kind.PUBLISH:
-            session.commands.access.require(session.caller, spec.role)
             return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
         case Kind.TASK:
             return Task(partial(spec.call, session, words))
