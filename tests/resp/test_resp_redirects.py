@@ -1,5 +1,6 @@
 """MOVED among nodes whose views a test sets, and whose reports it delivers."""
 
+import contextlib
 import random
 from collections import deque
 from types import SimpleNamespace
@@ -10,6 +11,7 @@ from zephyr.api.access import Role
 from zephyr.api.resp.cluster.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
 from zephyr.api.resp.run.redirects import PROOF_SLOTS, STICKY_S, Redirects
 from zephyr.api.resp.run.table import find
+from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, Member
 from zephyr.protocol.operations import ReportSlotMap
@@ -199,3 +201,11 @@ def test_a_scan_covers_a_new_members_slots_until_the_client_shows_that_it_knows_
     assert topology.passed_over(connection.informed_s) == {"c"}
     connection(f"GET {keys[0]}")
     assert topology.passed_over(connection.informed_s) == set()
+
+
+@pytest.mark.parametrize(("other", "is_moved"), [(b"{a}1", True), (b"{b}1", False)])
+def test_a_long_deletion_is_redirected_only_if_all_its_keys_share_a_slot(world, other, is_moved):
+    connection, keys = world.connect("b"), PackedKeys(b"del")
+    keys.add([b"{a}", other, b"{a}long"])
+    with pytest.raises(CommandError, match="MOVED") if is_moved else contextlib.nullcontext():
+        connection.redirects.check(connection, find([b"del", b"a"]), keys)

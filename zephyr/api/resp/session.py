@@ -19,6 +19,7 @@ from zephyr.api.resp.queued import Transaction, Watch
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.statistics import Statistics
+from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
@@ -111,7 +112,7 @@ class Session:
         self.is_cluster_port = False
         self.informed_s = self.opened_s
         """The client's slot map is at least this new, as far as this node can tell."""
-        self.redirect: Callable[[Session, Spec, list[bytes]], None] | None = None
+        self.redirect: Callable[[Session, Spec, list[bytes] | PackedKeys], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], None] = no_connection
         """Sends an encoded message between two whole replies."""

@@ -210,7 +210,7 @@ class Pipeline:
         if session.is_only_subscriber:
             subscriptions.check_while_subscribed(spec)
         if session.redirect is not None:
-            session.redirect(session, spec, words)
+            session.redirect(session, spec, command)
         if self._commands.monitors.watchers:
             monitor.show(session, spec, command)
         return spec, words

@@ -15,6 +15,7 @@ from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
 from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S, Topology
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import SLOTS
 from zephyr.redis.replies import CommandError
 from zephyr.ring.slots import key_slot
@@ -45,12 +46,13 @@ class Redirects:
         self._moved: _Moved | None = None
         self._proof: set[int] = set()
 
-    def check(self, session: Session, spec: Spec, words: list[bytes]) -> None:
+    def check(self, session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
-        topology, names = session.api.topology, spec.key_names(words)
-        if topology is None or not names or session.caller.token.role < spec.role:
+        topology = session.api.topology
+        slots = [key_slot(name) for name in spec.key_names(command)] if isinstance(command, list) else command.slots()
+        if topology is None or not slots or session.caller.token.role < spec.role:
             return
-        moved, slot = self._moved, key_slot(names[0])
+        moved, slot = self._moved, slots[0]
         if moved is not None and moved.burst != session.burst and monotonic_s() > moved.until_s:
             moved = self._moved = None
         if topology.is_cut_off and ("readonly" not in spec.flags or session.commands.settings.read_quorum != "1"):
@@ -59,12 +61,12 @@ class Redirects:
             raise CommandError(CUT_OFF if other is None else _moved_to(other, slot))
         if topology.map.by_slot[slot] is not topology.map.own:
             self._proof.clear()
-            if _may_move(session, spec, names, slot) and topology.is_agreed(topology.map.by_slot[slot], monotonic_s()):
+            if _may_move(session, spec, slots) and topology.is_agreed(topology.map.by_slot[slot], monotonic_s()):
                 self._move(session, topology.map, slot)
         elif session.informed_s < topology.gained_s:
             self._note_own(session, topology, slot)
         if moved is not None:
-            for slot in map(key_slot, names):
+            for slot in slots:
                 if moved.slots[slot]:
                     # A pipeline that outlasts the peer's hold could go in circles. Its client has to connect anew.
                     session.has_quit |= monotonic_s() > moved.until_s
@@ -91,7 +93,7 @@ def _moved_to(shard: Shard, slot: int) -> str:
     return f"MOVED {slot} {shard.host}:{shard.port}"  # As in Redis, an IPv6 host has no brackets.
 
 
-def _may_move(session: Session, spec: Spec, names: list[bytes], slot: int) -> bool:
+def _may_move(session: Session, spec: Spec, slots: list[int]) -> bool:
     if session.transaction is not None or session.watch is not None or spec.name == "watch":
         return False
-    return len(names) == 1 or all(key_slot(name) == slot for name in names)
+    return slots.count(slots[0]) == len(slots)

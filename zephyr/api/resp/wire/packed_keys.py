@@ -7,7 +7,9 @@ from typing import ClassVar, Final
 
 from msgspec.msgpack import decode, encode
 
+from zephyr.config import SLOTS
 from zephyr.protocol.plain import Plain
+from zephyr.ring.slots import key_slot
 
 PART_KEYS_MAX: Final = 1024
 
@@ -23,15 +25,22 @@ class PackedKeys(Plain):
         self.size_bytes = 0
         self.extremes: list[bytes] = []
         """The shortest key and the longest."""
+        self._slots = bytearray(SLOTS)
         self._parts: list[bytes] = []
 
     def add(self, keys: list[bytes]) -> None:
         """Add a part."""
         self._parts.append(encode(keys))
         self.count += len(keys)
+        for key in keys:
+            self._slots[key_slot(key)] = 1
         self.size_bytes += len(self._parts[-1])
         candidates = self.extremes + keys
         self.extremes = [min(candidates, key=len), max(candidates, key=len)]
+
+    def slots(self) -> list[int]:
+        """Return the slots of the keys."""
+        return [slot for slot in range(SLOTS) if self._slots[slot]]
 
     def parts(self) -> Iterator[list[bytes]]:
         """Yield the parts in their order."""
