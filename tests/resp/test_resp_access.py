@@ -62,12 +62,21 @@ async def test_a_login_ends_with_reset_or_with_its_token(locked):
 
 
 async def test_a_stranger_gets_no_memory(locked):
-    redis, data = await locked.connect(), packed(["SET", "a", bytes(1 << 20)])
+    redis, data = await locked.connect(), packed(["DEL", *[bytes(16_000)] * 9])
     redis.writer.write(data[:50_000])
     await (await locked.connect())("PING")
     assert locked.admission.bodies.used_bytes == 0
     redis.writer.write(data[50_000:])
     assert (await redis.read()).startswith("-NOAUTH")
+
+
+@pytest.mark.parametrize(
+    ("start", "error"), [(b"*100\r\n", b"multibulk length"), (b"*1\r\n$100000000\r\n", b"bulk length")]
+)
+async def test_a_stranger_who_announces_a_huge_command_is_disconnected_at_once(locked, start, error):
+    redis = await locked.connect()
+    redis.writer.write(start)
+    assert await redis.ended() == b"-ERR Protocol error: unauthenticated %b\r\n" % error
 
 
 async def test_a_silent_stranger_is_disconnected():

@@ -25,6 +25,9 @@ WORDS_MAX: Final = (1 << 31) - 1
 """As in Redis, larger lengths are protocol errors."""
 WORD_OVERHEAD_BYTES: Final = 48
 """Memory of a word beyond its length."""
+STRANGER_WORDS_MAX: Final = 10
+STRANGER_WORD_BYTES_MAX: Final = 16 << 10
+"""As in Redis, a client that has not logged in may announce no more."""
 COMMANDS_MAX: Final = 128
 """Limit of parsed commands that wait. They take many times the memory of their bytes."""
 
@@ -56,8 +59,8 @@ class Parser:
     """Turns the bytes of one connection into `commands`."""
 
     __slots__ = (
-        "_bytes_max", "_line", "_packed", "_packed_bytes_max", "_pieces", "_refusal", "_value_max", "_words",
-        "_words_left", "commands", "failure", "missing_bytes", "size_bytes",
+        "_bytes_max", "_line", "_packed", "_packed_bytes_max", "_pieces", "_refusal", "_value_max",
+        "_word_bytes_max", "_words", "_words_left", "commands", "failure", "missing_bytes", "size_bytes",
     )  # fmt: skip
 
     def __init__(self, command_bytes_max: int, packed_bytes_max: int, value_max: int = BULK_BYTES_MAX) -> None:
@@ -79,6 +82,8 @@ class Parser:
         """The start of a word."""
         self._words: list[bytes] = []
         self._words_left = 0
+        self._word_bytes_max = 0
+        """The longest word of the unfinished command that did not arrive at once."""
         self._refusal: Error | None = None
 
     def feed(self, data: bytes) -> bytes:
@@ -100,7 +105,7 @@ class Parser:
                 else:
                     at = self._inline(data, at)
         except ProtocolError as error:
-            self.failure = Error(f"ERR Protocol error: {error}")
+            self.failure = _protocol_error(str(error))
         return b""
 
     def skip(self, refusal: Error) -> None:
@@ -110,6 +115,13 @@ class Parser:
         self._refusal = refusal
         self._words, self._packed, self._pieces = [], None, self._pieces[-1:]
         self.size_bytes = WORD_OVERHEAD_BYTES + len(self._line)
+
+    def distrust(self) -> None:
+        """End the parser if the unfinished command announces more than a login needs."""
+        if self._words_left and self._words_left + len(self._words) > STRANGER_WORDS_MAX:
+            self.failure = _protocol_error("unauthenticated multibulk length")
+        elif self._words_left and self._word_bytes_max > STRANGER_WORD_BYTES_MAX:
+            self.failure = _protocol_error("unauthenticated bulk length")
 
     def _whole_array(self, data: bytes, at: int) -> int:
         """Take a complete command of up to nine words, which needs no state. Return the position after it, or 0.
@@ -153,7 +165,7 @@ class Parser:
             at = end + 1
             if count <= 0:
                 return at
-            self._words_left, self.size_bytes = count, WORD_OVERHEAD_BYTES
+            self._words_left, self.size_bytes, self._word_bytes_max = count, WORD_OVERHEAD_BYTES, 0
         while self._words_left and at < len(data):
             end = data.find(_LF, at, at + HEADER_BYTES_MAX)
             if end < 0:
@@ -165,7 +177,7 @@ class Parser:
                     self._check_size(size)
             at = end + size + 3
             if at > len(data):
-                self.missing_bytes = size + 2
+                self.missing_bytes, self._word_bytes_max = size + 2, max(size, self._word_bytes_max)
                 return self._continue_word(data, end + 1)
             self._add_word(data[end + 1 : at - 2], data[at - 2 : at])
         return at
@@ -230,6 +242,10 @@ class Parser:
         self._line = data[at:]
         self.size_bytes += len(self._line)
         return len(data)
+
+
+def _protocol_error(detail: str) -> Error:
+    return Error(f"ERR Protocol error: {detail}")
 
 
 def words_bytes(words: list[bytes]) -> int:
