@@ -21,3 +21,10 @@ async def test_each_command_of_a_pipeline_is_counted_with_its_own_status():
         assert served.api.statistics.totals() == {"hset": 1, "get": 5, "set": 2}
         reads = dict(served.api.commands.counts.statuses())["get"]
         assert (reads[200], reads[400]) == (4, 1)
+
+
+async def test_command_filters_its_list_and_finds_no_keys_in_a_script_that_lacks_some(redis):
+    assert sorted(await redis("COMMAND LIST FILTERBY PATTERN GET*")) == b"get getdel getex getrange getset".split()
+    assert {b"get", b"set"} & {*await redis("COMMAND LIST FILTERBY ACLCAT read")} == {b"get"}
+    assert await redis("COMMAND LIST FILTERBY MODULE json", "COMMAND LIST FILTERBY x y") == [[], "-ERR syntax error"]
+    assert await redis("COMMAND GETKEYS EVAL x 2 a", "COMMAND GETKEYS EVAL x 1 a b") == [[], [b"a"]]

@@ -27,7 +27,7 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.parser import WORDS_MAX
 from zephyr.protocol.posts import CHANNEL, PATTERN, SHARD_CHANNEL
-from zephyr.redis.arguments import integer, wrong_arity
+from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer, wrong_arity
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL, EVAL_RO, Command
 from zephyr.redis.missing import why_missing
@@ -79,8 +79,12 @@ def _command_info(_session: Session, *names: bytes) -> object:
     return [spec and _described(spec) for spec in specs]
 
 
+def _categories(spec: Spec) -> tuple[str, ...]:
+    return tuple(name for flag, name in (("readonly", "@read"), ("write", "@write")) if flag in spec.flags)
+
+
 def _described(spec: Spec) -> object:
-    categories = tuple(name for flag, name in (("readonly", "@read"), ("write", "@write")) if flag in spec.flags)
+    categories = _categories(spec)
     subcommands = [*map(_described, spec.subcommands.values())]
     tips = _TIPS.get(spec.name, ())
     return [spec.name.encode(), spec.arity, spec.flags, *spec.keys, categories, tips, _key_specs(spec), subcommands]
@@ -107,8 +111,27 @@ def _command_getkeys(_session: Session, *words: bytes) -> object:
         raise CommandError("ERR The command has no key arguments")
     if not spec.accepts(len(words)):
         raise CommandError("ERR Invalid number of arguments specified for command")
-    first, last, step = (3, 2 + max(0, integer(words[2])), 1) if spec.kind is Kind.SCRIPT else spec.keys
+    if spec.kind is Kind.SCRIPT:
+        count = integer(words[2])
+        return [*words[3 : 3 + count]] if 0 < count <= len(words) - 3 else []
+    first, last, step = spec.keys
     return [*words[first : last + 1 or None : step]]
+
+
+def _command_list(_session: Session, *words: bytes) -> object:
+    """COMMAND LIST [FILTERBY MODULE name | ACLCAT category | PATTERN pattern]."""
+    if not words:
+        return [*_BY_FULL_NAME]
+    kind = words[1].lower() if len(words) == 3 and words[0].lower() == b"filterby" else b""
+    if kind == b"pattern":
+        matches = glob(words[2].lower())
+        return [name for name in _BY_FULL_NAME if matches(name)]
+    if kind == b"aclcat":
+        category = "@" + one_line(words[2][:QUOTED_BYTES_MAX].lower())
+        return [name for name, spec in _BY_FULL_NAME.items() if category in _categories(spec)]
+    if kind != b"module":
+        raise CommandError(SYNTAX_ERROR)
+    return []
 
 
 # --- the table ----------------------------------------------------------------------------------------
@@ -248,7 +271,7 @@ _ROWS: Final = (
     _group(
         "command",
         _row("command|count", 2, lambda _session: len(TABLE)),
-        _row("command|list", 2, lambda _session: [*_BY_FULL_NAME]),
+        _row("command|list", -2, _command_list),
         _row("command|info", -2, _command_info),
         _row("command|getkeys", -4, _command_getkeys),
         handler=_command_info,
