@@ -97,6 +97,7 @@ async def test_nothing_is_sent_for_a_write_that_has_changed_nothing(served, redi
         (Failure.UNKNOWN, ["MULTI", ["EVAL", ANNOUNCING, 1, "a"], "EXEC"]),
         (Failure.UNKNOWN, ["MULTI", "SET a 1", "PUBLISH news 1", "EXEC"]),
         (Failure.UNKNOWN, ["MULTI", "RENAME b a", "PUBLISH news 1", "EXEC"]),
+        (Failure.UNAVAILABLE, ["MULTI", "SET b 1", ["EVAL", ANNOUNCING, 1, "a"], "EXEC"]),
         (Failure.UNAVAILABLE, ["MULTI", "SET a 1", "SET b 1", "PUBLISH news 1", "EXEC"]),
     ],
 )
@@ -123,15 +124,33 @@ async def test_the_message_of_a_script_outlives_its_client(served, redis, listen
     assert await listener.read() == [b"message", b"news", b"1"]
 
 
-async def test_a_transaction_that_loses_its_client_counts_as_a_missed_message():
-    async with serving(request_timeout=0.3) as served:
-        redis, listener = await served.connect(), await served.connect()
-        await listener("SUBSCRIBE news")
-        served.holding.add(b"a")
-        redis.send("MULTI", "SET a 1", "PUBLISH news 1", "EXEC")
-        await until(served.held)
-        next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
-        assert await listener.ended() == b""
+async def test_the_message_of_a_transaction_outlives_its_client(served, redis, listener):
+    served.holding.add(b"k0")
+    redis.send("MULTI", *(f"SET k{number} 1" for number in range(300)), "PUBLISH news 1", "EXEC")
+    await until(served.held)
+    next(item for item in served.http.listener.open if not item.session.subscription_count).transport.abort()
+    await until(lambda: len(served.api.sessions) == 1)
+    served.release()
+    assert await listener.read() == [b"message", b"news", b"1"]
+    assert await (await served.connect())("DBSIZE") == 300
+    await until(lambda: served.admission.responses.used_bytes + served.admission.bodies.used_bytes == 0)
+
+
+@pytest.mark.parametrize("failing", [["SET", "b", bytes(2 << 20)], "SET lost 1", "SET down 1"], ids=len)
+@pytest.mark.parametrize(
+    "script",
+    [
+        ["EVAL", "return redis.call('hset', KEYS[1], 'published_at', 1)", 1, "a"],
+        ["EVAL", "return redis.call('hset', KEYS[1], 'published_at', 1)", 1, "lost"],
+        ["EVAL", "return redis.call('set', KEYS[1], ARGV[1])", 1, "a", "publish"],
+    ],
+)
+async def test_a_transaction_that_fails_in_part_and_has_no_message_disconnects_nobody(
+    served, redis, listener, script, failing
+):
+    served.failing = {b"lost": Failure.UNKNOWN, b"down": Failure.UNAVAILABLE}
+    assert (await redis("MULTI", script, failing, "EXEC"))[-1][1].startswith("-ERR")
+    assert await texts_so_far(listener) == []
 
 
 async def test_a_subscription_that_cannot_begin_now_ends_its_connection_without_a_reply(served, redis):

@@ -175,7 +175,7 @@ class ClientSocket:
         self.all = connections
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport
-        self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self._is_reset)
+        self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self.is_gone)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
@@ -319,7 +319,7 @@ class ClientSocket:
         if size_bytes != self._expected_bytes:
             self._expected_bytes, self._view = size_bytes, self.all.read_view[: max(size_bytes, SMALL_BYTES)]
 
-    def _is_reset(self) -> bool:
+    def is_gone(self) -> bool:
         """Return whether the connection is broken. The event loop notices that only while it reads the socket."""
         transport = self.transport
         if (self.is_half_closed or not transport.is_reading()) and (descriptor := descriptor_of(transport)) >= 0:
@@ -427,5 +427,16 @@ class ClientSocket:
         self.all.forget(self)
         if self._timer is not None:
             self._timer.cancel()
+        last = self.drop_work()
+        if last is None:
+            self._release(None)
+        else:
+            last.add_done_callback(self._release)
+
+    def drop_work(self) -> asyncio.Task[Any] | None:
+        """Stop what the connection was doing. Return a task that goes on, and still needs the caller's memory."""
+        return None
+
+    def _release(self, _last: object) -> None:
         self.caller.close()
         self.all.commands.admission.bodies.release(self.caller)

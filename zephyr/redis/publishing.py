@@ -5,6 +5,7 @@ They travel in the script's reply, and the node of the connection sends them (`z
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, VERSION, Post
@@ -14,6 +15,8 @@ from zephyr.redis.replies import CommandError, Error, Reply
 
 KINDS: Final = {b"publish": CHANNEL, b"spublish": SHARD_CHANNEL}
 """By the name of the command."""
+_WORD: Final = re.compile(rb"publish(?![a-z0-9_])")
+"""A field such as `published_at` is not that word."""
 
 
 def checked_name(name: bytes) -> bytes:
@@ -35,7 +38,10 @@ def may_publish(text: bytes, words: Words) -> bool:
 
     After an unknown outcome, this tells whether subscribers may have missed a message.
     """
-    return b"publish" in text.lower() or any(len(word) < 9 and word.lower() in KINDS for word in words[3:])
+    lowered = text.lower()
+    if b"publish" in lowered and _WORD.search(lowered):
+        return True
+    return any(len(word) < 9 and word.lower() in KINDS for word in words[3:])
 
 
 def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:

@@ -109,6 +109,8 @@ class Session:
         self.labels = dict.fromkeys(("name", "lib-name", "lib-ver"), "")
         """Fields of CLIENT INFO."""
         self.has_quit = False
+        self.owes_messages = False
+        """Whether the current barrier writes and then publishes. It must finish even if its connection ends."""
         self.is_cluster_port = False
         self.informed_s = self.opened_s
         """The client's slot map is at least this new, as far as this node can tell."""

@@ -5,6 +5,7 @@
     none has changed anything       are dropped                   an error
     some ran, or may have           count as missed               an error
 
+Nothing counts as missed unless there is a message, or a script that may publish has left no reply to tell.
 As in Redis, a command that gets an error of its own, such as WRONGTYPE, has run.
 """
 
@@ -19,7 +20,6 @@ from zephyr.api.resp.failures import UNKNOWN_STATUS, error_reply, refusal_of, st
 from zephyr.api.resp.run.many_keys import Pending
 from zephyr.api.resp.run.work import RECEIVERS
 from zephyr.protocol.posts import UNKNOWN_POSTS, Post
-from zephyr.redis.blocks import has_script
 from zephyr.redis.replies import CommandError, Error, Publishing
 
 Fate: TypeAlias = Literal["ran", "failed", "unknown"]
@@ -35,7 +35,8 @@ class Announcement:
         self.fates: set[Fate] = set()
         """What has become of the writes."""
         self._commands = commands
-        self._is_sent = False
+        self.may_have_more = False
+        """Whether there may be messages beyond those in the replies."""
 
     def note_failure(self, error: Exception) -> None:
         """Note a write that has failed."""
@@ -45,20 +46,22 @@ class Announcement:
     def note_blocks(self, command: Pending) -> None:
         """Note what has become of a command that may write on keys."""
         for share in command.shares:
+            has_reply = isinstance(share.result, list) and not (share.is_discarded or share.has_lost_replies)
+            self.may_have_more |= command.may_publish and not has_reply
             if isinstance(share.result, Exception):
                 self.note_failure(share.result)
             elif share.is_discarded:
                 self.fates.add("failed")
             else:
-                self.fates.add("unknown" if share.has_lost_replies and has_script(share.block) else "ran")
+                self.fates.add("unknown" if share.has_lost_replies and command.may_publish else "ran")
 
     async def send(self, replies: list[object]) -> None:
         """Send the messages of the replies that are `Publishing`, and put the final replies in their place."""
         posts: list[Post] = [post for reply in replies if isinstance(reply, Publishing) for post in reply.posts]
         results: list[object] = [_NOT_SENT] * len(posts)
-        self._is_sent = True
         if "unknown" in self.fates or len(self.fates) > 1:
-            await asyncio.shield(self._commands.announce([UNKNOWN_POSTS]))
+            if posts or self.may_have_more:
+                await asyncio.shield(self._commands.announce([UNKNOWN_POSTS]))
         elif posts and "failed" not in self.fates:
             outcome = await asyncio.shield(self._commands.announce(posts))
             results = outcome.replies if outcome.failure is None else [error_reply(refusal_of(outcome))] * len(posts)
@@ -67,9 +70,3 @@ class Announcement:
             if isinstance(reply, Publishing):
                 replies[place] = results[count] if reply.reply is RECEIVERS else reply.reply
                 count += len(reply.posts)
-
-    def abandon(self) -> None:
-        """Note that the client is gone. The writes that have begun end within their timeout."""
-        if not self._is_sent:
-            commands = self._commands
-            asyncio.get_running_loop().call_later(commands.settings.request_timeout, commands.announce, [UNKNOWN_POSTS])

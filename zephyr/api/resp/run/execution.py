@@ -6,8 +6,6 @@ last (`zephyr.api.resp.run.announcement`).
 
 from __future__ import annotations
 
-import asyncio
-
 from zephyr.api.queues import Stage
 from zephyr.api.resp.run.announcement import Announcement
 from zephyr.api.resp.run.many_keys import Blocks, Pending
@@ -72,6 +70,6 @@ async def run_alone(session: Session, spec: Spec, planned: object) -> object:
     replies = [await execution.add(spec, planned)]
     if spec.kind is Kind.KEYS and spec.may_write and len(execution.blocks.shares) > 1:
         session.api.splits[spec.name] += 1
-    finishing = execution.finish(replies)
-    await (asyncio.shield(finishing) if execution.announcement.is_expected else finishing)
+    session.owes_messages |= execution.announcement.is_expected
+    await execution.finish(replies)
     return replies.pop()

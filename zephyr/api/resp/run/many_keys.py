@@ -51,6 +51,7 @@ class Pending(NamedTuple):
     places: list[int]
     """The position of the command in each of the shares."""
     value_max: int
+    may_publish: bool
 
     def combine(self) -> Generator[None, None, object]:
         """Return the reply to the command, or its failure."""
@@ -112,7 +113,7 @@ class Blocks:
 
     async def add(self, command: OnKeys) -> Pending:
         """Add a command to the block of each of its keys."""
-        session, pending = self._session, Pending(command.spec, [], [], self._value_max)
+        session, pending = self._session, Pending(command.spec, [], [], self._value_max, command.may_publish)
         self._has_scripts |= command.spec.kind is Kind.SCRIPT
         for name, words in command.shares():
             key = session.key(name)

@@ -73,16 +73,18 @@ class Pipeline:
         """Continues the EXEC at the head of the queue, whose reply has begun."""
         self._began: Instant
 
-    def close(self) -> None:
-        """Drop the work that has not begun."""
+    def close(self) -> asyncio.Task[Any] | None:
+        """Drop all work. Return the task of a command that must finish nonetheless."""
         self._notify = self._unfinished = None
         self._has_input = bool
         self._queue.clear()
         self._prepared.clear()
         self.window.close()
         self.replies.close()
-        if self._task is not None:
+        if self._task is not None and not self._session.owes_messages:
             self._task.cancel()
+            return None
+        return self._task
 
     def is_busy(self) -> bool:
         """Return whether a command has been taken, and its reply has not."""
@@ -298,7 +300,7 @@ class Pipeline:
         self._task = self._session.spawn(work, partial(self._on_task_done, spec))
 
     def _on_task_done(self, spec: Spec, task: asyncio.Task[Any]) -> None:
-        self._task = None
+        self._task, self._session.owes_messages = None, False
         if self._session.has_quit:  # A command in a transaction has ended the connection.
             self._queue.clear()
         try:

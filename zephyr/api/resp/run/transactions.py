@@ -7,7 +7,6 @@ on the version of one key, so it can guard only that key's block. A long transac
 
 from __future__ import annotations
 
-import asyncio
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -119,16 +118,12 @@ async def exec_(session: Session) -> object:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
     run = _Run(session, transaction.commands, Stage.NEW)
-    try:
-        if watched is None:
-            await run.add_all()
-        elif not await run.passes(watched):
-            return NULL_ARRAY
-        replies = await run.replies()
-    except asyncio.CancelledError:
-        if announces:
-            run.execution.announcement.abandon()
-        raise
+    session.owes_messages = announces
+    if watched is None:
+        await run.add_all()
+    elif not await run.passes(watched):
+        return NULL_ARRAY
+    replies = await run.replies()
     session.api.splits["exec"] += run.execution.steps > 1
     return Partial(replies, run.status)
 
@@ -202,6 +197,7 @@ class _Run:
             if reply.reply is RECEIVERS or blocks.keeps(reply_bytes(reply)):
                 return reply
             self.execution.announcement.fates.add("unknown")
+            self.execution.announcement.may_have_more = True
             return blocks.too_large()
         pieces: list[bytes] = []
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
