@@ -17,11 +17,12 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Final, Protocol
 
 from zephyr.api import errors
 from zephyr.api.access import Token
 from zephyr.api.errors import RefusedError
+from zephyr.api.faults import report_fault
 from zephyr.api.queues import Budget, Gate, Stage, Turn, Waiter, Window
 from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
@@ -73,9 +74,9 @@ class Admission:
             return True
         return self.are_peers_behind()
 
-    def new_caller(self, token: Token, is_reset: Callable[[], bool] | None = None) -> Caller:
+    def new_caller(self, token: Token, client: Client | None = None) -> Caller:
         """Return the caller of a new connection."""
-        return Caller(self.light, token, Reservation(self.responses), is_reset)
+        return Caller(self.light, token, Reservation(self.responses), client)
 
     def wait_for_room(
         self,
@@ -128,11 +129,23 @@ class Admission:
         }
 
 
+class Client(Protocol):
+    """The connection behind a `Caller`."""
+
+    def is_gone(self) -> bool:
+        """Return whether the work that waits is of no use any more."""
+        ...
+
+    def end_after_fault(self, error: Exception) -> None:
+        """End the connection after an unexpected exception."""
+        ...
+
+
 class Caller:
     """One client connection as the command layer sees it. The front end keeps it up to date for each request."""
 
     __slots__ = (
-        "_is_reset",
+        "_client",
         "address",
         "arrival_reading_s",
         "authorization",
@@ -143,7 +156,7 @@ class Caller:
         "token",
     )
 
-    def __init__(self, gate: Gate, token: Token, room: Reservation, is_reset: Callable[[], bool] | None) -> None:
+    def __init__(self, gate: Gate, token: Token, room: Reservation, client: Client | None) -> None:
         self.token = token
         self.authorization = ""
         """The HTTP header that proved the token."""
@@ -157,19 +170,35 @@ class Caller:
         """The deadline of the current request. None for `--request-timeout`."""
         self.room = room
         self.is_closed = False
-        self._is_reset = is_reset
+        self._client = client
 
     def close(self) -> None:
         """Note that the connection has ended. Its work that has not begun is dropped."""
-        self.is_closed, self._is_reset = True, None
+        self.is_closed, self._client = True, None
         self.room.close()
 
     def is_gone(self) -> bool:
         """Return whether no response can reach the client any more."""
-        return self.is_closed or (self._is_reset is not None and self._is_reset())
+        return self.is_closed or (self._client is not None and self._client.is_gone())
+
+    def fail(self, error: Exception) -> None:
+        """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""
+        if self._client is None:
+            report_fault(error)
+        else:
+            self._client.end_after_fault(error)
+
+    def guard(self, callback: Callable[..., object], *arguments: object) -> object:
+        """Run a callback of this client's work, and return its result."""
+        try:
+            return callback(*arguments)
+        except Exception as error:  # noqa: BLE001
+            self.fail(error)
+            return None
 
     def waiter(
         self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float, size_bytes: int = 0
     ) -> Waiter:
         """Return work of this caller that begins to wait now."""
-        return Waiter(self, self.is_gone, resume, refuse, monotonic_s(), timeout_s, size_bytes)
+        on_resume, on_refuse = partial(self.guard, resume), partial(self.guard, refuse)
+        return Waiter(self, self.is_gone, on_resume, on_refuse, monotonic_s(), timeout_s, size_bytes)

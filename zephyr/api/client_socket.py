@@ -30,6 +30,7 @@ from typing import Any, Final, Literal, TypeAlias, cast
 from zephyr.api import errors
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
+from zephyr.api.faults import report_fault
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
@@ -161,11 +162,14 @@ class Connections:
                     try:
                         action(connection, argument)
                     except Exception as error:  # noqa: BLE001  # every request gets a response
-                        connection.fail(error)
+                        connection.caller.guard(connection.fail, error)
         self._is_due = False
         unflushed, self.unflushed = self.unflushed, []
         for connection in unflushed:
-            connection.flush()
+            try:
+                connection.flush()
+            except Exception as fault:  # noqa: BLE001
+                connection.end_after_fault(fault)
 
 
 class ClientSocket:
@@ -175,12 +179,14 @@ class ClientSocket:
         self.all = connections
         self.loop = asyncio.get_running_loop()
         self.transport: asyncio.Transport
-        self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self.is_gone)
+        self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
         """Second of the loop at which the step began, and at which the client last made progress in it."""
         self.is_half_closed = False
+        self.error: BaseException | None = None
+        """Why the connection was lost."""
         self.is_leaving = False
         """Whether the connection starts no more requests, and ends once it has answered those in progress."""
         self.responded_s = -inf
@@ -256,7 +262,7 @@ class ClientSocket:
             if self._timer_s <= due_s:
                 return
             self._timer.cancel()
-        self._timer, self._timer_s = self.loop.call_at(due_s, self._check_time), due_s
+        self._timer, self._timer_s = self.loop.call_at(due_s, self.caller.guard, self._check_time), due_s
 
     def _check_time(self) -> None:
         self._timer, now_s = None, self.loop.time()
@@ -312,7 +318,10 @@ class ClientSocket:
     def buffer_updated(self, size_bytes: int) -> None:
         """Pass on what was read, unless the connection lingers."""
         if self.step != "end":
-            self.data_received(self.all.read_buffer[:size_bytes])
+            try:
+                self.data_received(self.all.read_buffer[:size_bytes])
+            except Exception as error:  # noqa: BLE001
+                self.end_after_fault(error)
 
     def expect(self, size_bytes: int) -> None:
         """Let each read take up to this many bytes, for which the caller has memory, or else `SMALL_BYTES`."""
@@ -412,6 +421,17 @@ class ClientSocket:
             self.transport.resume_reading()
             self.transport.write_eof()
 
+    def end_after_fault(self, error: Exception) -> None:
+        """End the connection after an unexpected exception, because its responses may be out of step."""
+        report_fault(error, client=self.caller.address)
+        refused = RefusedError(errors.INTERNAL_ERROR, "the node's log says more")
+        if self.step == "end":
+            self.last_words(refused)  # That counts it.
+            self.transport.abort()
+        else:
+            self.write(self.last_words(refused))
+            self.linger()
+
     def _let_go(self) -> None:
         """Stop counting the connection as open. If it has not ended after `linger_s`, it is aborted."""
         self.all.forget(self)
@@ -421,9 +441,9 @@ class ClientSocket:
         self.enter("end")
         self.flush()
 
-    def connection_lost(self, _error: BaseException | None) -> None:
+    def connection_lost(self, error: BaseException | None) -> None:
         """Give back all that the client held."""
-        self.step = "end"
+        self.step, self.error = "end", error
         self.all.forget(self)
         if self._timer is not None:
             self._timer.cancel()

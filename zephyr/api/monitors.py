@@ -24,7 +24,7 @@ _ESCAPES: Final[dict[int, str]] = {
 class Watcher:
     """The connection of a monitor."""
 
-    def __init__(self, send: Callable[[bytes], None], leave: Callable[[str], None]) -> None:
+    def __init__(self, send: Callable[[bytes], object], leave: Callable[[str], object]) -> None:
         self.send = send
         self.leave = leave
         """Ends the connection for this cause."""

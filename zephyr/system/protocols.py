@@ -7,6 +7,8 @@ of a connection as its attributes. The loop therefore calls the connection direc
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 _CALLBACKS: Final = ("connection_made", "connection_lost", "eof_received", "pause_writing", "resume_writing")
@@ -23,6 +25,11 @@ class StreamAdapter(asyncio.Protocol):
 class BufferedAdapter(asyncio.BufferedProtocol):
     """For a connection that provides the buffer of each read, and so limits its size."""
 
-    def __init__(self, connection: object) -> None:
+    def __init__(
+        self, connection: object, guard: Callable[..., object] | None = None, *, guards_reads: bool = False
+    ) -> None:
+        """`guard` gets each callback with its arguments, and runs it. Reads may be faster without."""
         for name in (*_CALLBACKS, "get_buffer", "buffer_updated"):
-            setattr(self, name, getattr(connection, name))
+            callback = getattr(connection, name)
+            is_guarded = name in _CALLBACKS or (guards_reads and name == "buffer_updated")
+            setattr(self, name, partial(guard, callback) if guard is not None and is_guarded else callback)

@@ -9,18 +9,16 @@ from __future__ import annotations
 
 from typing import Final
 
-import structlog
-
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
+from zephyr.api.faults import report_fault
 from zephyr.protocol.model import Outcome
 from zephyr.protocol.versions import UPGRADE_ADVICE
 from zephyr.redis.replies import CommandError, Error, one_line
 
 UNKNOWN_STATUS: Final = 504
+_FAULT: Final = Error("ERR outcome unknown: the node failed, and its log says more")
 NOT_AUTHENTICATED: Final = "NOAUTH Authentication required."
-
-log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 def refusal_of(outcome: Outcome) -> RefusedError:
@@ -41,8 +39,10 @@ def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
     if isinstance(error, CommandError):
         return Error(str(error))
     if not isinstance(error, RefusedError):
-        log.error("request-failed", protocol="redis", exc_info=error)
-        return Error("ERR outcome unknown: the node failed, and its log says more")
+        report_fault(error, protocol="redis")
+        return _FAULT
+    if error.problem is errors.INTERNAL_ERROR:
+        return _FAULT
     problem, detail = error.problem, one_line((error.detail or error.problem.title).encode(errors="replace"))
     if problem is errors.UNAUTHORIZED:
         return Error(NOT_AUTHENTICATED)

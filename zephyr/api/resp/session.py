@@ -116,11 +116,11 @@ class Session:
         """The client's slot map is at least this new, as far as this node can tell."""
         self.redirect: Callable[[Session, Spec, list[bytes] | PackedKeys], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
-        self.push: Callable[[bytes], None] = no_connection
+        self.push: Callable[[bytes], object] = no_connection
         """Sends an encoded message between two whole replies."""
-        self.abort: Callable[[str], None] = no_connection
+        self.abort: Callable[[str], object] = no_connection
         """Ends the connection for this cause at once."""
-        self.leave: Callable[[str], None] = no_connection
+        self.leave: Callable[[str], object] = no_connection
         """Ends the connection for this cause, after the messages and the commands in progress."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
         """By kind (`zephyr.protocol.posts`): name -> whether the core knows it. Others are for Sentinel's events."""
@@ -196,7 +196,7 @@ class Session:
         def end(ended: asyncio.Task[Any]) -> None:
             tasks.discard(ended)
             if not ended.cancelled():
-                done(ended)
+                self.caller.guard(done, ended)
 
         tasks.add(task)
         task.add_done_callback(end)

@@ -1,0 +1,23 @@
+"""Unexpected exceptions in the code that serves clients (docs/decisions/0019-faults-end-the-node.md)."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from traceback import walk_tb
+from typing import Final
+
+import structlog
+
+_CORE: Final = re.compile(r"(?:^|/)zephyr/(?:node|membership|replication|pubsub|gossip|etcd)/\w+(?:/\w+)?\.py$")
+"""The files of the state machines. Other pure code only computes, or changes a draft."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
+
+
+def report_fault(error: Exception, **fields: object) -> None:
+    """Log an exception that ends a request or a connection. One that has passed through the core ends the process."""
+    if any(_CORE.search(frame.f_code.co_filename) for frame, _ in walk_tb(error.__traceback__)):
+        context = {"message": "the core may be half changed", "exception": error, "handle": None}
+        asyncio.get_running_loop().call_exception_handler(context)
+    log.error("request-failed", exc_info=error, **fields)
