@@ -201,3 +201,17 @@ def test_a_value_of_a_later_release_cannot_be_dumped():
     key = OneKey()
     key.record = pack_record(bytes(16), b"v", extensions=type_extension(9))
     assert key(b"dump", KEY) == Error("ERR the key holds a type of a later release")
+
+
+@pytest.mark.parametrize(
+    ("words", "reason"),
+    [
+        ([b"append", KEY, bytes(101)], "too-large"),
+        ([b"hset", KEY, b"a", b"b", b"c"], "wrong-arity"),
+        ([b"eval", b"return redis.call('get', 'other')", b"1", KEY], "across-keys"),
+        ([b"eval", b"return redis.call('append', KEYS[1], ('x'):rep(101))", b"1", KEY], "too-large"),
+        ([b"eval", b"return redis.error_reply('ERR larger than 5 bytes')", b"1", KEY], ""),
+    ],
+)
+def test_an_error_brings_its_reason_from_the_owner(words, reason):
+    assert OneKey(value_max=100)(*words).reason == reason

@@ -12,7 +12,7 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from zephyr.redis.replies import CommandError
+from zephyr.redis.replies import TooLargeError
 from zephyr.store.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
@@ -41,7 +41,7 @@ class Glob:
     def __init__(self, pattern: bytes) -> None:
         """Raises `CommandError` if the pattern is too long."""
         if len(pattern) > PATTERN_BYTES_MAX:
-            raise CommandError(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
+            raise TooLargeError(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
         self.pattern = pattern
         self._is_plain = _SPECIAL.search(pattern) is None
         self._searches = pattern.count(b"*") > 1

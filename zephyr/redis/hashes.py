@@ -14,7 +14,7 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
 from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all
 from zephyr.redis.packed import PackedMembers
-from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, reply_bytes
+from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, reply_bytes
 from zephyr.redis.scans import scan_page
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work
@@ -43,7 +43,7 @@ def _fields(key: Draft) -> Members:
 
 def _pairs(command: str, words: tuple[bytes, ...]) -> dict[bytes, bytes]:
     if len(words) % 2:
-        raise CommandError(wrong_arity(command))
+        raise ArityError(wrong_arity(command))
     return {words[at]: words[at + 1] for at in range(0, len(words), 2)}
 
 

@@ -15,7 +15,18 @@ from typing import Any, Final
 from zephyr.installation import HAS_LUA
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.declaration import Words
-from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, one_line, reply_bytes
+from zephyr.redis.replies import (
+    Array,
+    CommandError,
+    Error,
+    LimitError,
+    Reply,
+    TooLargeError,
+    as_resp2,
+    error_of,
+    one_line,
+    reply_bytes,
+)
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
@@ -79,7 +90,7 @@ class Interpreter:
         """Return a script as a Lua function. Raises `CommandError` if it is invalid."""
         if text not in self._compiled:
             if len(text) > SCRIPT_BYTES_MAX:
-                raise CommandError(f"ERR the script is longer than {SCRIPT_BYTES_MAX} bytes")
+                raise TooLargeError(f"ERR the script is longer than {SCRIPT_BYTES_MAX} bytes")
             script = self._host["compile"](text)
             if type(script) is bytes:
                 raise CommandError(f"ERR Error compiling script (new function): {one_line(script)}")
@@ -120,7 +131,7 @@ class Interpreter:
                 try:
                     return [copier.word(value[index]) for index in range(2, rest[0] + 1)]
                 except CommandError as error:
-                    self.give(Error(str(error)), copier)
+                    self.give(error_of(error), copier)
 
     def give(self, reply: Reply, copier: Copier) -> None:
         """Pass the reply to the script's last call. Raises `LimitError`."""

@@ -13,7 +13,7 @@ from zephyr.config import Settings
 from zephyr.protocol.limits import step_bytes_max
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.collection import Collection, Kind, Members, Ranked
-from zephyr.redis.replies import CommandError, LimitError
+from zephyr.redis.replies import LimitError, StepTooLargeError, TooLargeError
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import Body, Changes, empty_body
 from zephyr.store.large.head import NO_STATE, join_steps, pack_cut, pack_pair, pack_step, state_of, step_of
@@ -46,7 +46,7 @@ class Growth:
     def check(self, members: Members, more_bytes: int) -> None:
         """Refuse a change that makes a collection too large."""
         if members.size_bytes + more_bytes > self._collection_max:
-            raise CommandError(
+            raise TooLargeError(
                 f"ERR the collection would be larger than {self._collection_max} bytes (--collection-max)"
             )
 
@@ -63,7 +63,7 @@ class Growth:
     def check_step(self, size_bytes: int) -> None:
         """Refuse a step that would not fit into a head."""
         if size_bytes > self.step_bytes_max:
-            raise LimitError(
+            raise StepTooLargeError(
                 f"ERR one atomic step may change {self.step_bytes_max} bytes of members; nothing was changed"
             )
 

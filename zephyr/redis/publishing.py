@@ -11,7 +11,7 @@ from typing import Final
 from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, VERSION, Post
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import CommandError, Error, Reply
+from zephyr.redis.replies import CommandError, Error, Reply, TooLargeError, error_of
 
 KINDS: Final = {b"publish": CHANNEL, b"spublish": SHARD_CHANNEL}
 """By the name of the command."""
@@ -22,14 +22,14 @@ _WORD: Final = re.compile(rb"publish(?![a-z0-9_])")
 def checked_name(name: bytes) -> bytes:
     """Return a channel or a pattern. Raises `CommandError`."""
     if len(name) > NAME_BYTES_MAX:
-        raise CommandError(f"ERR a channel or a pattern has at most {NAME_BYTES_MAX} bytes")
+        raise TooLargeError(f"ERR a channel or a pattern has at most {NAME_BYTES_MAX} bytes")
     return name
 
 
 def post_of(words: Words, value_max: int) -> Post:
     """Return the message of `PUBLISH channel message`, or of SPUBLISH. Raises `CommandError`."""
     if len(words[2]) > value_max:
-        raise CommandError(f"ERR a message has at most {value_max} bytes (see --value-max)")
+        raise TooLargeError(f"ERR a message has at most {value_max} bytes (see --value-max)")
     return KINDS[words[0].lower()], checked_name(words[1]), words[2]
 
 
@@ -54,5 +54,5 @@ def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:
         key.require(VERSION, "PUBLISH")
         posts.append(post_of(call, key.value_max))
     except CommandError as error:
-        return Error(str(error))
+        return error_of(error)
     return 0

@@ -12,7 +12,20 @@ from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.missing import why_missing
-from zephyr.redis.replies import CommandError, Error, LimitError, NoRoomError, Publishing, Reply, one_line
+from zephyr.redis.replies import (
+    ACROSS_KEYS,
+    WRONG_ARGUMENT_COUNT,
+    AcrossKeysError,
+    ArityError,
+    CommandError,
+    Error,
+    LimitError,
+    NoRoomError,
+    Publishing,
+    Reply,
+    error_of,
+    one_line,
+)
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier
 from zephyr.store.slices import Sliced, Work, is_work
 
@@ -31,14 +44,14 @@ _ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KE
 def script_key(words: Words) -> bytes | None:
     """Return the key of an EVAL or EVALSHA, or None if it has none. Raises `CommandError`."""
     if len(words) < 3:
-        raise CommandError(wrong_arity(one_line(words[0].lower())))
+        raise ArityError(wrong_arity(one_line(words[0].lower())))
     count = integer(words[2])
     if count < 0:
         raise CommandError("ERR Number of keys can't be negative")
     if count > len(words) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
     if len(set(words[3 : 3 + count])) > 1:
-        raise CommandError(_ONE_KEY)
+        raise AcrossKeysError(_ONE_KEY)
     return words[3] if count else None
 
 
@@ -80,9 +93,10 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
         name = script_key(words)
         interpreter.start(words, allowance, key.cluster_version)
     except CommandError as error:
-        return Error(str(error))
+        return error_of(error)
     copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
     posts: list[Post] = []
+    failed: Error | None = None
     try:
         while (call := interpreter.next_call(copier)) is not None:
             key.room_bytes = copier.bytes_left
@@ -93,11 +107,14 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
+            failed = result if isinstance(result, Error) else failed
             interpreter.give(result, copier)
     except LimitError as limit:
         key.meter.work += _work_of(interpreter.used_s())
-        raise LimitError(OUT_OF_MEMORY if isinstance(limit, NoRoomError) else str(limit)) from None
+        raise (LimitError(OUT_OF_MEMORY) if isinstance(limit, NoRoomError) else limit) from None
     reply = interpreter.reply
+    if failed is not None and isinstance(reply, Error) and reply.text.startswith(failed.text):
+        reply = Error(reply.text, failed.reason)  # Lua keeps only the text.
     key.spend(_work_of(interpreter.finish()))
     return Publishing(posts, reply) if posts else reply
 
@@ -133,7 +150,7 @@ def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> A
     if not command.has_several_keys(words):
         return run_command(key, words) if words[1] == name else on_other_key(words)
     if (len(words) - 1) % command.key_step:
-        return Error(wrong_arity(command.name))
+        return Error(wrong_arity(command.name), WRONG_ARGUMENT_COUNT)
     return _repeating(key, command, words) if {*words[1 :: command.key_step]} == {name} else on_other_key(words)
 
 
@@ -154,7 +171,7 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
 
 def on_other_key(words: Words) -> Error:
     """Return the reply to a command on a key that the script has not declared."""
-    return Error(f"{_ONE_KEY}; {command_name(words)} uses another")
+    return Error(f"{_ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
 
 
 def _refuse(name: bytes | None, words: Words) -> Error:

@@ -14,10 +14,10 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
 from zephyr.protocol.model import Outcome
 from zephyr.protocol.versions import UPGRADE_ADVICE
-from zephyr.redis.replies import CommandError, Error, one_line
+from zephyr.redis.replies import INTERNAL_ERROR, CommandError, Error, error_of, one_line
 
 UNKNOWN_STATUS: Final = 504
-_FAULT: Final = Error("ERR outcome unknown: the node failed, and its log says more")
+FAULT: Final = Error("ERR outcome unknown: the node failed, and its log says more", INTERNAL_ERROR)
 NOT_AUTHENTICATED: Final = "NOAUTH Authentication required."
 
 
@@ -37,23 +37,23 @@ def succeeded(outcome: Outcome) -> Outcome:
 def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
     """Return the reply for an exception, and log an unexpected one."""
     if isinstance(error, CommandError):
-        return Error(str(error))
+        return error_of(error)
     if not isinstance(error, RefusedError):
         report_fault(error, protocol="redis")
-        return _FAULT
+        return FAULT
     if error.problem is errors.INTERNAL_ERROR:
-        return _FAULT
+        return FAULT
     problem, detail = error.problem, one_line((error.detail or error.problem.title).encode(errors="replace"))
     if problem is errors.UNAUTHORIZED:
         return Error(NOT_AUTHENTICATED)
     if problem is errors.FORBIDDEN:
         return Error(f"NOPERM {detail}")
     if problem.status == UNKNOWN_STATUS:
-        return Error(f"ERR outcome unknown: {detail}")
+        return Error(f"ERR outcome unknown: {detail}", "outcome-unknown")
     if problem is errors.UNKNOWN_PAGE:  # To HTTP, an empty key is a wrong path.
         return Error(f"ERR {detail}")
     code = "TRYAGAIN" if problem.retryable and may_repeat and not detail.endswith(UPGRADE_ADVICE) else "ERR"
-    return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}")
+    return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}", problem.name)
 
 
 def status_of(error: Exception) -> int:

@@ -1,13 +1,13 @@
-"""The names under which error replies are counted. An error can come from a peer or a script, so its text decides."""
+"""The names under which error replies are counted. An error carries its reason, or else its code tells it."""
 
 from __future__ import annotations
 
 import re
 from typing import Final
 
-from zephyr.api import errors
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
 from zephyr.redis.missing import why_missing
+from zephyr.redis.replies import Error
 
 UNKNOWN_COMMAND: Final = "unknown-command"
 ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
@@ -27,35 +27,7 @@ _BY_CODE: Final = {
 }  # fmt: skip
 OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"))
 """A script can return others."""
-
-
-def _problems_by_beginning() -> dict[str, str]:
-    """This is a function because mypyc may not yet know the types of another module's constants outside of one."""
-    problems = (
-        *errors.FAILURES.values(), *errors.FLUSH_FAILURES.values(), errors.NOT_READY, errors.DEADLINE_PASSED,
-        errors.VALUE_TOO_LARGE, errors.KEY_TOO_LONG, errors.TOO_MANY_BODIES, errors.TOO_MANY_CONNECTIONS,
-        errors.TOO_SLOW, errors.TLS_REQUIRED,
-    )  # fmt: skip
-    return {
-        **{problem.name.replace("-", " ") + ":": problem.name for problem in problems},
-        "outcome unknown: the node failed": errors.INTERNAL_ERROR.name,
-        "Protocol error": errors.MALFORMED.name,
-    }
-
-
-_BY_BEGINNING: Final = {
-    **_problems_by_beginning(),
-    "unknown command ": UNKNOWN_COMMAND,
-    "unknown subcommand '": UNKNOWN_COMMAND,
-    "wrong number of arguments": "wrong-arity",
-    "this command lets one key": "across-keys",
-    "a script can use only one key": "across-keys",
-}
-_BEGINNING: Final = re.compile("|".join(sorted(_BY_BEGINNING, reverse=True)))  # The longer of two alike comes first.
-_TOO_LARGE: Final = re.compile(r"(?:larger than|longer than|exceeds?|has at most|may change) \d+ bytes")
 _CODE: Final = re.compile(r"[A-Z]{2,15}(?= |$)")
-_TEXT_CHARACTERS_MAX: Final = 200
-"""Only this much of an error is searched."""
 
 _NAME: Final = re.compile(rb"[a-z][a-z0-9._-]*")
 _OF_A_MODULE: Final = re.compile(rb"(?:json|ft|ts|bf|cf)\.[a-z]+")
@@ -75,16 +47,9 @@ def code_of(text: str) -> str:
     return "ERR" if found is None else found.group()
 
 
-def reason_of(text: str, *, is_script: bool) -> str:
+def reason_of(error: Error, *, is_script: bool) -> str:
     """Return the reason of an error. Where HTTP has the same one, it is the name of that problem."""
-    code, _, rest = text[:_TEXT_CHARACTERS_MAX].partition(" ")
-    if code in _BY_CODE:
-        return _BY_CODE[code]
-    if (found := _BEGINNING.match(rest)) is not None:
-        return _BY_BEGINNING[found.group()]
-    if _TOO_LARGE.search(rest):
-        return "too-large"
-    return "script-error" if is_script else "bad-argument"
+    return _BY_CODE.get(code_of(error.text)) or error.reason or ("script-error" if is_script else "bad-argument")
 
 
 def unknown_name(word: bytes) -> tuple[str, bool]:

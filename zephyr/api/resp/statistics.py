@@ -5,6 +5,9 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
+import structlog
+
+from zephyr.api.resp.failures import FAULT
 from zephyr.api.resp.reasons import (
     OWN_CODES,
     REJECTIONS,
@@ -15,12 +18,14 @@ from zephyr.api.resp.reasons import (
     reason_of,
 )
 from zephyr.api.resp.spec import Kind, Spec
-from zephyr.redis.replies import Error
+from zephyr.redis.replies import INTERNAL_ERROR, Error
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.troubles import Sender, Troubles
 
 CODES_MAX: Final = 64
 """Once there are this many error codes, a further one that a script has made up counts as ERR."""
+
+log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 class CommandCounts:
@@ -57,7 +62,9 @@ class Statistics:
 
     def count_error(self, sender: Sender, spec: Spec, error: Error, count: int = 1) -> None:
         """Count the error of a command that exists. Its reply is counted separately."""
-        reason = reason_of(error.text, is_script=spec.kind is Kind.SCRIPT)
+        reason = reason_of(error, is_script=spec.kind is Kind.SCRIPT)
+        if reason == INTERNAL_ERROR and error is not FAULT:  # The exception stayed in a draft, perhaps at another node.
+            log.error("request-failed", protocol="redis", command=spec.title, detail=error.text)
         if reason in REJECTIONS:
             self.of(spec.name).rejected += count
         else:
@@ -68,7 +75,7 @@ class Statistics:
     def count_nameless(self, sender: Sender, command: str, error: Error) -> None:
         """Count the error for data that was not read as a command."""
         self._count_code(error, 1)
-        self._troubles.count(sender, command, reason_of(error.text, is_script=False), error.text, monotonic_s())
+        self._troubles.count(sender, command, reason_of(error, is_script=False), error.text, monotonic_s())
 
     def count_unknown(self, sender: Sender, command: str, advice: str, *, is_public: bool) -> None:
         """Count an unknown command. Its error is not kept, because it quotes the arguments."""

@@ -9,7 +9,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.info import REDIS_VERSION
 from zephyr.api.resp.session import Session
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
-from zephyr.redis.replies import OK, CommandError, one_line
+from zephyr.redis.replies import OK, ArityError, CommandError, TooLargeError, one_line
 
 LABEL_BYTES_MAX: Final = 256
 """Limit of a client's name, and of its library's name and version."""
@@ -80,7 +80,7 @@ def reset(session: Session) -> object:
 def ping(session: Session, *text: bytes) -> object:
     """PING [message]."""
     if len(text) > 1:
-        raise CommandError(wrong_arity("ping"))
+        raise ArityError(wrong_arity("ping"))
     if session.is_only_subscriber:
         return [b"pong", text[0] if text else b""]
     return text[0] if text else "PONG"
@@ -103,7 +103,7 @@ def client_setinfo(session: Session, option: bytes, value: bytes) -> object:
 
 def _label(text: bytes, subject: str) -> str:
     if len(text) > LABEL_BYTES_MAX:
-        raise CommandError(f"ERR {subject} cannot be longer than {LABEL_BYTES_MAX} bytes.")
+        raise TooLargeError(f"ERR {subject} cannot be longer than {LABEL_BYTES_MAX} bytes.")
     if not _LABEL.fullmatch(text):
         raise CommandError(f"ERR {subject} cannot contain spaces, newlines or special characters.")
     return text.decode()

@@ -34,7 +34,7 @@ from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Command
 from zephyr.redis.draft import Draft
 from zephyr.redis.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
-from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, reply_bytes
+from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, error_of, reply_bytes
 from zephyr.redis.script_values import Copier
 from zephyr.redis.scripts import LISTINGS, READ_ONLY, WRONG_ARITY, call_without_key, command_name, on_other_key
 from zephyr.system.clock import monotonic_s
@@ -134,7 +134,7 @@ class _Script:
         try:
             return await self._call(words[0].lower(), words)
         except CommandError as error:
-            return Error(str(error))
+            return error_of(error)
         finally:  # The values go to Lua, within its own limit, and not to the client.
             if caller.room.size_bytes > before_bytes:
                 caller.room.give_back(caller.room.size_bytes - before_bytes)

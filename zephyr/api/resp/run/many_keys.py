@@ -18,7 +18,7 @@ from zephyr.api.resp.spec import Kind, Spec
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request
 from zephyr.redis.blocks import has_script
-from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
+from zephyr.redis.replies import TOO_LARGE, AcrossKeysError, CommandError, Error, Reply, reply_bytes
 from zephyr.redis.requests import replies_for, request_for, watch_condition
 
 LIGHT_KEYS_MAX: Final = 32
@@ -77,7 +77,7 @@ def combine(spec: Spec, results: list[Any], value_max: int) -> Generator[None, N
 
 
 def _too_large(value_max: int) -> Error:
-    return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + value_max} bytes")
+    return Error(f"ERR the command ran, but the replies exceed {VALUES_BYTES_MAX + value_max} bytes", TOO_LARGE)
 
 
 class _ShareBatch(Batch):
@@ -194,4 +194,4 @@ class Blocks:
 
 def refuse(_session: Session | None = None, *_arguments: bytes) -> NoReturn:
     """RENAMENX, and MSETNX of several keys."""
-    raise CommandError(f"ERR this command lets one key decide about another, and {ACROSS_KEYS}")
+    raise AcrossKeysError(f"ERR this command lets one key decide about another, and {ACROSS_KEYS}")

@@ -195,11 +195,9 @@ class Pipeline:
         is_free = self._task is None and replies.task is None
         return is_free and monotonic_s() - self._began.monotonic_s <= HEAVY_TURN.slice_s
 
-    def _checked(self, command: Parsed) -> tuple[Spec, list[bytes]]:
+    def _checked(self, command: list[bytes] | PackedKeys) -> tuple[Spec, list[bytes]]:
         """Return a command that this client may send here and now. Raises `CommandError` or `RefusedError`."""
         session = self._session
-        if isinstance(command, Error):
-            raise CommandError(command.text)
         if not isinstance(command, PackedKeys):
             words = command
         elif session.transaction is None:
@@ -261,6 +259,10 @@ class Pipeline:
             return
         if self._pushes.waiting:  # No message may follow the reply that ends its subscription.
             replies.ready += self._pushes.take_all()
+        if isinstance(command, Error):  # The parser has skipped it.
+            transactions.rejected(session, b"", CommandError(command.text))
+            replies.add_rejection(spec, Partial(command, 400))
+            return
         try:
             spec, words = self._checked(command)
             if session.transaction is not None and spec.is_queued:

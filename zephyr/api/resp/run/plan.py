@@ -22,7 +22,7 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.publishing import may_publish, post_of
-from zephyr.redis.replies import CommandError, Publishing
+from zephyr.redis.replies import ArityError, Publishing
 from zephyr.redis.scripts import LISTS_KEYS, script_key
 
 _HMGET: Final = "hmget"
@@ -48,7 +48,7 @@ def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
     """If one key or value is invalid, the command runs on none."""
     step = spec.keys[2]
     if (len(words) - 1) % step:
-        raise CommandError(wrong_arity(spec.name))
+        raise ArityError(wrong_arity(spec.name))
     checked_key(min(words[1::step], key=len))
     checked_key(max(words[1::step], key=len))
     if step > 1:

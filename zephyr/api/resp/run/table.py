@@ -31,7 +31,7 @@ from zephyr.redis.arguments import SYNTAX_ERROR, glob, integer, wrong_arity
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL, EVAL_RO, Command
 from zephyr.redis.missing import why_missing
-from zephyr.redis.replies import CommandError, one_line
+from zephyr.redis.replies import ArityError, CommandError, one_line
 from zephyr.telemetry.request_counts import BATCH, DELETE, GET, OPERATIONS, PUT, SCAN
 
 QUOTED_BYTES_MAX: Final = 128
@@ -63,7 +63,7 @@ def find(words: list[bytes]) -> Spec:
             raise CommandError(f"ERR unknown subcommand '{name}'. Try {spec.name.upper()} HELP. {advice}".rstrip())
         spec = spec.subcommands[words[1].lower()]
     if not spec.accepts(len(words)):
-        raise CommandError(wrong_arity(spec.name))
+        raise ArityError(wrong_arity(spec.name))
     if spec.kind is Kind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
         many_keys.refuse()
     return spec

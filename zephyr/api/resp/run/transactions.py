@@ -28,7 +28,7 @@ from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
 from zephyr.api.resp.wire.parser import words_bytes
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
-from zephyr.redis.replies import OK, CommandError, Error, Publishing, reply_bytes
+from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
 
 TRANSACTION_BYTES_MAX: Final = 32 << 20
@@ -49,7 +49,7 @@ def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[
     if transaction.size_bytes > (bytes_max := max(TRANSACTION_BYTES_MAX, session.api.command_bytes_max)):
         error = f"ERR the transaction is larger than {bytes_max} bytes; {_ADVICE}"
         transaction.abort(error)
-        raise CommandError(error)
+        raise TooLargeError(error)
     return "QUEUED"
 
 
@@ -113,7 +113,7 @@ async def exec_(session: Session) -> object:
     is_whole = watched is not None or announces
     parts = [transaction.commands] if is_whole else await split(transaction.commands, session.pace)
     if max(map(part_bytes, parts)) > (bytes_max := session.api.command_bytes_max):
-        raise CommandError(aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
+        raise TooLargeError(aborted(f"commands that must run together exceed {bytes_max} bytes; {_ADVICE}"))
     if len(parts) > 1:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)

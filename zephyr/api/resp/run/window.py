@@ -21,7 +21,7 @@ from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
-from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
+from zephyr.redis.replies import Error, Reply, TooLargeError, reply_bytes
 from zephyr.redis.requests import read_bytes
 from zephyr.store.large.head import is_head
 
@@ -313,7 +313,7 @@ class SlidingWindow:
         if sum([item.listed_bytes for item in call.group or ()]) > REPLIES_BYTES_MAX:
             self._caller.room.give_back(call.listed_bytes)
             call.listed_bytes = 0
-            call.outcome = CommandError(f"ERR the sets of one command exceed {REPLIES_BYTES_MAX} bytes")
+            call.outcome = TooLargeError(f"ERR the sets of one command exceed {REPLIES_BYTES_MAX} bytes")
 
     def take_ended(self) -> list[Call]:
         """Remove the whole commands at the front that have ended, and return their calls."""

@@ -12,9 +12,10 @@ import re
 from collections import deque
 from typing import Final, TypeAlias
 
+from zephyr.api.errors import MALFORMED
 from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX, PackedKeys
 from zephyr.redis.draft import value_too_large
-from zephyr.redis.replies import CommandError, Error, one_line
+from zephyr.redis.replies import TOO_LARGE, Error, TooLargeError, one_line
 
 LINE_BYTES_MAX: Final = 64 << 10
 """Limit of an inline command."""
@@ -185,11 +186,16 @@ class Parser:
     def _check_size(self, word_bytes: int) -> None:
         packed = self._packed
         if packed is None and word_bytes > self._value_max:
-            self.skip(Error(value_too_large(self._value_max)))
+            self.skip(Error(value_too_large(self._value_max), TOO_LARGE))
         elif packed is None or self.size_bytes - packed.size_bytes > self._bytes_max:
-            self.skip(Error(f"ERR the command is larger than {self._bytes_max} bytes"))
+            self.skip(Error(f"ERR the command is larger than {self._bytes_max} bytes", TOO_LARGE))
         elif packed.size_bytes > self._packed_bytes_max:
-            self.skip(Error(f"ERR the keys exceed {self._packed_bytes_max} bytes (see --memory); send fewer at a time"))
+            self.skip(
+                Error(
+                    f"ERR the keys exceed {self._packed_bytes_max} bytes (see --memory); send fewer at a time",
+                    TOO_LARGE,
+                )
+            )
 
     def _continue_word(self, data: bytes, at: int) -> int:
         piece = memoryview(data)[at : at + self.missing_bytes]
@@ -245,7 +251,7 @@ class Parser:
 
 
 def _protocol_error(detail: str) -> Error:
-    return Error(f"ERR Protocol error: {detail}")
+    return Error(f"ERR Protocol error: {detail}", MALFORMED.name)
 
 
 def words_bytes(words: list[bytes]) -> int:
@@ -260,7 +266,7 @@ def unpacked(keys: PackedKeys, bytes_max: int) -> list[bytes]:
         words += part
         size_bytes += words_bytes(part) - WORD_OVERHEAD_BYTES
         if size_bytes > bytes_max:
-            raise CommandError(f"ERR the command is larger than {bytes_max} bytes; send it without MULTI")
+            raise TooLargeError(f"ERR the command is larger than {bytes_max} bytes; send it without MULTI")
     return words
 
 
