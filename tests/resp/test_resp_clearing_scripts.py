@@ -3,6 +3,7 @@
 import asyncio
 import socket
 import struct
+from dataclasses import replace
 
 import pytest
 from resp_wire import connected, serving
@@ -227,14 +228,16 @@ async def test_it_completes_for_a_client_that_has_closed_its_connection_after_a_
 
 async def test_a_broken_connection_stops_it_and_frees_its_place(served, redis):
     await fill(redis)
-    served.holding = {b"other"}
+    served.holding, settings = {b"other"}, served.api.commands.settings
     for count in range(1, CLEARING_MAX + 2):
         leaving = await served.connect()
         leaving.send(after_listing("redis.call('get', 'other') redis.call('del', 'group:0')"))
         await until(lambda count=count: len(served.held()) == count)
+        served.api.commands.settings = replace(settings, request_timeout=0.01)
         leaving.writer.get_extra_info("socket").setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         leaving.writer.transport.abort()
         await until(lambda: len(served.api.sessions) == 1)
+        served.api.commands.settings = settings
     served.release()
     assert await redis(clearing()) == len(NAMES)
 

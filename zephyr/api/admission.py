@@ -17,6 +17,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final, Protocol
 
 from zephyr.api import errors
@@ -136,6 +137,10 @@ class Client(Protocol):
         """Return whether the work that waits is of no use any more."""
         ...
 
+    def has_closed(self) -> bool:
+        """Return whether the client has ended its direction."""
+        ...
+
     def end_after_fault(self, error: Exception) -> None:
         """End the connection after an unexpected exception."""
         ...
@@ -151,6 +156,7 @@ class Caller:
         "authorization",
         "gate",
         "is_closed",
+        "last_data_s",
         "room",
         "timeout_s",
         "token",
@@ -170,6 +176,8 @@ class Caller:
         """The deadline of the current request. None for `--request-timeout`."""
         self.room = room
         self.is_closed = False
+        self.last_data_s = inf
+        """Once the client has closed: a monotonic second after which none of its data has arrived."""
         self._client = client
 
     def close(self) -> None:
@@ -180,6 +188,10 @@ class Caller:
     def is_gone(self) -> bool:
         """Return whether no response can reach the client any more."""
         return self.is_closed or (self._client is not None and self._client.is_gone())
+
+    def has_closed(self) -> bool:
+        """Return whether the client has ended its direction, and so may have moved on to newer writes."""
+        return self._client is None or self._client.has_closed()
 
     def fail(self, error: Exception) -> None:
         """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""

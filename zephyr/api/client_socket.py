@@ -25,15 +25,17 @@ import select
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
-from typing import Any, Final, Literal, TypeAlias, cast
+from typing import Any, Final, Literal, TypeAlias
 
 from zephyr.api import errors
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
+from zephyr.api.remains import Remains, has_client_closed
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
+from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Backlog, descriptor_of
 from zephyr.system.tasks import Tasks
 
@@ -178,7 +180,8 @@ class ClientSocket:
     def __init__(self, connections: Connections, accept_reading_s: float | None = None) -> None:
         self.all = connections
         self.loop = asyncio.get_running_loop()
-        self.transport: asyncio.Transport
+        self.transport: Any
+        """An `asyncio.Transport`, or one of our own that looks like it."""
         self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
         self.step: Step = "opened"
@@ -224,6 +227,10 @@ class ClientSocket:
         """Refuse the request whose body is overdue, and end the connection."""
         self.write(self.last_words(refused))
         self.linger()
+
+    def runs_remains(self) -> bool:
+        """Return whether clients of this protocol may send requests and close without reading the responses."""
+        return False
 
     def may_stay_idle(self) -> bool:
         """Return whether the client is exempt from the idle timeout."""
@@ -303,7 +310,7 @@ class ClientSocket:
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first request."""
-        self.transport = cast("asyncio.Transport", transport)
+        self.transport = transport
         self.transport.set_write_buffer_limits(high=0)  # A response counts as read when the kernel has all of it.
         self._arm(self.since_s)
         if peer := transport.get_extra_info("peername"):
@@ -336,7 +343,7 @@ class ClientSocket:
             poller.register(descriptor, select.POLLERR)
             if any(events & select.POLLERR for _, events in poller.poll(0)):
                 transport.abort()
-        return transport.is_closing()
+        return bool(transport.is_closing())
 
     # --- writing ------------------------------------------------------------------------------------
 
@@ -441,8 +448,32 @@ class ClientSocket:
         self.enter("end")
         self.flush()
 
+    def has_closed(self) -> bool:
+        """Return whether the client has closed the connection, or at least its own direction."""
+        return self.is_half_closed or has_client_closed(self.transport)
+
+    def outlives(self, error: BaseException | None) -> bool:
+        """Return whether the requests that have arrived still run after the connection has broken with this error."""
+        return self.runs_remains() and isinstance(error, ConnectionError) and self.step != "end"
+
+    def run_remains(self, remains: Remains, error: BaseException | None) -> None:
+        """Go on as for a client that has ended its direction, and reads at once. After a reset, the time is limited."""
+        self.caller.last_data_s = min(self.caller.last_data_s, monotonic_s() - remains.silent_s)
+        if not (self.is_half_closed or isinstance(error, BrokenPipeError)):  # That one follows an orderly close.
+            self.loop.call_later(self.all.commands.settings.request_timeout, remains.abort)
+        self.backlog.attach(self.transport)
+        if not self.is_half_closed:
+            remains.resume_reading()
+        self.resume_writing()
+        self.proceed()
+
     def connection_lost(self, error: BaseException | None) -> None:
-        """Give back all that the client held."""
+        """Give back all that the client held, once nothing is left to run."""
+        if self.outlives(error):
+            remains = Remains(self.transport, self, self.caller.guard)
+            self.transport = remains
+            self.run_remains(remains, error)
+            return
         self.step, self.error = "end", error
         self.all.forget(self)
         if self._timer is not None:

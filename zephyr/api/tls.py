@@ -21,6 +21,7 @@ from zephyr.api import errors
 from zephyr.api.client_socket import ClientSocket
 from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Gate, Stage, Turn, Window
+from zephyr.api.remains import Remains
 from zephyr.errors import ConfigError
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pem import as_path, check_key, parse_certificates
@@ -96,7 +97,7 @@ class TlsLayer:
         self._connection = connection
         self._state: Literal["new", "handshake", "open", "ended", "plaintext"] = "new"
         self._engine: TlsEngine
-        self._socket: asyncio.Transport
+        self._socket: Any
         self._timer: asyncio.TimerHandle
 
     # --- from the socket ----------------------------------------------------------------------------
@@ -104,7 +105,7 @@ class TlsLayer:
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the handshake."""
         connection = self._connection
-        self._socket = cast("asyncio.Transport", transport)
+        self._socket = transport
         self._timer = connection.loop.call_later(connection.all.limits.header_s, self._fail, "slow-handshake")
         connection.connection_made(cast("asyncio.Transport", self))
 
@@ -211,6 +212,10 @@ class TlsLayer:
 
     def connection_lost(self, error: BaseException | None) -> None:
         """Pass it on, and break the cycle with the connection: the collector does not see OpenSSL's memory."""
+        if self._connection.outlives(error):
+            self._socket = remains = Remains(self._socket, self, self._connection.caller.guard)
+            self._connection.run_remains(remains, error)
+            return
         self._leave_handshake("ended")
         self._server.plaintext.discard(self)
         self._connection.transport = self._socket
@@ -252,7 +257,7 @@ class TlsLayer:
 
     def is_closing(self) -> bool:
         """Ask the socket. Each request calls this, and `__getattr__` is slow."""
-        return self._socket.is_closing()
+        return bool(self._socket.is_closing())
 
     def __getattr__(self, name: str) -> Any:
         """Leave to the socket what involves no data."""

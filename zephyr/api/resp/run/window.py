@@ -64,6 +64,7 @@ class Call:
         self.ended: Instant | None = None
         """None unless it is a read that had to wait."""
         self.input_at = window.input_at
+        self.read_s = window.read_s
         self.group: list[Call] | None = None
         """All calls of its command, if that has several keys."""
         self.listed_bytes = 0
@@ -104,6 +105,8 @@ class SlidingWindow:
         """Limit of the requests in flight whose replies can be large."""
         self.input_at = 0
         """Position in the client's data from which the commands that are parsed now can stem."""
+        self.read_s = 0.0
+        """Monotonic second at which their last data was read."""
         self.queued_s = 0.0
         """The wait at the gate of the commands that enter now."""
         self._input_end = 0
@@ -122,10 +125,11 @@ class SlidingWindow:
             call.group = None
         self.calls.clear()
 
-    def note_input(self, size_bytes: int, unfinished_bytes: int) -> None:
+    def note_input(self, size_bytes: int, unfinished_bytes: int, read_s: float) -> None:
         """Count data for the parser, which holds a part of a command from before."""
         self.input_at = self._input_end - unfinished_bytes
         self._input_end += size_bytes
+        self.read_s = read_s
 
     def input_bytes(self) -> int:
         """Return at least the size of the commands in the window."""
@@ -248,6 +252,8 @@ class SlidingWindow:
 
     def _submit(self, call: Call, request: Request, now: Instant) -> Outcome | Exception | None:
         try:
+            if type(request) is not ReadRequest:
+                self._commands.begin_write(self._caller, call.read_s, now)
             outcome = self._commands.submit(self._caller, request, now, call.end)
         except RefusedError as refused:
             return refused.with_traceback(None)

@@ -1,0 +1,111 @@
+"""What is left of a connection after it has broken: the data that the kernel has received, and the node has not read.
+
+A client that closes without reading its replies breaks its connection with the first of them. The event loop then gives
+the socket up, although commands may be waiting in it. `Remains` takes its place as a transport that delivers them and
+then the end of the stream, and drops all that is written.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import select
+import socket
+import struct
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+from zephyr.system.pauses import descriptor_of
+
+_ENDED: Final[int] = select.POLLERR | select.POLLHUP | getattr(select, "POLLRDHUP", 0)
+_LAST_DATA_AT: Final = 52
+"""The place of `tcpi_last_data_recv` in Linux's `tcp_info`."""
+
+
+def has_client_closed(transport: Any) -> bool:
+    """Return whether the client has ended its direction, even if data before that end is still unread."""
+    descriptor = descriptor_of(transport)
+    if descriptor < 0:
+        return True
+    poller = select.poll()
+    poller.register(descriptor, _ENDED)
+    return bool(poller.poll(0))
+
+
+class Remains:
+    """Create it during the `connection_lost` of the broken transport, which still has its socket then."""
+
+    def __init__(self, broken: Any, protocol: Any, guard: Callable[..., object]) -> None:
+        """`guard` gets each callback of the protocol with its arguments, and runs it."""
+        self.silent_s = 0.0
+        """For how long no data had arrived, where the system tells that."""
+        self._socket: socket.socket | None = None
+        with contextlib.suppress(OSError, AttributeError):  # Without a socket, the stream just ends.
+            self._socket = own = socket.socket(fileno=os.dup(broken.get_extra_info("socket").fileno()))
+            own.setblocking(False)
+            facts = own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_AT + 4)
+            self.silent_s = struct.unpack_from("I", facts, _LAST_DATA_AT)[0] / 1000
+        self._protocol = protocol
+        self._guard = guard
+        self._is_reading = self._is_read_due = self._is_closing = False
+
+    def resume_reading(self) -> None:
+        """Deliver one read in each turn of the event loop."""
+        self._is_reading = True
+        if not self._is_read_due and not self._is_closing:
+            self._is_read_due = True
+            asyncio.get_running_loop().call_soon(self._guard, self._read)
+
+    def pause_reading(self) -> None:
+        """Leave the data in the kernel."""
+        self._is_reading = False
+
+    def _read(self) -> None:
+        self._is_read_due = False
+        if not self._is_reading or self._is_closing:
+            return
+        size_bytes = 0
+        if self._socket is not None:
+            with contextlib.suppress(OSError):
+                size_bytes = self._socket.recv_into(self._protocol.get_buffer(-1))
+        if size_bytes:
+            self.resume_reading()
+            self._protocol.buffer_updated(size_bytes)
+        elif not self._protocol.eof_received():
+            self.close()
+
+    def close(self) -> None:
+        """Report the end of the connection."""
+        if not self._is_closing:
+            self._is_closing = True
+            if self._socket is not None:
+                self._socket.close()
+            protocol, self._protocol = self._protocol, None
+            asyncio.get_running_loop().call_soon(self._guard, protocol.connection_lost, None)
+
+    def abort(self) -> None:
+        """Like `close`."""
+        self.close()
+
+    def write_eof(self) -> None:
+        """Like `close`, because no client is left to wait for."""
+        self.close()
+
+    def is_closing(self) -> bool:
+        """Return whether `close` was called."""
+        return self._is_closing
+
+    def get_extra_info(self, name: str) -> object:
+        """Return the socket, if that is asked for."""
+        return self._socket if name == "socket" else None
+
+    def write(self, _data: bytes) -> None:
+        """Drop data."""
+
+    def writelines(self, _pieces: Iterable[bytes]) -> None:
+        """Drop data."""
+
+    def get_write_buffer_size(self) -> int:
+        """Return 0."""
+        return 0
