@@ -19,10 +19,13 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request
 from zephyr.redis.blocks import has_script
 from zephyr.redis.replies import TOO_LARGE, AcrossKeysError, CommandError, Error, Reply, reply_bytes
-from zephyr.redis.requests import replies_for, request_for, watch_condition
+from zephyr.redis.requests import replying, request_for, watch_condition
+from zephyr.store.slices import Work, at_once
 
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
+SHORT_BLOCK_MAX: Final = 8
+"""More reads of one key run in slices, after all keys have been read."""
 ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
@@ -73,6 +76,7 @@ def combine(spec: Spec, results: list[Any], value_max: int) -> Generator[None, N
     if spec.combine is None or len(results) == 1 or type(first) is Error:
         return first
     reply = yield from spec.combine(results)
+    yield
     return reply if reply_bytes(reply) <= VALUES_BYTES_MAX + value_max else _too_large(value_max)
 
 
@@ -83,10 +87,12 @@ def _too_large(value_max: int) -> Error:
 class _ShareBatch(Batch):
     """Turns each outcome into its share's replies at once, which may be much smaller than the value."""
 
-    def __init__(self, timeout_s: float, convert: Callable[[Share, Request, Outcome], list[Reply] | Exception]) -> None:
+    def __init__(self, timeout_s: float, convert: Callable[[Share, Request, Outcome], Work[None]]) -> None:
         super().__init__(None, timeout_s)
         self._shares: list[Share] = []
         self._convert = convert
+        self.long: list[Work[None]] = []
+        """The conversions that are left to the caller."""
 
     def add_share(self, share: Share, request: Request) -> None:
         self._shares.append(share)
@@ -94,10 +100,12 @@ class _ShareBatch(Batch):
 
     def keep(self, place: int, result: Result) -> None:
         share, request = self._shares[place], self.requests[place]
-        try:
-            share.result = result if isinstance(result, RefusedError) else self._convert(share, request, result)
-        except Exception as error:  # noqa: BLE001  # it fails this command, and not the event loop
-            share.result = error
+        if isinstance(result, RefusedError):
+            share.result = result
+        elif type(request) is ReadRequest and len(share.block) > SHORT_BLOCK_MAX:
+            self.long.append(self._convert(share, request, result))
+        else:
+            at_once(self._convert(share, request, result))
 
 
 class Blocks:
@@ -145,7 +153,7 @@ class Blocks:
 
     async def _run_all(self, shares: list[Share]) -> None:
         session = self._session
-        batch = _ShareBatch(session.commands.settings.request_timeout, self._result)
+        batch = _ShareBatch(session.commands.settings.request_timeout, self._converting)
         try:
             for share in shares:
                 try:
@@ -157,6 +165,8 @@ class Blocks:
             if len(shares) > LIGHT_KEYS_MAX:
                 await session.pass_heavy_gate(self._stage)
             await session.complete(batch)
+            for work in batch.long:
+                await session.pace.run(work)
             more_bytes, admission = sum([share.more_bytes for share in shares]), session.commands.admission
             if more_bytes and not session.caller.room.take(more_bytes):
                 await admission.room(session.caller, more_bytes)
@@ -173,14 +183,21 @@ class Blocks:
             return request
         return request_for(share.key, share.block, self._value_max, share.watched, seed)
 
-    def _result(self, share: Share, request: Request, outcome: Outcome) -> list[Reply] | Exception:
+    def _converting(self, share: Share, request: Request, outcome: Outcome) -> Work[None]:
+        try:
+            share.result = yield from self._result(share, request, outcome)
+        except Exception as error:  # noqa: BLE001  # it fails this command, and not the connection
+            share.result = error
+        yield
+
+    def _result(self, share: Share, request: Request, outcome: Outcome) -> Work[list[Reply] | Exception]:
         commands, is_read = self._session.commands, type(request) is ReadRequest
         if outcome.failure is not None:
             return refusal_of(outcome)
         if is_read and share.watched is not None and watch_condition(outcome.record) != share.watched:
             return RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
         share.is_discarded = type(outcome.replies) is Error
-        replies = replies_for(request, share.block, outcome, commands.now().unix_ms, self._value_max)
+        replies = yield from replying(request, share.block, outcome, commands.now().unix_ms, self._value_max)
         size_bytes = reply_bytes(replies)
         if size_bytes > self._session.largest_bytes:
             self._session.largest_key, self._session.largest_bytes = share.key, size_bytes
