@@ -187,7 +187,7 @@ class Caller:
 
     def is_gone(self) -> bool:
         """Return whether no response can reach the client any more."""
-        return self.is_closed or (self._client is not None and self._client.is_gone())
+        return self.is_closed or (self._client is not None and self.guard(self._client.is_gone) is not False)
 
     def has_closed(self) -> bool:
         """Return whether the client has ended its direction, and so may have moved on to newer writes."""

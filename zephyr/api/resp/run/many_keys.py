@@ -68,10 +68,13 @@ class Pending(NamedTuple):
 def combine(spec: Spec, results: list[Any], value_max: int) -> Generator[None, None, object]:
     """Return the reply to a command or its failure, given that of each key."""
     failures = [result for result in results if isinstance(result, Exception)]
+    for failure in failures:
+        if not isinstance(failure, CommandError | RefusedError):  # A bug must reach the log.
+            return failure
     if failures and len(failures) < len(results) and "write" in spec.flags:
         return RefusedError(_UNKNOWN, f"{len(failures)} of {len(results)} keys failed: {failures[0]}")
     if failures:
-        return max(failures, key=lambda failure: status_of(failure) == UNKNOWN_STATUS)
+        return max(failures, key=lambda error: status_of(error) == UNKNOWN_STATUS)
     first = next((result for result in results if type(result) is Error), results[0])
     if spec.combine is None or len(results) == 1 or type(first) is Error:
         return first
