@@ -11,7 +11,7 @@ from zephyr.redis.dumps import STATE_PASSED
 from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advance
 from zephyr.redis.replies import CommandError
 from zephyr.redis.requests import replies_for, request_for
-from zephyr.store.large import bodies
+from zephyr.store.large import states
 
 UNKNOWN = Failure.UNKNOWN
 KINDS = {  # The command that adds an item, and the one that counts the items.
@@ -164,7 +164,7 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
 
 
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
-    monkeypatch.setattr(bodies, "PAST_SHARE", 0)
+    monkeypatch.setattr(states, "PAST_SHARE", 0)
     keys = Keys(form="large")
     old = keys.fresh(3)
     keys.run(old, "expire", "100")
