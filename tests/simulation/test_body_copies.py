@@ -140,3 +140,14 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
         scene.node(node_id).coordinator.routes.writer_of = lambda _version: ""
     scene.updates(scene.first).fitness.unfit.update(scene.owners(target))
     assert scene.run(scene.first, restore) == ["OK"]
+
+
+@pytest.mark.parametrize("ttl_ms", [1, 50])
+def test_a_write_succeeds_if_its_head_expires_before_the_owners_have_the_body(ttl_ms):
+    scene = Large()
+    scene.drop(Operation.PULL_BODY)
+    for owner in (scene.second, scene.third):
+        scene.node(owner).store.lose(key_slot(KEY), KEY)
+    assert scene.run(scene.first, [b"hset", KEY, b"new", b"value"], [b"pexpire", KEY, b"%d" % ttl_ms]) == [1, 1]
+    assert scene.run(scene.first, [b"hset", KEY, b"next", b"value"], [b"hlen", KEY]) == [1, 1]
+    assert scene.run(scene.outsider, [b"hlen", KEY]) == [1]
