@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import itertools
 import sys
 from pathlib import Path
@@ -75,6 +76,7 @@ async def play(injection):
         return escaped, "request-failed" in [entry["event"] for entry in logs], is_counted
 
 
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")  # It was on its way to the function that raised.
 @pytest.mark.parametrize("share", [0, *(pytest.param(share, marks=pytest.mark.thorough) for share in range(1, 8))])
 async def test_a_fault_in_any_function_is_logged_and_counted_and_ends_no_other_client(share):
     survey = Injection()
@@ -84,6 +86,7 @@ async def test_a_fault_in_any_function_is_logged_and_counted_and_ends_no_other_c
         injection = Injection(place)
         result = await play(injection)
         assert not injection.has_raised or result == ([], True, True), place.co_qualname
+    gc.collect()
 
 
 async def test_a_fault_in_a_draft_is_logged_and_counted(served, redis, monkeypatch):
