@@ -1,5 +1,6 @@
 """Replies that take several turns of the event loop."""
 
+import gc
 import itertools
 
 import pytest
@@ -9,6 +10,7 @@ from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
 from zephyr.redis import combining
 from zephyr.redis.replies import Array, Error
+from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
 
 ITEMS = [b"%d" % number for number in range(10)]
 
@@ -59,3 +61,14 @@ async def test_replies_keep_their_order_when_every_step_takes_a_turn(served, red
     other.send(*commands)
     assert await redis(*commands) == expected == await other.read(len(commands))
     await until(lambda: not (served.admission.responses.used_bytes or served.api.listener.tasks))
+
+
+async def test_older_objects_are_not_collected_while_long_work_holds_them(served, redis, monkeypatch):
+    monkeypatch.setattr("zephyr.api.resp.pace.SLICE_S", -1.0)
+    served.holding = {b"a"}
+    redis.send("MSET a 1 b 1")
+    await until(served.held)
+    assert gc.get_threshold()[1] == YOUNG_COLLECTIONS_MAX
+    served.release()
+    await redis.read()
+    await until(lambda: gc.get_threshold()[1] == YOUNG_COLLECTIONS_USUAL)

@@ -3,11 +3,28 @@
 from __future__ import annotations
 
 import ctypes
+import gc
 import mmap
 from pathlib import Path
 
 _STATM = Path("/proc/self/statm")
 _malloc_trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+YOUNG_COLLECTIONS_USUAL = 10
+YOUNG_COLLECTIONS_MAX = 300
+"""The garbage collector looks at older objects after this many collections of the youngest ones."""
+_builders: set[object] = set()
+
+
+def note_building(builder: object, *, is_building: bool) -> None:
+    """Put off collecting older objects while any work holds very many, which it frees when it ends.
+
+    Looking at the million objects of a command on 170,000 keys would stop the event loop for 0.3 s, and find nothing.
+    """
+    if is_building:
+        _builders.add(builder)
+    else:
+        _builders.discard(builder)
+    gc.set_threshold(gc.get_threshold()[0], YOUNG_COLLECTIONS_MAX if _builders else YOUNG_COLLECTIONS_USUAL)
 
 
 def resident_bytes() -> int | None:

@@ -11,6 +11,7 @@ from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 from zephyr.system.clock import monotonic_s
+from zephyr.system.heap import note_building
 
 SLICE_S: Final = 0.005
 
@@ -21,6 +22,8 @@ class Pace:
     def __init__(self, queue: asyncio.Lock) -> None:
         self._queue = queue
         self._ends_s = 0.0
+        self._task: asyncio.Task[Any] | None = None
+        """The last one that needed more than a slice, until it ends."""
 
     def begin(self, now_s: float) -> None:
         """Begin a slice, because the loop has turned."""
@@ -32,9 +35,19 @@ class Pace:
 
     async def turn(self) -> None:
         """Wait for the next slice."""
+        task = asyncio.current_task()
+        if task is not None and task is not self._task:
+            self._task = task
+            note_building(task, is_building=True)
+            task.add_done_callback(self._on_ended)
         async with self._queue:
             await asyncio.sleep(0)
         self.begin(monotonic_s())
+
+    def _on_ended(self, task: asyncio.Task[Any]) -> None:
+        note_building(task, is_building=False)
+        if task is self._task:
+            self._task = None
 
     def finishes(self, steps: Iterator[None]) -> bool:
         """Take the steps of a generator until the slice is over. Return whether it has ended."""
