@@ -8,6 +8,7 @@ from waiting import until
 
 from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
+from zephyr.protocol.model import Failure
 from zephyr.redis import combining
 from zephyr.redis.replies import Array, Error
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
@@ -72,3 +73,18 @@ async def test_older_objects_are_not_collected_while_long_work_holds_them(served
     served.release()
     await redis.read()
     await until(lambda: gc.get_threshold()[1] == YOUNG_COLLECTIONS_USUAL)
+
+
+async def test_a_command_on_many_keys_runs_in_parts_with_the_same_replies(served, redis, monkeypatch):
+    monkeypatch.setattr("zephyr.api.resp.run.many_keys.KEYS_AT_ONCE_MAX", 7)
+    names = [b"%d" % number for number in range(50)]
+    served.holding = {names[0]}
+    redis.send(["MSET", *(word for name in names for word in (name, name))])
+    await until(served.held)
+    assert len(served.asked) == 7
+    served.release()
+    assert await redis.read() == "+OK"
+    assert await redis(["MGET", *names, "none", *names]) == [*names, "$-1", *names]
+    served.failing = {names[-1]: Failure.UNAVAILABLE}
+    assert (await redis(["DEL", *names[30:]])).startswith("-ERR outcome unknown: 1 of 20 keys failed")
+    assert await redis(["DEL", *names[:40], *names[:40]]) == 30

@@ -25,11 +25,11 @@ class Execution:
         """The number of atomic steps so far."""
         self._pace = session.pace
 
-    async def add(self, spec: Spec, planned: object) -> object:
+    async def add(self, spec: Spec, planned: object, *, is_alone: bool = False) -> object:
         """Return the reply to a command, or what stands for it until `finish`. Raises its failure."""
         if type(planned) is OnKeys:
             self.announcement.is_expected |= planned.may_publish
-            return await self.blocks.add(planned)
+            return await self.blocks.add(planned, is_alone=is_alone)
         reply = await self._run_task(spec, planned) if type(planned) is Task else planned
         self.announcement.is_expected |= type(reply) is Publishing
         return reply
@@ -67,8 +67,8 @@ class Execution:
 async def run_alone(session: Session, spec: Spec, planned: object) -> object:
     """Return the reply to one command. Its failure is returned or raised."""
     execution = Execution(session)
-    replies = [await execution.add(spec, planned)]
-    if spec.kind is Kind.KEYS and spec.may_write and len(execution.blocks.shares) > 1:
+    replies = [await execution.add(spec, planned, is_alone=True)]
+    if spec.kind is Kind.KEYS and spec.may_write and execution.blocks.key_count > 1:
         session.api.splits[spec.name] += 1
     session.owes_messages |= execution.announcement.is_expected
     await execution.finish(replies)

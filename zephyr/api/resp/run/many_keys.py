@@ -24,6 +24,8 @@ from zephyr.store.slices import Work, at_once
 
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
+KEYS_AT_ONCE_MAX: Final = 4096
+"""A command that runs alone has blocks for this many keys at a time. Each takes about 700 bytes."""
 SHORT_BLOCK_MAX: Final = 8
 """More reads of one key run in slices, after all keys have been read."""
 ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
@@ -55,14 +57,21 @@ class Pending(NamedTuple):
     """The position of the command in each of the shares."""
     value_max: int
     may_publish: bool
+    results: list[Any]
+    """The reply or the failure of each key whose share is gone."""
+
+    def collect(self) -> None:
+        """Take the results of the shares, which must have run, and let go of them."""
+        for index, share in enumerate(self.shares):
+            result = share.result
+            self.results.append(result[self.places[index]] if isinstance(result, list) else result)
+        self.shares.clear()
+        self.places.clear()
 
     def combine(self) -> Generator[None, None, object]:
         """Return the reply to the command, or its failure."""
-        results: list[Any] = []
-        for index, share in enumerate(self.shares):
-            result = share.result
-            results.append(result[self.places[index]] if isinstance(result, list) else result)
-        return combine(self.spec, results, self.value_max)
+        self.collect()
+        return combine(self.spec, self.results, self.value_max)
 
 
 def combine(spec: Spec, results: list[Any], value_max: int) -> Generator[None, None, object]:
@@ -116,19 +125,26 @@ class Blocks:
 
     def __init__(self, session: Session, stage: Stage = Stage.NEW) -> None:
         self.shares: dict[Key, Share] = {}
+        self.key_count = 0
+        """The number of blocks that commands have begun."""
         self._has_scripts = False
         self._stage = stage
         self._session = session
         self._value_max = session.commands.settings.value_max
         self._room_bytes = VALUES_BYTES_MAX + self._value_max
 
-    async def add(self, command: OnKeys) -> Pending:
-        """Add a command to the block of each of its keys."""
-        session, pending = self._session, Pending(command.spec, [], [], self._value_max, command.may_publish)
+    async def add(self, command: OnKeys, *, is_alone: bool) -> Pending:
+        """Add a command to the block of each of its keys. If no other can join them, full parts run at once."""
+        session, pending = self._session, Pending(command.spec, [], [], self._value_max, command.may_publish, [])
         self._has_scripts |= command.spec.kind is Kind.SCRIPT
         for name, words in command.shares():
             key = session.key(name)
+            if is_alone and len(self.shares) >= KEYS_AT_ONCE_MAX:
+                await self.run()
+                self._stage = Stage.RUNNING
+                pending.collect()
             share = self.shares.get(key) or self.shares.setdefault(key, Share(key))
+            self.key_count += not share.block
             pending.shares.append(share)
             pending.places.append(len(share.block))
             share.block.append(words)
