@@ -215,3 +215,11 @@ def test_a_value_of_a_later_release_cannot_be_dumped():
 )
 def test_an_error_brings_its_reason_from_the_owner(words, reason):
     assert OneKey(value_max=100)(*words).reason == reason
+
+
+def test_the_time_of_a_script_counts_against_later_scripts_and_not_against_its_own_reply(monkeypatch):
+    monkeypatch.setattr("zephyr.redis.scripts._work_of", lambda _used_s: WORK_MAX // 2)
+    key = OneKey()
+    monkeypatch.setattr("zephyr.redis.interpreter.CPU_MAX_S", 60.0)
+    assert evaluate(key, "local t = {} for i = 1, 20000 do t[i] = i end return t") == [*range(1, 20_001)]
+    assert "too much work" in key.block([[b"eval", b"return 1", b"1", KEY]] * 4)[0].text

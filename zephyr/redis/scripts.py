@@ -89,6 +89,8 @@ class Scripts:
 
 def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
     allowance = allowance_bytes(key.value_max)
+    key.allow(key.script_work)
+    key.script_work = 0
     try:
         name = script_key(words)
         interpreter.start(words, allowance, key.cluster_version)
@@ -115,7 +117,8 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
     reply = interpreter.reply
     if failed is not None and isinstance(reply, Error) and reply.text.startswith(failed.text):
         reply = Error(reply.text, failed.reason)  # Lua keeps only the text.
-    key.spend(_work_of(interpreter.finish()))
+    key.script_work = _work_of(interpreter.finish())
+    key.meter.work += key.script_work
     return Publishing(posts, reply) if posts else reply
 
 
