@@ -53,8 +53,11 @@ async def load(folder, **names):
     """Return what a starting node reads, or None if it finds no file."""
     disk, pieces = await opened(folder, **names), []
     is_found = disk.is_usable and await disk.load(lambda piece: not pieces.append(piece))
+    disk.note_start()
+    if is_found:
+        await disk.spend()
     await disk.close()
-    return b"".join(pieces) if is_found else None
+    return b"".join(pieces) if pieces else None
 
 
 def refusing(number):
@@ -74,27 +77,71 @@ async def test_a_state_is_private_and_loads_once(folder):
     assert not list(folder.iterdir())
 
 
-async def test_the_file_is_gone_before_its_first_byte_is_used(folder):
-    await save(folder)
-    disk, seen = await opened(folder), []
-    await disk.load(lambda _piece: bool(seen.append(list(folder.glob("*.state")))))
-    await disk.close()
-    assert seen == [[]]
-
-
-async def test_a_file_that_cannot_be_removed_is_not_loaded(folder, monkeypatch):
+async def loaded(folder):
     await save(folder)
     disk = await opened(folder)
-    monkeypatch.setattr(Path, "unlink", refusing(errno.EROFS))
-    assert not await disk.load(pytest.fail)
+    assert await disk.load(lambda _piece: True)
+    return disk
+
+
+async def test_a_file_that_was_loaded_and_not_spent_stays(folder):
+    await (await loaded(folder)).close()
+    assert await load(folder) == STATE
+
+
+async def test_a_file_is_spent_only_when_its_folder_is_flushed(folder, monkeypatch):
+    disk, flushed = await loaded(folder), []
+    monkeypatch.setattr(os, "fsync", lambda descriptor: flushed.append(sorted(os.listdir(descriptor))))  # noqa: PTH208
+    assert await disk.spend() == ""
+    assert flushed == [["n1@dev.lock"]]
     await disk.close()
+
+
+@pytest.mark.parametrize("order", [("save", "spend"), ("spend", "save")])
+@pytest.mark.parametrize("is_at_once", [False, True])
+async def test_spending_never_removes_a_newer_file(folder, order, is_at_once):
+    disk = await loaded(folder)
+    work = [disk.spend() if name == "spend" else disk.save(iter([b"newer"])) for name in order]
+    assert (await asyncio.gather(*work) if is_at_once else [await item for item in work]) == ["", ""]
+    await disk.close()
+    assert await load(folder) == b"newer"
+
+
+async def test_a_file_that_cannot_be_removed_is_emptied(folder, monkeypatch):
+    disk = await loaded(folder)
+    monkeypatch.setattr(Path, "unlink", refusing(errno.EACCES))
     with capture_logs() as lines:
+        assert await disk.spend() == ""
+    assert [(line["event"], line["reason"]) for line in lines] == [("state-emptied", "Permission denied")]
+    assert (folder / "n1@dev.state").read_bytes() == b""
+    await disk.close()
+
+
+async def test_a_file_that_cannot_be_changed_is_reported_and_removed_at_the_exit(folder, monkeypatch):
+    disk = await loaded(folder)
+    monkeypatch.setattr(Path, "unlink", refusing(errno.EROFS))
+    monkeypatch.setattr(os, "ftruncate", refusing(errno.EROFS))
+    with capture_logs() as lines:
+        assert await disk.spend() == "Read-only file system"
+    assert [line["event"] for line in lines] == ["state-not-removed"]
+    assert disk.problem.endswith(f"delete {folder}/n1@dev.state")
+    monkeypatch.undo()
+    await disk.close()
+    assert await load(folder) is None
+
+
+@pytest.mark.parametrize(("has_run", "left"), [(False, STATE), (True, None)], ids=["failed", "ran"])
+async def test_a_file_in_an_unusable_folder_is_outdated_only_if_the_node_runs(folder, monkeypatch, has_run, left):
+    await save(folder)
+    with monkeypatch.context() as patch, capture_logs() as lines:
+        patch.setattr(Path, "unlink", refusing(errno.EROFS))
         disk = await opened(folder)
     assert disk.metrics() == {"zephyr_state_folder_unusable": 1}
     assert [(line["event"], line["reason"]) for line in lines] == [("state-folder-unusable", "Read-only file system")]
-    monkeypatch.undo()
+    if has_run:
+        disk.note_start()
     await disk.close()
-    assert await load(folder) is None, "the node has run without it, and the next one must not go back to it"
+    assert await load(folder) == left
 
 
 async def test_a_process_that_dies_while_it_saves_leaves_no_state_and_no_lock(folder):

@@ -5,6 +5,7 @@ from math import inf
 
 import pytest
 
+from zephyr.chaos.sim import simulator
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
@@ -315,3 +316,15 @@ def test_a_random_run_is_green_and_plays_the_same_again():
 def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check):
     monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
     assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in range(1, 6))
+
+
+def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch):
+    cluster = Restarts()
+    cluster.stop("n3")
+    monkeypatch.setattr(simulator, "SPEND_S", 8.0)
+    cluster.simulation.start("n3")
+    cluster.wait(3)
+    assert cluster.ask(WriteRequest(KEY, None, quorum="all")).failure is not None
+    assert "n3" in cluster.simulation.files
+    cluster.until(lambda: "n3" not in cluster.simulation.files and cluster.is_in_sync())
+    cluster.write(KEY, None, quorum="all")

@@ -7,7 +7,7 @@ from math import inf
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.comeback import Comeback
 from zephyr.node.timeline import note
-from zephyr.protocol.events import Departure, Effect
+from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
 from zephyr.protocol.model import Instant
 from zephyr.protocol.operations import Vouch
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -28,6 +28,9 @@ class SavedState:
         self._reader: StateReader | None = None
         """None without a file, and when it has been used."""
         self._has_begun = self._has_reported = False
+        self._is_spending = False
+        self.is_on_disk = False
+        """Whether a later life could load the file. It would not know what this one acknowledges as an owner."""
         self._ends_s = inf
         """Monotonic second at which the file becomes older than `--tombstone-grace`."""
 
@@ -51,12 +54,25 @@ class SavedState:
         return self._reader
 
     def _on_header(self, departure: Departure) -> None:
+        self.is_on_disk = True
         try:
             last = decode_record(departure.record)
         except ValueError:
             return  # `Comeback` refuses the file.
         if last.absence is not None and last.absence.is_full_stop and _majority(last) > 1:
             self._restore.list_versions()
+
+    def spend(self) -> list[Effect]:
+        """Have the file removed, once."""
+        if self._is_spending or not self.is_on_disk:
+            return []
+        self._is_spending = True
+        return [SpendState()]
+
+    def on_spent(self, _event: StateSpent, _now: Instant) -> list[Effect]:
+        """Go on, also after a failure, which the runtime reports: no disk may keep a node from serving."""
+        self.is_on_disk = False
+        return []
 
     @property
     def is_only_copy(self) -> bool:

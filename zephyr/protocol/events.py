@@ -66,6 +66,13 @@ class StateFound(Struct, frozen=True):
     departure: Departure
 
 
+class StateSpent(Struct, frozen=True):
+    """A `SpendState` has ended."""
+
+    error: str = ""
+    """Why a later life may still find the file; empty if none can."""
+
+
 class StateSaved(Struct, frozen=True):
     """A `SaveState` has ended."""
 
@@ -297,7 +304,7 @@ EtcdEvent: TypeAlias = (
 PeerEvent: TypeAlias = PeerConnected | PeerDisconnected | PeerRefused | ForeignRefused | PeerAnswered
 GossipEvent: TypeAlias = DatagramReceived | StreamReceived | StreamReplied | StreamFailed | SeedsResolved | LoopLagged
 OperatorEvent: TypeAlias = EvictionRequested | DrainRequested | UpgradeRequested | StopRequested
-ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSaved | LoopWorked
+ShellEvent: TypeAlias = Started | TimerFired | LeaveRequested | StateFound | StateSpent | StateSaved | LoopWorked
 Event: TypeAlias = ShellEvent | OperatorEvent | EtcdEvent | PeerEvent | GossipEvent
 
 # --- effects: etcd ----------------------------------------------------------------------------------
@@ -473,6 +480,13 @@ class Note(Struct, frozen=True):
     entry: TimelineEntry
 
 
+class SpendState(Struct, frozen=True):
+    """Remove the file that this life has loaded, durably -> StateSpent, also after a failure.
+
+    A file that this life has saved is never removed.
+    """
+
+
 class SaveState(Struct, frozen=True):
     """Write the state file -> StateSaved, also after a failure. This life acknowledges no more writes."""
 
@@ -489,4 +503,5 @@ class Stop(Struct, frozen=True):
 PeerEffect: TypeAlias = SetPeers | SendPeer | AnswerPeer
 GossipEffect: TypeAlias = SendDatagram | SendBroadcasts | OpenStream | ReplyStream | ResolveSeeds
 ClientEffect: TypeAlias = CompleteRequest | CompleteSurvey | PushMessage | DropSubscribers
-Effect: TypeAlias = EtcdEffect | PeerEffect | GossipEffect | ClientEffect | PublishView | Note | SaveState | Stop
+DiskEffect: TypeAlias = SpendState | SaveState
+Effect: TypeAlias = EtcdEffect | PeerEffect | GossipEffect | ClientEffect | DiskEffect | PublishView | Note | Stop

@@ -21,7 +21,7 @@ from zephyr.system import heap
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.errors import error_name
-from zephyr.system.state_folder import StateFolder, StateWriter, is_in_memory
+from zephyr.system.state_folder import StateFolder, StateReader, StateWriter, is_in_memory
 from zephyr.system.tasks import in_thread
 
 PIECE_BYTES = 4 << 20
@@ -46,6 +46,15 @@ class StateDisk:
         self._settings = settings
         self._processes = processes
         self._folder: StateFolder | None = None
+        self._found: StateReader | None = None
+        """The file of the last life, while it has its name."""
+        self._is_unspent = False
+        self._turn = asyncio.Lock()
+        """Keeps a removal away from the file that a save puts in its place."""
+        self._is_outdated = False
+        """Whether the folder may have a file that lacks what this life has acknowledged."""
+        self.problem = ""
+        """What an operator must do, because such a file could not be removed."""
         self.exit_s = inf
         """The monotonic second at which the process exits, saved or not."""
 
@@ -73,43 +82,93 @@ class StateDisk:
             if removed := await _call(partial(self._folder.remove_abandoned, settings.tombstone_grace)):
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
 
+    def note_start(self) -> None:
+        """Take note that the node runs. If it could not claim its folder, a file there becomes outdated."""
+        self._is_outdated = self._is_outdated or (bool(self._settings.state_dir) and not self.is_usable)
+
     async def close(self) -> None:
-        """Give up the claim. In a folder that has become usable since the start, remove the outdated file."""
+        """Give up the claim. Try once more to remove an outdated file, because the folder may have been repaired."""
         with contextlib.suppress(OSError):
-            if self._folder is not None:
-                await _call(self._folder.release, RELEASE_MAX_S)
-            elif self._settings.state_dir:
-                await _call(self._discard, RELEASE_MAX_S)
+            if self._folder is not None or self._is_outdated:
+                await _call(self._release, RELEASE_MAX_S)
 
     def _claim(self) -> StateFolder:
         return StateFolder(Path(self._settings.state_dir), self._settings.cluster, self._settings.id)
 
-    def _discard(self) -> None:
-        folder = self._claim()
-        if reader := folder.take():
-            reader.close()
-        folder.release()
+    def _release(self) -> None:
+        folder = self._folder or self._claim()
+        try:
+            self._forget_found()
+            if self._is_outdated:
+                folder.remove()
+        finally:
+            folder.release()
+
+    def _forget_found(self) -> None:
+        found, self._found = self._found, None
+        if found is not None:
+            with contextlib.suppress(OSError):
+                found.close()
 
     async def load(self, feed: Callable[[bytes], bool]) -> bool:
-        """Pass the saved state to `feed` in pieces, while it wants more. Return whether there was a file to read.
+        """Pass the saved state to `feed` in pieces, while it wants more. Return whether there may be a file.
 
-        The file is gone before the first piece.
+        The file stays until `spend`, so a start that ends early costs nothing.
         """
         assert self._folder is not None
-        reader = None
         try:
-            if (reader := await _call(self._folder.take)) is not None:
-                progress = _Progress("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
-                while (piece := await _call(partial(reader.read, PIECE_BYTES))) and feed(piece):
-                    progress.add(len(piece))
+            if (reader := await _call(self._folder.open)) is None:
+                return False
+            self._found = reader
+            progress = _Progress("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
+            while (piece := await _call(partial(reader.read, PIECE_BYTES))) and feed(piece):
+                progress.add(len(piece))
         except OSError as error:
             log.warning("state-unreadable", file=str(self._folder.path), reason=error_name(error))
-            if isinstance(error, _StalledError):  # A thread still uses the file.
-                return reader is not None
-        if reader is not None:
-            with contextlib.suppress(OSError):
-                await _call(reader.close)
-        return reader is not None
+            if isinstance(error, _StalledError):
+                self._found = None  # A thread still uses it.
+        self._is_unspent = True
+        return True
+
+    async def spend(self) -> str:
+        """Make sure that no later life loads the file that `load` has found. Return why one still may, or nothing."""
+        assert self._folder is not None
+        async with self._turn:
+            if not self._is_unspent:
+                return ""
+            self._is_unspent, self._is_outdated = False, True
+            path = str(self._folder.path)
+            try:
+                reason = await _call(self._remove_or_wipe)
+            except OSError as error:
+                self.problem = f"cannot remove its outdated state file ({error_name(error)}): delete {path}"
+                detail = "delete it before this node starts again, or deleted keys may return"
+                log.error("state-not-removed", file=path, reason=error_name(error), detail=detail)  # noqa: TRY400
+                return error_name(error)
+            self._is_outdated = False
+            if reason:
+                log.warning("state-emptied", file=path, reason=reason, detail="the file could not be removed")
+            return ""
+
+    def _remove_or_wipe(self) -> str:
+        """Return why the file was only emptied, or nothing. Raises OSError."""
+        assert self._folder is not None
+        found, self._found = self._found, None
+        try:
+            self._folder.remove()
+        except OSError as error:
+            if found is None:
+                raise
+            try:
+                found.wipe()
+            except OSError:
+                raise error from None
+            return error_name(error)
+        finally:
+            if found is not None:
+                with contextlib.suppress(OSError):
+                    found.close()
+        return ""
 
     async def save(self, state: Iterator[bytes]) -> str:
         """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing."""
@@ -123,7 +182,10 @@ class StateDisk:
                 raise  # A thread still uses the file.
             except OSError as error:
                 problem = error_name(error)
-            await _call(writer.finish)
+            async with self._turn:
+                await _call(writer.finish)
+                self._is_unspent = self._is_outdated = False
+                self.problem = ""
         except OSError as error:
             log.warning("state-not-written", file=str(self._folder.path), reason=problem or error_name(error))
             return problem or error_name(error)

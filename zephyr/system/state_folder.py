@@ -2,7 +2,7 @@
 
     ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
     ID@CLUSTER.part     the state while it is written
-    ID@CLUSTER.state    the state, from the exit of one process to the start of the next
+    ID@CLUSTER.state    the state, from the exit of one process until the next one has spent it
 
 Nodes with different names can therefore share a folder.
 
@@ -29,7 +29,7 @@ _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
 class StateReader:
-    """A saved state that no longer has a name, and vanishes when it is closed or the process dies."""
+    """A saved state. It keeps its name while it is read."""
 
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
@@ -41,8 +41,13 @@ class StateReader:
         _uncache(self._descriptor)
         return data
 
+    def wipe(self) -> None:
+        """Make the file empty, durably. That needs no right to change its folder."""
+        os.ftruncate(self._descriptor, 0)
+        os.fsync(self._descriptor)
+
     def close(self) -> None:
-        """Give the space back."""
+        """Close the file."""
         os.close(self._descriptor)
 
 
@@ -92,21 +97,27 @@ class StateFolder:
             os.close(self._locked)
             raise
 
-    def take(self) -> StateReader | None:
-        """Open the saved state, if there is one. It is removed first, so no crash can make it count twice."""
-        with contextlib.ExitStack() as unless_taken:
-            try:
-                descriptor = os.open(self.path, os.O_RDONLY | _CAUTIOUS)
-                unless_taken.callback(os.close, descriptor)
-            except FileNotFoundError:
-                return None
-            self.path.unlink()
-            _sync_names(self._folder)
+    def open(self) -> StateReader | None:
+        """Open the saved state, if there is one."""
+        try:
+            descriptor = os.open(self.path, os.O_RDWR | _CAUTIOUS)  # For `wipe`.
+        except FileNotFoundError:
+            return None
+        except PermissionError:
+            descriptor = os.open(self.path, os.O_RDONLY | _CAUTIOUS)
+        with contextlib.ExitStack() as unless_opened:
+            unless_opened.callback(os.close, descriptor)
             status = os.fstat(descriptor)
             if not stat.S_ISREG(status.st_mode) or status.st_uid != self._owner:
                 raise PermissionError("it is not a file of this user")
-            unless_taken.pop_all()
-        return StateReader(descriptor)
+            reader = StateReader(descriptor)
+            unless_opened.pop_all()
+        return reader
+
+    def remove(self) -> None:
+        """Remove the saved state, so that no crash brings it back."""
+        self.path.unlink(missing_ok=True)
+        _sync_names(self._folder)
 
     def create(self) -> StateWriter:
         """Begin a new state."""

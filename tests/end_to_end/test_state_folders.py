@@ -1,0 +1,70 @@
+"""What real processes do to their state files when a start fails or is interrupted."""
+
+from __future__ import annotations
+
+import os
+import signal
+import socket
+import struct
+from zlib import crc32
+
+import pytest
+from waiting import until
+
+from zephyr.config import parse_address
+
+pytestmark = pytest.mark.thorough
+
+START_BYTES, HEAD_BYTES = 10, 17
+UNKNOWN_KIND = 200
+
+
+async def exit_code(node):
+    await until(lambda: node.ended, "the node has exited")
+    code, node.process = node.process.returncode, None
+    return code
+
+
+def make_endless(path):
+    """Put blocks that a reader skips after the header. They are holes: they take no room, and minutes to read."""
+    saved = path.read_bytes()
+    _, length, _, seed = struct.unpack_from(">BIII", saved, START_BYTES)
+    head = struct.pack(">BIII", UNKNOWN_KIND, 2**32 - 1, 0, 0)
+    with path.open("r+b") as file:
+        file.seek(START_BYTES + HEAD_BYTES + length)
+        for _ in range(100):
+            file.write(head + crc32(head, seed).to_bytes(4))
+            file.seek(2**32 - 1, os.SEEK_CUR)
+
+
+async def test_a_start_that_fails_or_is_interrupted_leaves_the_file(start_cluster, tmp_path):
+    cluster = await start_cluster(1, "--state-dir", str(tmp_path / "state"), "--shutdown-delay", "0s", etcd=False)
+    [node], arguments = cluster.nodes, cluster.arguments
+    await cluster.request(node, "PUT", "/kv/key", b"value")
+    node.signal(signal.SIGTERM)
+    assert await exit_code(node) == 0
+    [file] = (tmp_path / "state").iterdir()
+    saved = file.read_bytes()
+
+    with socket.create_server(parse_address(node.http)):
+        node.start(*arguments)
+        assert await exit_code(node) != 0
+    node.start(*arguments, "--memory", "much")
+    assert await exit_code(node) != 0
+    assert file.read_bytes() == saved
+
+    make_endless(file)
+    before = file.stat()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        node.log.write_text("")
+        node.start(*arguments)
+        await until(lambda: "state-loading" in node.log.read_text(), "it loads")
+        node.signal(number)
+        assert await exit_code(node) == 0
+        assert (file.stat().st_size, file.stat().st_mtime_ns) == (before.st_size, before.st_mtime_ns)
+
+    file.write_bytes(saved)
+    node.start(*arguments)
+    await cluster.wait_ready()
+    assert await cluster.request(node, "GET", "/kv/key") == (200, b"value")
+    assert not file.exists()
