@@ -11,6 +11,7 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS
+from zephyr.protocol.events import StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.replication.repair import restore, witness
 from zephyr.ring.slots import key_slot
@@ -91,6 +92,9 @@ class Restarts:
         outcome = self.ask(ReadRequest(key, quorum="all"))
         assert outcome.failure is None
         return outcome.record and record_value(outcome.record)
+
+    def losses(self, node_id):
+        return self.node(node_id).status(self.simulation.instant()).state_file.losses
 
     def reports(self):
         return [line.split(" note restored ")[1].strip() for line in self.simulation.log if " note restored " in line]
@@ -328,3 +332,62 @@ def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch)
     assert "n3" in cluster.simulation.files
     cluster.until(lambda: "n3" not in cluster.simulation.files and cluster.is_in_sync())
     cluster.write(KEY, None, quorum="all")
+
+
+# --- what a node says about its file ------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("change", "words"),
+    [
+        (lambda file: file, ""),
+        (lambda file: file[:-1], "cut short"),
+        (lambda file: file.replace(b"old", b"odd"), "damaged"),
+        (lambda _file: b"something else", "not a state file"),
+    ],
+    ids=["whole", "short", "damaged", "foreign"],
+)
+def test_the_status_says_what_loading_has_lost(change, words):
+    cluster = Restarts()
+    cluster.stop("n3")
+    cluster.simulation.files["n3"] = change(cluster.simulation.files["n3"])
+    cluster.start("n3")
+    assert [words in loss for loss in cluster.losses("n3")] == [True] * bool(words)
+    assert cluster.losses("n1") == ()
+
+
+def test_the_status_says_why_a_file_was_dropped():
+    cluster = Restarts()
+    cluster.stop("n3")
+    cluster.simulation.clock_offsets_ms["n3"] = -100_000
+    cluster.simulation.start("n3")
+    cluster.wait(1)
+    [loss] = cluster.losses("n3")
+    assert "in the future" in loss
+
+
+def test_the_status_counts_the_values_that_too_few_owners_confirm():
+    cluster = Restarts()
+    cluster.stop_all()
+    del cluster.simulation.files["n2"], cluster.simulation.files["n3"]
+    cluster.start(*cluster.ids)
+    assert cluster.losses("n1") == ("2 values were dropped, because too few owners confirmed them",)
+
+
+def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
+    settings_of = Simulation.settings_of
+
+    def without_folder(simulation, node_id):
+        return replace(settings_of(simulation, node_id), state_dir="" if node_id == "n2" else "state")
+
+    monkeypatch.setattr(Simulation, "settings_of", without_folder)
+    cluster = Restarts()
+    assert cluster.node("n1").stop_objection()
+    assert not cluster.node("n1").stop_objection(force=True)
+    cluster.simulation._handle(cluster.simulation.nodes["n1"], StopRequested(force=True))
+    cluster.until(lambda: not any(map(cluster.simulation.is_running, cluster.ids)))
+    for node_id in cluster.ids:
+        cluster.simulation.crash(node_id)
+    assert sorted(cluster.simulation.files) == ["n1", "n3"]
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) == b"old"

@@ -98,7 +98,7 @@ def full_stop(record: RingRecord, view: ClusterView, settings: Settings, why: st
     return record.with_absence(settings.id, f"full stop: {why}", absence)
 
 
-def stop_objection(cluster: Cluster, view: ClusterView) -> str:
+def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) -> str:
     """Return why this node cannot propose an operator's full stop. Empty if it can."""
     record = cluster.record
     if record is None or not record.places:
@@ -112,7 +112,7 @@ def stop_objection(cluster: Cluster, view: ClusterView) -> str:
     rows = [row for row in view.members if row.in_ring and not row.is_restarting]
     if obstacle := cluster.objection() or _unwell(rows):
         return obstacle
-    if unsaved := [row.member.id for row in rows if not machine_of(row.member)]:
+    if unsaved := [row.member.id for row in rows if not (force or machine_of(row.member))]:
         return f"without --state-dir, the data of {', '.join(unsaved)} would be lost"
     return _copying(cluster, view, [row.member.id for row in rows], None)
 

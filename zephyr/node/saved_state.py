@@ -6,6 +6,7 @@ from math import inf
 
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.comeback import Comeback
+from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
 from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
 from zephyr.protocol.model import Instant
@@ -28,6 +29,8 @@ class SavedState:
         self._reader: StateReader | None = None
         """None without a file, and when it has been used."""
         self._has_begun = self._has_reported = False
+        self._losses: list[str] = []
+        """What loading has lost, and why the rest was dropped. Empty while there is a reader."""
         self._is_spending = False
         self.is_on_disk = False
         """Whether a later life could load the file. It would not know what this one acknowledges as an owner."""
@@ -61,6 +64,19 @@ class SavedState:
             return  # `Comeback` refuses the file.
         if last.absence is not None and last.absence.is_full_stop and _majority(last) > 1:
             self._restore.list_versions()
+
+    @property
+    def status(self) -> StateFileStatus:
+        """What the file has lost so far."""
+        losses = self._losses + self._lost_in_loading()
+        if self._restore.unconfirmed:
+            losses.append(f"{self._restore.unconfirmed} values were dropped, because too few owners confirmed them")
+        return StateFileStatus(tuple(losses), waiting_values=0, waiting_for=())
+
+    def _lost_in_loading(self) -> list[str]:
+        reader = self._reader
+        problem = reader.finish().problem if reader is not None and reader.is_over else ""
+        return [problem] if problem else []
 
     def spend(self) -> list[Effect]:
         """Have the file removed, once."""
@@ -126,6 +142,9 @@ class SavedState:
         return effects
 
     def _end(self, reason: str, now: Instant) -> list[Effect]:
+        self._losses = self._lost_in_loading()
+        if reason and self._restore.pages_left:
+            self._losses.append(f"{'the rest' if self._has_begun else 'all'} of it was dropped: {reason}")
         self._restore.abandon()
         self._reader = None
         if self._has_reported:

@@ -215,7 +215,7 @@ class Shutdown:
         if order is None or cluster.record is None or now.monotonic_s >= self._order_until_s:
             self._order, self._due_s = None, inf
             return []
-        if stop_objection(cluster, view):
+        if stop_objection(cluster, view, force=order.force):
             return []
         return self._propose(full_stop(cluster.record, view, self._settings, "by an operator", hold=order.hold), now)
 

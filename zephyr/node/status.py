@@ -194,6 +194,16 @@ def of_lease(etcd: EtcdMembership, now: Instant) -> LeaseStatus:
     )
 
 
+class StateFileStatus(NamedTuple):
+    """What became of the state file with which this node has started."""
+
+    losses: tuple[str, ...] = ()
+    """What it has lost and why, for people."""
+    waiting_values: int = 0
+    waiting_for: tuple[NodeId, ...] = ()
+    """The absent owners without which so many of its values cannot be checked."""
+
+
 class NodeStatus(NamedTuple):
     """What `Node.status` returns."""
 
@@ -211,3 +221,4 @@ class NodeStatus(NamedTuple):
     gossip: GossipStatus
     lease: LeaseStatus | None
     """None with `--etcd none`."""
+    state_file: StateFileStatus

@@ -85,6 +85,8 @@ class StopRequested(Struct, frozen=True):
 
     hold: bool = False
     """Whether each of them waits for its signal before it exits."""
+    force: bool = False
+    """Whether members without a state folder stop too, and lose their data."""
 
 
 class EvictionRequested(Struct, frozen=True):
