@@ -195,7 +195,7 @@ def test_a_new_owner_takes_each_slot_from_one_source_and_spreads_them():
         for call in new.rebalancing.poll(owners, at(9 + step / 10)):
             status, payload = owners[call.node_id].serve(call)
             count(traffic[call.node_id], call.operation, payload)
-            new.rebalancing.on_answered(PeerAnswered(call.call_id, status, payload), at(9 + step / 10))
+            new.transfers.calls.on_answered(PeerAnswered(call.call_id, status, payload), at(9 + step / 10))
     assert new.rebalancing.is_done
     assert everything(new) == everything(owners["n1"])
     assert traffic["n1"]["records"] + traffic["n2"]["records"] == len(KEYS)
@@ -210,7 +210,7 @@ def test_a_source_that_does_not_reply_delays_no_copy_from_the_others(living):
     for step in range(60):
         for call in new.rebalancing.poll(living, at(9 + step / 10)):
             if call.node_id == "n1":
-                new.rebalancing.on_answered(PeerAnswered(call.call_id, *source.serve(call)), at(9 + step / 10))
+                new.transfers.calls.on_answered(PeerAnswered(call.call_id, *source.serve(call)), at(9 + step / 10))
     assert everything(new) == everything(source)
     assert not new.rebalancing.is_in_sync(key_slot(KEYS[0]))
 

@@ -9,7 +9,8 @@ from sides import Side, at, ring
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, CompareTree, Refusal
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.anti_entropy import CALL_TIMEOUT_S, ROUND_S, SPARE_ENTRIES, AntiEntropy
+from zephyr.replication import pacing
+from zephyr.replication.repair.anti_entropy import ROUND_S, SPARE_ENTRIES, AntiEntropy
 from zephyr.replication.repair.merkle import DIVIDED_MAX, FULL_PAGE_PAUSE_S, ROOT
 from zephyr.replication.repair.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.ring.slots import key_slot
@@ -63,7 +64,9 @@ class Pair:
                 for call in machine.poll({"n1": True, "n2": True}, at(second)):
                     self.calls.append((second, call.node_id, call.operation))
                     status, payload = self.serve(call, at(second))
-                    machine.on_answered(PeerAnswered(call.call_id, status, payload), at(second))
+                    machine._rebalancing.transfers.calls.on_answered(
+                        PeerAnswered(call.call_id, status, payload), at(second)
+                    )
                     assert node_id != call.node_id
             second += 0.05
 
@@ -138,8 +141,8 @@ def test_a_member_that_gives_no_answer_is_left_for_the_next_round(has_failed):
     machine, living = pair.machines["n1"], {"n2": True}
     [call] = machine.poll(living, at(ROUND_S))
     if has_failed:
-        machine.on_answered(PeerAnswered(call.call_id), at(ROUND_S + 1))
-    assert machine.poll(living, at(ROUND_S + CALL_TIMEOUT_S)) == []
+        machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id), at(ROUND_S + 1))
+    assert machine.poll(living, at(ROUND_S + pacing.ANTI_ENTROPY.timeout_s)) == []
     assert machine.deadline() == 2 * ROUND_S
     assert len(machine.poll(living, at(2 * ROUND_S))) == 1
 
@@ -298,6 +301,6 @@ def test_a_reply_ends_after_a_slice_of_work(nodes, count):
 def test_a_malformed_reply_ends_the_comparison_until_the_next_round(payload):
     machine, living = Pair(3).machines["n1"], {"n2": True}
     [call] = machine.poll(living, at(ROUND_S))
-    machine.on_answered(PeerAnswered(call.call_id, Status.OK, payload), at(ROUND_S))
+    machine._rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, payload), at(ROUND_S))
     assert machine.poll(living, at(ROUND_S + 1)) == []
     assert machine.counts == {"same": 0, "different": 0}

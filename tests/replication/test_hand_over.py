@@ -5,7 +5,7 @@ from sides import Side, at, ring
 
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.sources import TRIES_MAX
+from zephyr.replication import pacing
 from zephyr.ring.slots import key_slot
 
 IDS = ("n1", "n2", "n3")
@@ -35,7 +35,7 @@ class Shrinking:
             for call in self.node.poll(living, at(self.second)):
                 is_refused = refusal is not None and call.node_id == "n3"
                 reply = (refusal, ()) if is_refused else self.sides[call.node_id].serve(call)
-                self.node.on_answered(PeerAnswered(call.call_id, *reply), at(self.second))
+                self.node.transfers.calls.on_answered(PeerAnswered(call.call_id, *reply), at(self.second))
             assert self.node.is_in_sync(key_slot(KEYS[0]))
 
 
@@ -53,7 +53,7 @@ def test_a_remaining_owner_fetches_what_it_missed_or_evicted_and_stays_in_sync(v
 def test_it_goes_on_after_calls_have_failed():
     cluster = Shrinking()
     cluster.sides["n3"].put(KEYS[0], b"only at the leaver", second=1)
-    cluster.run(TRIES_MAX / 2, refusal=Status.OVERLOADED)
+    cluster.run(pacing.REBALANCING.tries_max / 2, refusal=Status.OVERLOADED)
     assert cluster.node.is_done
     assert cluster.node.is_copying
     cluster.run(2)
@@ -68,5 +68,5 @@ def test_it_goes_on_after_calls_have_failed():
 )
 def test_it_waits_for_a_busy_member_and_not_for_one_that_is_gone(living, refusal, waits):
     cluster = Shrinking()
-    cluster.run(TRIES_MAX, living, refusal)
+    cluster.run(pacing.REBALANCING.tries_max, living, refusal)
     assert cluster.node.is_copying is waits

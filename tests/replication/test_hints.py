@@ -12,7 +12,8 @@ from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import HINT_PAGE_CALLS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Instant
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.hints import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, Hints
+from zephyr.replication import pacing
+from zephyr.replication.repair.hints import Hints
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import Forgotten
 from zephyr.store.record import HybridLogicalClock, pack_record, record_version
@@ -61,7 +62,7 @@ def test_the_newest_of_a_key_is_kept_and_sent_as_a_repair(hints):
     assert call.operation == Operation.MANY
     assert call.arguments == ((Operation.REPAIR, (b"key", record(3))),)
     assert hints.poll(ring(*IDS), {"n2": True}, at(5.1)) == [], "one call at a time"
-    hints.on_answered(answer(call, [Status.OK]), ring(*IDS), at(5.2))
+    hints._calls.on_answered(answer(call, [Status.OK]), at(5.2))
     assert (hints.counts["delivered"], hints.pending, hints.pending_bytes) == (1, 0, 0)
     hints.check_invariants()
 
@@ -90,8 +91,8 @@ def test_pages_are_bounded_and_follow_each_other(hints):
         hints.keep("n2", b"key-%d" % number, record(1), 1.0)
     [first] = hints.poll(ring(*IDS), {"n2": True}, at(2))
     assert len(first.arguments) == HINT_PAGE_CALLS_MAX
-    hints.on_answered(answer(first, [Status.OK] * HINT_PAGE_CALLS_MAX), ring(*IDS), at(2.01))
-    assert hints.deadline() == pytest.approx(2.01 + PAUSE_S)
+    hints._calls.on_answered(answer(first, [Status.OK] * HINT_PAGE_CALLS_MAX), at(2.01))
+    assert hints.deadline() == pytest.approx(2.01 + pacing.HINTS.pause_s)
     [second] = hints.poll(ring(*IDS), {"n2": True}, at(2.1))
     assert len(second.arguments) == 10
 
@@ -99,13 +100,13 @@ def test_pages_are_bounded_and_follow_each_other(hints):
 def test_a_call_that_fails_or_is_never_answered_loses_nothing(hints):
     hints.keep("n2", b"key", record(1), 1.0)
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(2))
-    hints.on_answered(PeerAnswered(call.call_id), ring(*IDS), at(2.1))
-    assert hints.deadline() == pytest.approx(2.1 + RETRY_S)
+    hints._calls.on_answered(PeerAnswered(call.call_id), at(2.1))
+    assert hints.deadline() == pytest.approx(2.1 + pacing.HINTS.retry_s)
     [silent] = hints.poll(ring(*IDS), {"n2": True}, at(3.2))
-    [again] = hints.poll(ring(*IDS), {"n2": True}, at(3.2 + CALL_TIMEOUT_S))
-    hints.on_answered(answer(silent, [Status.OK]), ring(*IDS), at(6))
+    [again] = hints.poll(ring(*IDS), {"n2": True}, at(3.2 + pacing.HINTS.timeout_s))
+    hints._calls.on_answered(answer(silent, [Status.OK]), at(6))
     assert hints.pending == 1, "the answer to a call that was given up"
-    hints.on_answered(answer(again, [Status.OK]), ring(*IDS), at(6))
+    hints._calls.on_answered(answer(again, [Status.OK]), at(6))
     assert hints.pending == 0
 
 
@@ -113,7 +114,7 @@ def test_a_newer_record_that_came_meanwhile_is_sent_too(hints):
     hints.keep("n2", b"key", record(1), 1.0)
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(2))
     hints.keep("n2", b"key", record(2), 1.0)
-    hints.on_answered(answer(call, [Status.OK]), ring(*IDS), at(2.1))
+    hints._calls.on_answered(answer(call, [Status.OK]), at(2.1))
     assert hints.pending == 1
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(3))
     assert call.arguments == ((Operation.REPAIR, (b"key", record(2))),)
@@ -133,7 +134,7 @@ def test_many_hints_for_a_node_that_left_while_it_was_out_of_reach_are_redirecte
         hints.keep("n2", b"key-%d" % number, record(1), 1.0)
     hints.poll(ring(*IDS), {}, at(2))
     hints.poll(ring(*LEFT), {}, at(3))
-    assert hints.deadline() == pytest.approx(3 + PAUSE_S)
+    assert hints.deadline() == pytest.approx(3 + pacing.HINTS.pause_s)
     hints.poll(ring(*LEFT), {}, at(3.1))
     assert hints.counts["redirected"] == HINT_PAGE_CALLS_MAX + 10
 
@@ -152,8 +153,8 @@ def test_a_large_record_has_time_to_arrive():
     hints = bounded(1 << 30, 1 << 30)
     hints.keep("n2", b"large", record(1) + bytes(4 * TRANSFER_BYTES_PER_S), 1.0)
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(2))
-    assert call.deadline_s == 2 + CALL_TIMEOUT_S + 4
-    assert hints.poll(ring(*IDS), {"n2": True}, at(1.9 + CALL_TIMEOUT_S + 4)) == []
+    assert call.deadline_s == 2 + pacing.HINTS.timeout_s + 4
+    assert hints.poll(ring(*IDS), {"n2": True}, at(1.9 + pacing.HINTS.timeout_s + 4)) == []
 
 
 def test_a_wall_clock_that_jumps_ends_no_hint(hints):
@@ -168,10 +169,10 @@ def test_a_stamp_that_is_refused_as_ahead_is_sent_again_and_lets_the_others_pass
         hints.keep("n2", b"key-%d" % number, record(1), 1.0)
     [call] = hints.poll(ring(*IDS), {"n2": True}, at(2))
     statuses = [Status.CLOCK_SKEW] + [Status.OK] * (HINT_PAGE_CALLS_MAX - 1)
-    hints.on_answered(answer(call, statuses), ring(*IDS), at(2.1))
-    [call] = hints.poll(ring(*IDS), {"n2": True}, at(2.1 + RETRY_S))
+    hints._calls.on_answered(answer(call, statuses), at(2.1))
+    [call] = hints.poll(ring(*IDS), {"n2": True}, at(2.1 + pacing.HINTS.retry_s))
     assert [arguments[0] for _, arguments in call.arguments] == [b"key-%d" % (HINT_PAGE_CALLS_MAX - 1), b"ahead"]
-    hints.on_answered(answer(call, [Status.OK, Status.OK]), ring(*IDS), at(4))
+    hints._calls.on_answered(answer(call, [Status.OK, Status.OK]), at(4))
     assert (hints.counts["delivered"], hints.pending) == (HINT_PAGE_CALLS_MAX + 1, 0)
 
 
@@ -228,12 +229,12 @@ class Balance(RuleBasedStateMachine):
         if self.calls:
             call = self.calls.pop(0)
             statuses = [status] * (len(call.arguments) - short)
-            self.hints.on_answered(answer(call, statuses), self.ring, at(self.now_s))
+            self.hints._calls.on_answered(answer(call, statuses), at(self.now_s))
 
     @rule()
     def fail(self):
         if self.calls:
-            self.hints.on_answered(PeerAnswered(self.calls.pop(0).call_id), self.ring, at(self.now_s))
+            self.hints._calls.on_answered(PeerAnswered(self.calls.pop(0).call_id), at(self.now_s))
 
     @invariant()
     def balanced(self):

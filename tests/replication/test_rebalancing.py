@@ -26,12 +26,8 @@ from zephyr.protocol.gossip import Alive, Packet
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX, TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import RING_VERSION_BYTES, Instant, Member
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.rebalancing import (
-    CALL_TIMEOUT_S,
-    RETRY_S,
-    SCAN_SLOTS,
-    Rebalancing,
-)
+from zephyr.replication import pacing
+from zephyr.replication.repair.rebalancing import SCAN_SLOTS, Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.record import ClusterShape, Place, first_record
 from zephyr.ring.ring import Ring
@@ -86,7 +82,7 @@ class Cluster:
                 self.pages.append(call)
                 if call.node_id not in self.dead:
                     status, payload = self.sides[call.node_id].serve(call)
-                    side.rebalancing.on_answered(PeerAnswered(call.call_id, status, payload), at(self.second))
+                    side.transfers.calls.on_answered(PeerAnswered(call.call_id, status, payload), at(self.second))
 
     def settle(self, steps: int = 400) -> None:
         for _ in range(steps):
@@ -358,7 +354,7 @@ def test_a_ghost_from_a_clock_far_ahead_is_refused():
         struct.pack(">HQ16s", slot, number, HybridLogicalClock("n2").stamp(at(2).unix_ms + ahead_ms))
         for number, ahead_ms in enumerate((0, 10_000))
     )
-    side.rebalancing.on_answered(PeerAnswered(call.call_id, Status.OK, ((), 1, b"", b"", ghosts)), at(2))
+    side.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, ((), 1, b"", b"", ghosts)), at(2))
     assert list(side.store.slot_ghosts(slot)) == [0]
 
 
@@ -404,8 +400,8 @@ def test_a_page_has_time_for_the_largest_value():
     calls: list[SendPeer] = []
     while not calls:
         calls = rebalancing.poll({"n2": True}, at(1))
-    assert calls[0].deadline_s == 1 + CALL_TIMEOUT_S + 4
-    assert rebalancing.poll({"n2": True}, at(0.9 + CALL_TIMEOUT_S + 4)) == []
+    assert calls[0].deadline_s == 1 + pacing.REBALANCING.timeout_s + 4
+    assert rebalancing.poll({"n2": True}, at(0.9 + pacing.REBALANCING.timeout_s + 4)) == []
 
 
 def test_fetching_evicts_nothing():
@@ -426,11 +422,13 @@ def test_a_source_that_fails_is_asked_again_and_one_that_dies_is_waited_for_unti
     use(newcomer.rebalancing, ring("n1", "n2", "n3"), at(1))
     calls = asked(newcomer, cluster.living())
     for call in calls:
-        newcomer.rebalancing.on_answered(PeerAnswered(call.call_id), at(2))
-    assert newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S / 2)) == []
-    again = newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S))
+        newcomer.transfers.calls.on_answered(PeerAnswered(call.call_id), at(2))
+    assert newcomer.rebalancing.poll(cluster.living(), at(2 + pacing.REBALANCING.retry_s / 2)) == []
+    again = newcomer.rebalancing.poll(cluster.living(), at(2 + pacing.REBALANCING.retry_s))
     assert {call.node_id for call in again} == {"n1", "n3"}
-    silent = newcomer.rebalancing.poll(cluster.living(), at(2 + RETRY_S + CALL_TIMEOUT_S))
+    silent = newcomer.rebalancing.poll(
+        cluster.living(), at(2 + pacing.REBALANCING.retry_s + pacing.REBALANCING.timeout_s)
+    )
     assert {call.node_id for call in silent} == {"n1", "n3"}, "silence ends too"
     assert newcomer.rebalancing.poll({"n2": True}, at(10)) == []
     assert not newcomer.rebalancing.is_done, "those that are called dead may only be cut off"
@@ -502,7 +500,7 @@ def test_a_page_that_broke_off_in_a_slot_that_was_lost_meanwhile_skips_nothing_o
     broken_off = next(iter(newcomer.rebalancing._sources.members["n1"].slots))
     newcomer.rebalancing._sources.members["n1"].slots.pop(broken_off)
     answer = PeerAnswered(call.call_id, Status.OK, ((), 0, b"mark", bytes(16), b""))
-    newcomer.rebalancing.on_answered(answer, at(2))
+    newcomer.transfers.calls.on_answered(answer, at(2))
     assert newcomer.rebalancing._sources.members["n1"].request().cursor == b""
     cluster.settle()
     kept = [key for key in KEYS if key_slot(key) in wanted and key_slot(key) != broken_off]
@@ -517,7 +515,7 @@ def test_an_owner_of_before_that_never_answers_is_waited_for_until_it_is_removed
         for call in rebalancing.poll({"n1": True, "n2": True}, at(second)):
             if call.node_id == "n2":
                 page = ((), len(call.arguments[0]) // 2, b"", b"\xff" * RING_VERSION_BYTES, b"")
-                rebalancing.on_answered(PeerAnswered(call.call_id, Status.OK, page), at(second))
+                rebalancing.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, page), at(second))
     assert not rebalancing.is_done
     use(rebalancing, after, at(60), SurvivingRing(before, ("n1",), after))
     rebalancing.poll({"n2": True}, at(60))
@@ -661,7 +659,7 @@ class Asking:
         self.second = 10.0
 
     def call(self) -> SendPeer:
-        self.second += CALL_TIMEOUT_S
+        self.second += pacing.REBALANCING.timeout_s
         [call] = self.side.rebalancing.poll({"n2": True}, at(self.second))
         return call
 
@@ -673,7 +671,7 @@ ASKING = Asking()
 def test_an_answer_of_another_form_is_none(payload, status):
     assume(len(payload) != 5 or type(payload[1]) is not int)
     rebalancing = ASKING.side.rebalancing
-    rebalancing.on_answered(PeerAnswered(ASKING.call().call_id, status, payload), at(ASKING.second))
+    rebalancing.transfers.calls.on_answered(PeerAnswered(ASKING.call().call_id, status, payload), at(ASKING.second))
     assert ASKING.side.store.items == 0
     assert rebalancing.pending == SLOTS
 

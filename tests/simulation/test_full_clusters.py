@@ -211,14 +211,13 @@ def test_a_restarted_node_is_not_ready_while_another_member_copies_slowly(monkey
         cluster.simulation.crash(node_id)
         cluster.simulation.start(node_id)
     slow = cluster.node("n1").rebalancing
-    on_answered = slow.on_answered
+    take_page = slow._take_page
 
-    def pause_after_each_page(event, now):
-        source = next(item for item in slow._sources.members.values() if item.call_id == event.call_id)
-        on_answered(event, now)
-        source.due_s += STALLED_MAX_S / 2
+    def pause_after_each_page(sources, source, event, now):
+        take_page(sources, source, event, now)
+        source.caller.due_s += STALLED_MAX_S / 2
 
-    monkeypatch.setattr(slow, "on_answered", pause_after_each_page)
+    monkeypatch.setattr(slow, "_take_page", pause_after_each_page)
     cluster.wait(STALLED_MAX_S + 10)
     assert cluster.node("n2").readiness() == ("waiting until n1 have copied their data",)
     cluster.settle()

@@ -89,12 +89,12 @@ def test_a_newcomer_that_dies_while_it_copies_ends_the_change_and_costs_nothing(
 def hold_copying(cluster: Cluster, *ids: str) -> None:
     """Have nodes lose each page of data that they ask for, until `go_on_copying`."""
     for node_id in ids:
-        cluster.node(node_id).rebalancing.on_answered = lambda _event, _now: []
+        cluster.node(node_id).rebalancing._take_page = lambda *_: None
 
 
 def go_on_copying(cluster: Cluster, *ids: str) -> None:
     for node_id in ids:
-        del cluster.node(node_id).rebalancing.on_answered
+        del cluster.node(node_id).rebalancing._take_page
 
 
 def grown(cluster: Cluster) -> list[str]:

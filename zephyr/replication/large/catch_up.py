@@ -26,7 +26,6 @@ from typing import Final
 
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import (
     STATES_MAX,
@@ -39,7 +38,9 @@ from zephyr.protocol.operations import (
     reply_of,
 )
 from zephyr.protocol.peer import Status
+from zephyr.replication import pacing
 from zephyr.replication.jobs import Context
+from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import NO_STATE, base_of, is_head, state_of
@@ -51,12 +52,9 @@ FETCHES_MAX: Final = 4
 SLICE_TASKS_MAX: Final = 64
 REST_S: Final = 0.001
 """Pause after a slice, so that the events of one turn do not get one each."""
-CALL_TIMEOUT_S: Final = 1.0
 GAP_WAIT_S: Final = 0.01
 """Time for which a missing step may still be on its way, because a read's repair has overtaken it."""
 ROOM_WAIT_S: Final = 0.002
-RETRY_S: Final = 0.1
-"""Pause after all sources were asked in vain."""
 DENIALS_MAX: Final = 3
 """A body is lost when all sources have denied having it this many times in a row."""
 MOVE_SHARE: Final = 1 / 128
@@ -71,7 +69,7 @@ STALLED_MAX_S: Final = 15.0
 class _Task:
     """The search for one body."""
 
-    def __init__(self, key: Key, lack: Lack, ask_s: float) -> None:
+    def __init__(self, key: Key, lack: Lack, ask_s: float, caller: PacedCaller) -> None:
         self.key = key
         self.slot = key_slot(key)
         self.lack = lack
@@ -80,7 +78,7 @@ class _Task:
         self.due_s = inf
         self.progress_s = inf
         """Monotonic second of the last progress, or of the first question."""
-        self.call_id = 0
+        self.caller = caller
         self.source: NodeId = ""
         self.fetched = b""
         """The state to which the last fetched step leads."""
@@ -111,8 +109,8 @@ class CatchUp:
         self._news: dict[Key, None] = {}
         self._queue: list[tuple[float, int, _Task]] = []
         """A heap of the tasks without a call. An entry counts only if it has its task's `due_s`."""
-        self._fetching: dict[_Task, float] = {}
-        """Task -> monotonic second at which its call has failed; infinite between two calls."""
+        self._fetching: dict[_Task, None] = {}
+        """The tasks that count towards `FETCHES_MAX`."""
         self._parked: OrderedDict[_Task, None] = OrderedDict()
         """The tasks that wait for a place among those."""
         self._rested_s = -inf
@@ -121,7 +119,7 @@ class CatchUp:
     def hurry(self, key: Key) -> None:
         """Begin the search for a body. If it has begun, the key is in use, and goes before those that are not."""
         task = self._tasks.get(key)
-        if task is None or not (task.call_id or task.due_s == -inf):
+        if task is None or not (task.caller.is_open or task.due_s == -inf):
             self._news[key] = None
             self._context.requests.wake_by(-inf)
 
@@ -138,7 +136,10 @@ class CatchUp:
         if self._news or self._bodies.has_work() or (self._parked and len(self._fetching) < FETCHES_MAX):
             return self._rested_s
         due_s = self._queue[0][0] if self._queue else inf
-        return max(self._rested_s, min(due_s, *self._fetching.values()) if self._fetching else due_s)
+        for task in self._fetching:
+            if task.caller.is_open:
+                due_s = min(due_s, task.caller.due_s)
+        return max(self._rested_s, due_s)
 
     def poll(self, now: Instant) -> None:
         """Do a slice of the work."""
@@ -152,8 +153,8 @@ class CatchUp:
             bodies.work_slice()
             self._store.memory.evict_slice()
         self._take_news(now_s)
-        for task in [task for task, until_s in self._fetching.items() if until_s <= now_s]:
-            self._end_call(task)
+        for task in [task for task in self._fetching if task.caller.is_open and task.caller.is_due(now)]:
+            task.caller.cancel()
             self._give_up_source(task, has_denied=False)
             self._schedule(task, -inf)
         for _ in range(SLICE_TASKS_MAX):
@@ -170,9 +171,10 @@ class CatchUp:
             task, lack = self._tasks.get(key), self._bodies.lacking.get(key)
             if task is None and lack is not None:
                 has_gap = self._bodies.holdings[key].body is not None
-                task = self._tasks[key] = _Task(key, lack, now_s + GAP_WAIT_S if has_gap else now_s)
+                caller = PacedCaller(self._context.calls, pacing.BODIES)
+                task = self._tasks[key] = _Task(key, lack, now_s + GAP_WAIT_S if has_gap else now_s, caller)
                 self._schedule(task, -inf if has_gap else now_s)
-            elif task is not None and not task.call_id:
+            elif task is not None and not task.caller.is_open:
                 if task in self._parked:
                     self._parked.move_to_end(task, last=False)
                 self._schedule(task, -inf)
@@ -281,7 +283,7 @@ class CatchUp:
         """Wait after the last source, or give the head up."""
         is_denied = not self._context.placements.of(task.slot).unreachable and all(task.failed.values())
         task.denials = (task.denials if task.denied_state == state_of(head) else 0) + 1 if is_denied else 0
-        task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + RETRY_S
+        task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + pacing.BODIES.retry_s
         task.lack.is_fetching = task.lack.snapshot is not None
         self._fetching.pop(task, None)
         is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self.is_healing()
@@ -303,24 +305,18 @@ class CatchUp:
             self._give_up_source(task, has_denied=True)
             self._schedule(task, -inf)
             return
-        until_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(size_bytes + context.settings.value_max)
-        on_answered = partial(self._on_answered, task, task.lack.snapshot if type(request) is PullSnapshot else None)
-        call = context.calls.open(task.source, request, until_s, on_answered, is_control=False)
-        task.call_id, task.due_s, self._fetching[task] = call.call_id, inf, until_s
+        take = partial(self._on_answered, task, task.lack.snapshot if type(request) is PullSnapshot else None)
+        context.requests.emit(
+            task.caller.call(task.source, request, take, now, size_bytes + context.settings.value_max)
+        )
+        context.requests.wake_by(task.caller.due_s)
+        task.due_s, self._fetching[task] = inf, None
         self._parked.pop(task, None)
-        context.requests.emit(call)
-        context.requests.wake_by(until_s)
-
-    def _end_call(self, task: _Task) -> None:
-        task.call_id, self._fetching[task] = 0, inf
 
     def _give_up_source(self, task: _Task, *, has_denied: bool) -> None:
         task.failed[task.source], task.pinned, task.asked_at = has_denied, b"", None
 
     def _on_answered(self, task: _Task, snapshot: Snapshot | None, event: PeerAnswered, now: Instant) -> None:
-        if event.call_id != task.call_id:
-            return
-        self._end_call(task)
         is_lacking = self._bodies.lacking.get(task.key) is task.lack
         if is_lacking and snapshot is None:
             news = reply_of(event, BodyNews)

@@ -13,25 +13,24 @@ The work is paced: one request at a time, with pauses. A round covers all member
 from __future__ import annotations
 
 from collections.abc import Callable, Container, Iterable
+from functools import partial
 from math import inf
 from typing import Final
-
-from msgspec import ValidationError
 
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusal, TreeDigests
 from zephyr.protocol.peer import Status
+from zephyr.replication import pacing
+from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.comparison import Comparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, Transfer
+from zephyr.replication.repair.transfer import Transfer
 
 ROUND_S: Final = 60.0
 """Time from the start of one round to the start of the next."""
-HURRY_PAUSE_S: Final = 0.005
-"""Pause between two steps with a member that was unreachable."""
 SPARE_ENTRIES: Final = 15_000
 """Entries that a node with room may list in vain in one round, in search of copies that it once had to leave out."""
 
@@ -59,12 +58,12 @@ class AntiEntropy:
         """The ranges to fetch from the current member."""
         self._taken_before = self._postponed_before = 0
         """The counts of `TransferContext` when the transfer got these ranges."""
-        self._call_id = 0
-        self._due_s = self._round_s = now.monotonic_s + ROUND_S
+        self._caller = PacedCaller(rebalancing.transfers.calls, pacing.ANTI_ENTROPY)
+        self._caller.due_s = self._round_s = now.monotonic_s + ROUND_S
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        return inf if self._is_paused else self._due_s
+        return inf if self._is_paused else self._caller.due_s
 
     @property
     def _is_paused(self) -> bool:
@@ -78,9 +77,9 @@ class AntiEntropy:
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Take the next step, if it is due."""
-        if self._call_id and now.monotonic_s >= self._due_s:
-            self._end_member(now)  # The last call timed out. The member is left for the next round.
-        if now.monotonic_s < self._due_s or self._is_paused:
+        if self._caller.has_failed(now):
+            self._end_member(now)
+        if not self._caller.is_due(now) or self._is_paused:
             return []
         if not self._members and now.monotonic_s >= self._round_s:
             self._round_s = now.monotonic_s + ROUND_S
@@ -92,13 +91,14 @@ class AntiEntropy:
             if node_id in living and (calls := self._step(node_id, now)):
                 return calls
             self._end_member(now)
-        self._due_s = self._round_s
+        self._caller.due_s = self._round_s
         return []
 
     # --- one member after another -------------------------------------------------------------------------
 
     def _begin_member(self, now: Instant) -> None:
-        self._comparison, self._call_id, self._due_s = None, 0, now.monotonic_s
+        self._comparison = None
+        self._caller.begin_at(now.monotonic_s)
         self._transfer.slots.clear()
         self._transfer.restart()
 
@@ -124,9 +124,7 @@ class AntiEntropy:
             return []
         transfer.source = node_id
         request = transfer.request() if transfer.slots else comparison.request(transfers.clock.now_unix_ms(now.unix_ms))
-        call = transfers.calls.open(node_id, request, now.monotonic_s + CALL_TIMEOUT_S, self.on_answered)
-        self._call_id, self._due_s = call.call_id, call.deadline_s
-        return [call]
+        return [self._caller.call(node_id, request, partial(self._take_reply, comparison), now)]
 
     def _new_comparison(self, node_id: NodeId) -> Comparison:
         ring, store = self._rebalancing.ring, self._store
@@ -152,26 +150,19 @@ class AntiEntropy:
                 self._shared[node_id] = shared
         return shared
 
-    def on_answered(self, event: PeerAnswered, now: Instant) -> None:
+    def _take_reply(self, comparison: Comparison, event: PeerAnswered, now: Instant) -> None:
         """Note the ranges that differ, or store the records that this node lacked."""
-        comparison, transfer, transfers = self._comparison, self._transfer, self._rebalancing.transfers
-        if event.call_id != self._call_id or comparison is None:
-            return
         if event.status != Status.OK:
-            self._end_member(now)
             return
+        transfer, transfers = self._transfer, self._rebalancing.transfers
         taken_before, pause_s = transfers.records_taken, comparison.pause_s
-        try:
-            if not transfer.slots:
-                comparison.take(event.payload)
-            elif transfer.take(event, now):
-                comparison.listed(transfer.complete(), is_settled=transfers.postponed == self._postponed_before)
-                pause_s = max(pause_s, transfer.pause_s(comparison.full_page_pause_s))
-        except ValidationError:
-            self._end_member(now)
-            return
+        if not transfer.slots:
+            comparison.take(event.payload)
+        elif transfer.take(event, now):
+            comparison.listed(transfer.complete(), is_settled=transfers.postponed == self._postponed_before)
+            pause_s = max(pause_s, transfer.pause_s(comparison.full_page_pause_s))
         is_hurried = next(iter(self._members.values())) or transfer.lacking or transfers.records_taken > taken_before
-        self._call_id, self._due_s = 0, now.monotonic_s + (HURRY_PAUSE_S if is_hurried else pause_s)
+        self._caller.accept(now, 0.0 if is_hurried else pause_s)
 
     # --- replies to peers -----------------------------------------------------------------------------
 

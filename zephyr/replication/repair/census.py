@@ -9,21 +9,20 @@ A member that is dead or does not answer is left out. The copies that only it co
 from __future__ import annotations
 
 from collections.abc import Container
+from functools import partial
 from math import inf
 from typing import Final
 
-from msgspec import ValidationError
-
 from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
-from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.replication import pacing
+from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.holders import Holders, Stage
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, RETRY_S, Transfer, TransferContext
+from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 SCAN_SLOTS: Final = 2048
 """Slots that one slice assigns to the members to ask."""
-TRIES_MAX: Final = 5
-"""Limit of calls in a row that bring no page from a member."""
 
 
 class _Listing(Transfer):
@@ -32,21 +31,7 @@ class _Listing(Transfer):
     def __init__(self, transfers: TransferContext, holders: Holders, node_id: NodeId) -> None:
         super().__init__(transfers, lambda _slot: False, is_refetch=False, holders=holders)
         self.source = node_id
-        self.call_id = 0
-        self.asked_s = self.due_s = -inf
-        self.tries = 0
-
-    def take_listed(self, event: PeerAnswered, version: RingVersion, now: Instant) -> bool:
-        """Note a page. Return whether it counts, which needs a ring of this version or a later one."""
-        try:
-            self.take(event, now)
-        except ValidationError:
-            return False
-        if self.version < version:
-            self.restart()
-            return False
-        self.complete()
-        return True
+        self.caller = PacedCaller(transfers.calls, pacing.CENSUS)
 
 
 class Census:
@@ -71,7 +56,7 @@ class Census:
         """Return the monotonic second at which `poll` has work, while the census is running."""
         if self._number != self._holders.census_number or self._cursor < SLOTS or not self._is_merged:
             return -inf
-        return min((listing.due_s for listing in self._listings.values()), default=-inf)
+        return min((listing.caller.due_s for listing in self._listings.values()), default=-inf)
 
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Assign the next slots. When all are assigned, ask for the next pages."""
@@ -83,15 +68,10 @@ class Census:
         self._is_merged = self._transfers.store.values.policy.merge_copies()
         effects: list[Effect] = []
         for node_id, listing in list(self._listings.items()):
-            is_due = now.monotonic_s >= listing.due_s
-            if not listing.slots or node_id not in living or (is_due and listing.tries >= TRIES_MAX):
+            if not listing.slots or node_id not in living or listing.caller.has_failed(now):
                 del self._listings[node_id]
-            elif is_due:
-                listing.asked_s, listing.due_s = now.monotonic_s, now.monotonic_s + CALL_TIMEOUT_S
-                call = self._transfers.calls.open(node_id, listing.request(), listing.due_s, self.on_answered)
-                listing.call_id = call.call_id
-                listing.tries += 1
-                effects.append(call)
+            elif listing.caller.is_due(now):
+                effects.append(listing.caller.call(node_id, listing.request(), partial(self._take_page, listing), now))
         if not self._listings and self._is_merged:
             self._holders.end_census()
         return effects
@@ -104,12 +84,14 @@ class Census:
                     self._listings[node_id] = _Listing(self._transfers, self._holders, node_id)
                 self._listings[node_id].slots[slot] = None
 
-    def on_answered(self, event: PeerAnswered, now: Instant) -> None:
-        """Note a page of versions. Ask a member without a valid answer again later."""
-        listing = next((item for item in self._listings.values() if item.call_id == event.call_id), None)
-        if listing is None or self._number != self._holders.census_number:
+    def _take_page(self, listing: _Listing, event: PeerAnswered, now: Instant) -> None:
+        """Note a page of versions. It counts only if the member knows the current owners."""
+        if self._listings.get(listing.source) is not listing or self._number != self._holders.census_number:
             return
-        listing.call_id, listing.due_s = 0, now.monotonic_s + RETRY_S
-        if listing.take_listed(event, self._holders.version, now):
-            listing.tries, listing.due_s = 0, now.monotonic_s + listing.pause_s(now.monotonic_s - listing.asked_s)
-            self._transfers.progress += 1
+        listing.take(event, now)
+        if listing.version < self._holders.version:
+            listing.restart()
+            return
+        listing.complete()
+        listing.caller.accept(now, listing.pause_s(now.monotonic_s - listing.caller.asked_s))
+        self._transfers.progress += 1

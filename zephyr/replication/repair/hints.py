@@ -29,9 +29,10 @@ from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Container
+from functools import partial
 from itertools import islice
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls
@@ -39,10 +40,12 @@ from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.keys import (
     Key,
 )
-from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares, transfer_s
+from zephyr.protocol.limits import HINT_PAGE_BYTES_MAX, HINT_PAGE_CALLS_MAX, memory_shares
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Batch, Call, DropRecord, RepairRecord, call_of
 from zephyr.protocol.peer import Status
+from zephyr.replication import pacing
+from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import Forgotten
@@ -50,13 +53,6 @@ from zephyr.store.record import entry_cluster_version, record_expires_unix_ms, r
 
 HINT_OVERHEAD_BYTES: Final = 300
 """Memory of a hint beside its key and record: its entry in a dict, and the object headers."""
-PAUSE_S: Final = 0.002
-"""Pause between two calls to one target."""
-RETRY_S: Final = 1.0
-"""Pause after a failed call, or after a target refused a hint because its ring differs for now."""
-CALL_TIMEOUT_S: Final = 2.0
-LOOK_PERIOD_S: Final = 1.0
-"""Interval at which hints of unreachable targets are checked for expiry."""
 SWEEP_HINTS_MAX: Final = 500
 """Limit of hints of one target that are checked for expiry at once."""
 assert HINT_PAGE_CALLS_MAX <= SWEEP_HINTS_MAX, "each hint is checked before it is sent"
@@ -70,19 +66,18 @@ class _Hint(NamedTuple):
     """In monotonic seconds."""
 
 
+_Page: TypeAlias = list[tuple[Key, _Hint]]
+
+
 class _Target:
     """The hints for one member."""
 
-    def __init__(self) -> None:
+    def __init__(self, node_id: NodeId, calls: Calls) -> None:
+        self.node_id = node_id
         self.hints: OrderedDict[Key, _Hint] = OrderedDict()
         """Key -> hint, in the order of sending."""
         self.bytes = 0
-        self.call_id = 0
-        """Id of the call in flight; 0 without one."""
-        self.sent: tuple[tuple[Key, _Hint], ...] = ()
-        """The hints in that call."""
-        self.due_s = -inf
-        """Monotonic second of the next step. While a call is in flight, it is the call's timeout."""
+        self.caller = PacedCaller(calls, pacing.HINTS)
         self.is_unreachable = False
         """Whether the member could not be reached at the last step. If so, it is checked at each step of any target."""
 
@@ -130,7 +125,7 @@ class Hints:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
-        return min((target.due_s for target in self._targets.values()), default=inf)
+        return min((target.caller.due_s for target in self._targets.values()), default=inf)
 
     def check_invariants(self) -> None:
         """Assert the invariants that hold between any two events, for tests and the simulator."""
@@ -149,7 +144,7 @@ class Hints:
         """
         if node_id in self._restarting:
             return False
-        target = self._targets.get(node_id) or _Target()
+        target = self._targets.get(node_id) or _Target(node_id, self._calls)
         standing = target.hints.get(key)
         if standing is not None and record_version(standing.record) >= record_version(record):
             return True
@@ -194,20 +189,21 @@ class Hints:
             return []
         members = {member.id for member in ring.members}
         for node_id, target in list(self._targets.items()):
-            if not target.call_id or now.monotonic_s >= target.due_s:
-                target.call_id = 0
+            if not target.caller.is_open or target.caller.is_due(now):
+                target.caller.cancel()
                 self._expire(node_id, target, now)
                 if members and node_id not in members:
-                    target.due_s, target.is_unreachable = now.monotonic_s + PAUSE_S, False
+                    target.caller.accept(now)
+                    target.is_unreachable = False
                     for key in list(islice(target.hints, HINT_PAGE_CALLS_MAX)):
                         self._redirect(node_id, key, ring, now)
         # A redirected hint goes to members only. It may push out the last hint of a member, so members come afterwards.
         effects: list[Effect] = []
         for node_id, target in self._targets.items():
-            if now.monotonic_s >= target.due_s or target.is_unreachable:
+            if target.caller.is_due(now) or target.is_unreachable:
                 target.is_unreachable = node_id not in routable
                 if target.is_unreachable:
-                    target.due_s = now.monotonic_s + LOOK_PERIOD_S
+                    target.caller.put_off(now)
                 else:
                     effects.append(self._send(node_id, target, ring, now))
         return effects
@@ -222,18 +218,16 @@ class Hints:
                 self._remove(node_id, key)
 
     def _send(self, node_id: NodeId, target: _Target, ring: Ring, now: Instant) -> SendPeer:
-        page: list[tuple[Key, _Hint]] = []
+        page: _Page = []
         size = 0
         for key, hint in islice(target.hints.items(), HINT_PAGE_CALLS_MAX):
             size += len(key) + len(hint.record)
             if page and size > HINT_PAGE_BYTES_MAX:
                 break
             page.append((key, hint))
-        due_s = now.monotonic_s + CALL_TIMEOUT_S + transfer_s(sum(len(hint.record) for _, hint in page))
         batch = Batch(tuple(self._call(key, hint.record) for key, hint in page))
-        call = self._calls.open(node_id, batch, due_s, lambda event, later: self.on_answered(event, ring, later))
-        target.call_id, target.sent, target.due_s = call.call_id, tuple(page), due_s
-        return call
+        take = partial(self._take_answers, target, page, ring)
+        return target.caller.call(node_id, batch, take, now, sum(len(hint.record) for _, hint in page))
 
     def _call(self, key: Key, record: bytes) -> Call:
         if self._may_be_deleted(key, record):
@@ -244,17 +238,13 @@ class Hints:
     def _may_be_deleted(self, key: Key, record: bytes) -> bool:
         return self._forgotten.may_hide(key_slot(key), record)
 
-    def on_answered(self, event: PeerAnswered, ring: Ring, now: Instant) -> None:
-        """Handle the answer for each hint of a page. Without a valid answer, keep the hints and retry later."""
-        called = next((item for item in self._targets.items() if item[1].call_id == event.call_id), None)
-        if called is None:
+    def _take_answers(self, target: _Target, page: _Page, ring: Ring, event: PeerAnswered, now: Instant) -> None:
+        """Handle the answer for each hint of a page. Without a valid answer, the hints stay."""
+        node_id = target.node_id
+        if self._targets.get(node_id) is not target or event.status != Status.OK or len(event.payload) != len(page):
             return
-        node_id, target = called
-        if event.status != Status.OK or len(event.payload) != len(target.sent):
-            target.call_id, target.due_s = 0, now.monotonic_s + RETRY_S
-            return
-        target.call_id, target.due_s = 0, now.monotonic_s + PAUSE_S
-        for (key, hint), answer in zip(target.sent, event.payload, strict=True):
+        target.caller.accept(now)
+        for (key, hint), answer in zip(page, event.payload, strict=True):
             if target.hints.get(key) is not hint:
                 continue  # A newer hint replaced this one meanwhile, or it expired.
             match answer:
@@ -265,7 +255,7 @@ class Hints:
                     self._redirect(node_id, key, ring, now)
                 case _:  # The refusal is temporary, for example while a clock differs. The other hints go first.
                     target.hints.move_to_end(key)
-                    target.due_s = now.monotonic_s + RETRY_S
+                    target.caller.put_off(now)
 
     def _redirect(self, node_id: NodeId, key: Key, ring: Ring, now: Instant) -> None:
         """Keep a hint for the current owners instead. If this node is one of them, its replica takes the record."""

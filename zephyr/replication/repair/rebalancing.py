@@ -38,15 +38,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Iterable
+from functools import partial
 from math import inf
 from typing import Final
 
-from msgspec import ValidationError
-
 from zephyr.config import SLOTS
-from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import transfer_s
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage, Refusal
 from zephyr.protocol.pages import unpack_page
@@ -55,7 +53,7 @@ from zephyr.replication.repair.census import Census
 from zephyr.replication.repair.holders import Holders
 from zephyr.replication.repair.range_pages import serve_ranges
 from zephyr.replication.repair.sources import Source, Sources
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S, PAUSE_S, RETRY_S, TransferContext
+from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import AnyRing
@@ -76,7 +74,7 @@ class Rebalancing:
         `value_max` is the size in bytes of the largest value. It extends the timeout of a page.
         """
         self._id = node_id
-        self.call_timeout_s = CALL_TIMEOUT_S + transfer_s(value_max)
+        self.value_max = value_max
         self.transfers = transfers
         self.ring = ring
         """The current ring. It is empty at first, because this node owned nothing before it started."""
@@ -276,53 +274,36 @@ class Rebalancing:
         reachable = {
             node_id
             for node_id, source in self._hand_over.members.items()
-            if node_id in members and node_id in living and not source.has_failed(now)
+            if node_id in members and node_id in living and not source.caller.has_failed(now)
         }
-        self._sources.assign(members, living, now.monotonic_s - self.call_timeout_s)
-        self._hand_over.assign(reachable, living, now.monotonic_s - self.call_timeout_s)
+        self._sources.assign(members, living, now)
+        self._hand_over.assign(reachable, living, now)
+        return self._ask(self._sources, living, now) + self._ask(self._hand_over, living, now)
+
+    def _ask(self, sources: Sources, living: Container[NodeId], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
-        for source in self._all_sources():
-            if source.source not in living:
-                source.due_s = max(source.due_s, now.monotonic_s + RETRY_S)
-            elif source.slots and now.monotonic_s >= source.due_s:
-                effects.append(self._ask(source, now))
+        for node_id, source in sources.members.items():
+            if node_id not in living:
+                source.caller.put_off(now)
+            elif source.slots and source.caller.is_due(now):
+                source.put_begun_first()
+                take = partial(self._take_page, sources, source)
+                effects.append(source.caller.call(node_id, source.request(), take, now, self.value_max))
         return effects
 
-    def _all_sources(self) -> list[Source]:
-        return [*self._sources.members.values(), *self._hand_over.members.values()]
-
-    def _ask(self, source: Source, now: Instant) -> SendPeer:
-        source.asked_s, source.due_s = now.monotonic_s, now.monotonic_s + self.call_timeout_s
-        source.silent_since_s = min(source.silent_since_s, now.monotonic_s)
-        source.tries += 1
-        source.put_begun_first()
-        call = self.transfers.calls.open(source.source, source.request(), source.due_s, self.on_answered)
-        source.call_id = call.call_id
-        return call
-
-    def on_answered(self, event: PeerAnswered, now: Instant) -> None:
-        """Store a page of records. Ask a source without a valid reply again later."""
-        source = next((item for item in self._all_sources() if item.call_id == event.call_id), None)
-        if source is None:
-            self.census.on_answered(event, now)
+    def _take_page(self, sources: Sources, source: Source, event: PeerAnswered, now: Instant) -> None:
+        if sources.members.get(source.source) is not source:
             return
-        source.call_id = 0
         if event.status == Status.UNCONFIRMED:
-            source.tries = 0  # The member is within reach, and can send the page later.
-        try:
-            is_complete = source.take(event, now)
-        except ValidationError:
-            source.due_s = now.monotonic_s + RETRY_S
-            return
-        source.tries, source.silent_since_s = 0, inf
-        source.due_s = now.monotonic_s + source.pause_s(now.monotonic_s - source.asked_s)
+            source.caller.tries = 0  # The member is within reach, and can send the page later.
+        is_complete = source.take(event, now)
         if is_complete and source.version < self.version:
-            source.due_s = now.monotonic_s + min(max(PAUSE_S, now.monotonic_s - self._changed_s), OLDER_RING_RETRY_S)
+            source.caller.accept(now, min(now.monotonic_s - self._changed_s, OLDER_RING_RETRY_S))
             source.restart()
             return
+        source.caller.accept(now, source.pause_s(now.monotonic_s - source.caller.asked_s))
         self.transfers.progress += source.version >= self.version
         if is_complete:
-            sources = self._sources if self._sources.members.get(source.source) is source else self._hand_over
             sources.pass_on(source.complete())
 
     # --- replies to peers -----------------------------------------------------------------------------

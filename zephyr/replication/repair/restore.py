@@ -24,8 +24,8 @@ from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Refusal, Vouch, Vouched, reply_of
 from zephyr.protocol.pages import SlotPart, unpack_page
 from zephyr.protocol.peer import Status
+from zephyr.replication import pacing
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.transfer import CALL_TIMEOUT_S
 from zephyr.replication.repair.witness import NEWER, NOTHING, SAVED_VERSION_BYTES, SavedVersions, testify, weigh
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Body
@@ -35,7 +35,6 @@ from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
 PAGES_ASKED_MAX: Final = 4
 """Limit of pages whose answers are awaited."""
-RETRY_S: Final = 0.2
 PACKED_SHARE_MAX: Final = 31 / 32
 """Share of the store that unchecked pages may take with all else that cannot be evicted. Writes need the rest."""
 
@@ -174,7 +173,7 @@ class Restore:
     def _ask(self, packed: bytes, living: Container[NodeId], now: Instant) -> list[Effect]:
         rebalancing = self._rebalancing
         parts = [_Part(part) for part in _unpack(packed) if rebalancing.owns(part.slot)]
-        question = _Question(packed, parts, now.monotonic_s + CALL_TIMEOUT_S, self._store.forgotten.count)
+        question = _Question(packed, parts, now.monotonic_s + pacing.RESTORE.timeout_s, self._store.forgotten.count)
         self._questions.append(question)
         asked: dict[NodeId, list[_Part]] = {}
         for part in parts:
@@ -197,7 +196,7 @@ class Restore:
     def _put_back(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         self._pages.append(question.packed)
-        self._due_s = now.monotonic_s + RETRY_S
+        self._due_s = now.monotonic_s + pacing.RESTORE.retry_s
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:
         question = next((item for item in self._questions if event.call_id in item.calls), None)

@@ -22,13 +22,13 @@ from typing import Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import Instant, NodeId
+from zephyr.replication import pacing
+from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.holders import Holders
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 BLOCK_SLOTS: Final = 128
 """Number of slots for which the same source is tried first."""
-TRIES_MAX: Final = 10
-"""A member is out of reach after this many calls in a row without a page. Its connection may be broken."""
 _REPLYING: Final = 0
 _SILENT: Final = 1
 _DEAD: Final = 2
@@ -49,18 +49,7 @@ class Source(Transfer):
         self.staying: set[int] = set()
         """Slots that the member owns by the current ring."""
         self.state = _REPLYING
-        self.call_id = 0
-        """Id of the call in flight; 0 without one."""
-        self.due_s = -inf
-        """Monotonic second of the next request. While a call is in flight, it is the call's timeout."""
-        self.asked_s = -inf
-        self.silent_since_s = inf
-        """Monotonic second of the first call after the last valid reply."""
-        self.tries = 0
-
-    def has_failed(self, now: Instant) -> bool:
-        """Return whether the member is out of reach."""
-        return self.tries >= TRIES_MAX and now.monotonic_s >= self.due_s
+        self.caller = PacedCaller(transfers.calls, pacing.REBALANCING)
 
     def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
         """Take the turn in those of the slots that the member still has to send, and return them."""
@@ -82,8 +71,7 @@ class Source(Transfer):
         """Give up all turns, and the page that is under way."""
         self.later.update(self.slots)
         self.slots.clear()
-        if self.call_id:
-            self.call_id, self.due_s = 0, -inf
+        self.caller.cancel()
         self.restart()
 
 
@@ -112,7 +100,7 @@ class Sources:
         """Return the monotonic second of the next request, or -inf if `assign` has work."""
         due_s = -inf if self._free or self._sent else inf
         for source in self.members.values():
-            due_s = min(due_s, source.due_s if source.slots else inf if source.later else -inf)
+            due_s = min(due_s, source.caller.due_s if source.slots else inf if source.later else -inf)
         return due_s
 
     # --- which slots --------------------------------------------------------------------------------------
@@ -154,14 +142,11 @@ class Sources:
         """Note that a source has sent these slots."""
         self._sent += slots
 
-    def assign(self, in_ring: Container[NodeId], living: Container[NodeId], silent_s: float) -> None:
-        """Remove the sources that are done or out of the ring, and give each free slot to its next source.
-
-        A member counts as silent if it has left all calls since the monotonic second `silent_s` without a reply.
-        """
+    def assign(self, in_ring: Container[NodeId], living: Container[NodeId], now: Instant) -> None:
+        """Remove the sources that are done or out of the ring, and give each free slot to its next source."""
         has_changed = False
         for node_id, source in list(self.members.items()):
-            state = _DEAD if node_id not in living else _SILENT if source.silent_since_s <= silent_s else _REPLYING
+            state = _DEAD if node_id not in living else _SILENT if source.caller.is_silent(now) else _REPLYING
             has_changed, source.state = has_changed or state != source.state, state
             if node_id not in in_ring or not (source.slots or source.later):
                 self._free += self.members.pop(node_id).slots

@@ -16,11 +16,14 @@ from typing import Final
 
 from msgspec import ValidationError
 
+from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
+from zephyr.replication import pacing
+from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.slot_pages import Page
 from zephyr.ring.slots import key_slot
@@ -36,12 +39,11 @@ SORTED_MAX: Final = 2000
 class _Outbox:
     """What waits to be sent to one owner."""
 
-    def __init__(self, keys_max: int) -> None:
+    def __init__(self, calls: Calls, keys_max: int) -> None:
         self.used: deque[Key] = deque(maxlen=keys_max)
         self.missing: deque[Key] = deque(maxlen=keys_max)
         """Keys whose records the owner has asked for."""
-        self.timeout_s = -inf
-        """Monotonic second at which the call in flight is given up."""
+        self.caller = PacedCaller(calls, pacing.USE_REPORTS)
 
 
 class UseReports:
@@ -71,37 +73,36 @@ class UseReports:
         for slot, key in reads[:SORTED_MAX]:
             for node_id in self._rebalancing.others(slot):
                 if node_id not in self._outboxes:
-                    self._outboxes[node_id] = _Outbox(UNREPORTED_MAX * self._rebalancing.ring.replicas // members)
+                    keys_max = UNREPORTED_MAX * self._rebalancing.ring.replicas // members
+                    self._outboxes[node_id] = _Outbox(self._transfers.calls, keys_max)
                 self._outboxes[node_id].used.append(key)
         del reads[:SORTED_MAX]
         self._due_s = now.monotonic_s + PAUSE_PER_MEMBER_S * max(members, 3)
         effects: list[Effect] = []
         for node_id, outbox in list(self._outboxes.items()):
             if node_id not in living:
-                del self._outboxes[node_id]
-            elif now.monotonic_s >= outbox.timeout_s:
+                self._outboxes.pop(node_id).caller.cancel()
+            elif outbox.caller.is_due(now):
                 effects += self._send(node_id, outbox, now)
         return effects
 
     def _send(self, node_id: NodeId, outbox: _Outbox, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
         if not (outbox.used or outbox.missing) or not self._transfers.calls.supports(ReportUses):
-            del self._outboxes[node_id]
+            self._outboxes.pop(node_id).caller.cancel()
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
-        timeout_s = outbox.timeout_s = now.monotonic_s + self._rebalancing.call_timeout_s
 
-        def on_answered(event: PeerAnswered, now: Instant) -> list[Effect]:
-            if self._outboxes.get(node_id) is not outbox or outbox.timeout_s != timeout_s:
-                return []
+        def take(event: PeerAnswered, later: Instant) -> list[Effect]:
             if isinstance(request, ReportUses):
                 reply = reply_of(event, MissingKeys)
                 if not isinstance(reply, MissingKeys):
-                    return []  # The next page waits for the timeout.
+                    return []
                 outbox.missing.extend(reply.keys)
-            return self._send(node_id, outbox, now)
+            outbox.caller.accept(later)
+            return self._send(node_id, outbox, later)
 
-        return [self._transfers.calls.open(node_id, request, timeout_s, on_answered, is_control=False)]
+        return [outbox.caller.call(node_id, request, take, now, self._rebalancing.value_max)]
 
     def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
         page, unix_ms = Page(), self._transfers.clock.now_unix_ms(now.unix_ms)

@@ -1,0 +1,117 @@
+"""The pace of background transfers: one call at a time, with a timeout, a pause and retries.
+
+A transfer asks `is_due`, sends its next request with `call`, and gets the answer unless it has given up that call. The
+call counts as failed until the transfer calls `accept`.
+
+    event       the next call is due
+    `call`      at the timeout
+    an answer   after `Pace.retry_s`
+    `accept`    after `Pace.pause_s`, or a longer pause that the transfer names
+"""
+
+from __future__ import annotations
+
+from math import inf
+from typing import Final, NamedTuple
+
+from msgspec import ValidationError
+
+from zephyr.protocol.calls import Calls, OnAnswered
+from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
+from zephyr.protocol.limits import transfer_s
+from zephyr.protocol.model import Instant, NodeId
+from zephyr.protocol.operations import Message
+
+
+class Pace(NamedTuple):
+    """The time constants of one kind of transfer."""
+
+    timeout_s: float = 2.0
+    """Each call gets more time for the bytes that it may carry."""
+    pause_s: float = 0.002
+    retry_s: float = 0.5
+    tries_max: int = 1
+    """Failed calls in a row after which `has_failed` is true. A transfer that never gives up does not ask that."""
+    is_control: bool = True
+    """See `Calls.expect`."""
+
+
+REBALANCING: Final = Pace(tries_max=10)
+"""Only a hand-over gives up."""
+CENSUS: Final = Pace(tries_max=5)
+ANTI_ENTROPY: Final = Pace(pause_s=0.005, retry_s=0.0)
+"""A member that fails is left for the next round. The pause is this short only while there is a reason to hurry."""
+RESTORE: Final = Pace(pause_s=0.0, retry_s=0.2)
+HINTS: Final = Pace(retry_s=1.0)
+USE_REPORTS: Final = Pace(pause_s=0.0, retry_s=2.0, is_control=False)
+BODIES: Final = Pace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control=False)
+"""Requests may wait for a body. So the next source is asked at once, and `retry_s` passes only after the last one."""
+
+
+class PacedCaller:
+    """The calls of one transfer."""
+
+    def __init__(self, calls: Calls, pace: Pace) -> None:
+        self.due_s = -inf
+        """Monotonic second of the next call. While one is open, it is that call's timeout."""
+        self.tries = 0
+        """Number of calls since the last accepted answer."""
+        self.asked_s = -inf
+        """Monotonic second of the last call."""
+        self._calls = calls
+        self._pace = pace
+        self._call_id = 0
+        self._silent_from_s = inf
+
+    @property
+    def is_open(self) -> bool:
+        """Whether a call waits for its answer."""
+        return self._call_id != 0
+
+    def is_due(self, now: Instant) -> bool:
+        """Return whether the pause is over, or the open call has timed out."""
+        return now.monotonic_s >= self.due_s
+
+    def is_silent(self, now: Instant) -> bool:
+        """Return whether the calls of a whole timeout have brought no accepted answer."""
+        return now.monotonic_s >= self._silent_from_s
+
+    def has_failed(self, now: Instant) -> bool:
+        """Return whether all tries are used up."""
+        return self.tries >= self._pace.tries_max and self.is_due(now)
+
+    def call(self, node_id: NodeId, request: Message, take: OnAnswered, now: Instant, size_bytes: int = 0) -> SendPeer:
+        """Send a request, instead of any open one. `take` gets its answer, and may raise ValidationError."""
+
+        def on_answered(event: PeerAnswered, later: Instant) -> list[Effect] | None:
+            if event.call_id != self._call_id:
+                return None
+            self._call_id, self.due_s = 0, later.monotonic_s + self._pace.retry_s
+            try:
+                return take(event, later)
+            except ValidationError:
+                return None
+
+        self.asked_s, self.due_s = now.monotonic_s, now.monotonic_s + self._pace.timeout_s + transfer_s(size_bytes)
+        self._silent_from_s = min(self._silent_from_s, self.due_s)
+        self.tries += 1
+        call = self._calls.open(node_id, request, self.due_s, on_answered, is_control=self._pace.is_control)
+        self._call_id = call.call_id
+        return call
+
+    def accept(self, now: Instant, pause_s: float = 0.0) -> None:
+        """Count the last call as a success, and pause for at least this long."""
+        self.begin_at(now.monotonic_s + max(self._pace.pause_s, pause_s))
+
+    def begin_at(self, due_s: float) -> None:
+        """Forget the open call and all failures."""
+        self._call_id, self.tries, self._silent_from_s, self.due_s = 0, 0, inf, due_s
+
+    def put_off(self, now: Instant) -> None:
+        """Wait at least as long as after a failed call."""
+        self.due_s = max(self.due_s, now.monotonic_s + self._pace.retry_s)
+
+    def cancel(self) -> None:
+        """Give up the open call, if there is one. The next one is then due at once."""
+        if self._call_id:
+            self._call_id, self.due_s = 0, -inf
