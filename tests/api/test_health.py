@@ -179,3 +179,14 @@ def test_copies_left_out_and_a_shrunken_store_are_notices():
         "n3 had no memory for 40 copies in the last rebalancing",
         "n3 is near its memory limit, and has shrunk its store by 5 MiB",
     ]
+
+
+def test_what_a_state_file_lost_is_a_notice_and_what_needs_help_is_a_problem():
+    lost = page(state_file={"losses": ["the file is cut short"], "notices": ["its last save was incomplete: full"]})
+    assert lost["healthy"]
+    assert lost["notices"] == [
+        "n3 lost data of its state file: the file is cut short",
+        "n3: its last save was incomplete: full",
+    ]
+    stuck = page(state_file={"waiting_values": 5, "waiting_for": ["n1"], "problems": ["it cannot remove it"]})
+    assert stuck["problems"] == ["n3: it cannot remove it", "n3 cannot serve 5 saved values without n1"]

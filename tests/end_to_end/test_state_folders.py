@@ -1,8 +1,10 @@
-"""What real processes do to their state files when a start fails or is interrupted."""
+"""Real processes whose start fails or is interrupted, or whose disks are too small."""
 
 from __future__ import annotations
 
+import json
 import os
+import resource
 import signal
 import socket
 import struct
@@ -68,3 +70,37 @@ async def test_a_start_that_fails_or_is_interrupted_leaves_the_file(start_cluste
     await cluster.wait_ready()
     assert await cluster.request(node, "GET", "/kv/key") == (200, b"value")
     assert not file.exists()
+
+
+async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what_force_has_cost(
+    start_cluster, tmp_path
+):
+    folder = tmp_path / "state"
+    cluster = await start_cluster(3, "--state-dir", str(folder), etcd=False)
+    first, second, _ = cluster.nodes
+    for number in range(40):
+        await cluster.request(first, "PUT", f"/kv/{number}?w=all", bytes(50_000))
+
+    async def health():
+        return json.loads((await cluster.request(first, "GET", "/cluster/health"))[1])
+
+    async def is_healthy():
+        return (await health())["healthy"]
+
+    await until(is_healthy)
+    resource.prlimit(second.process.pid, resource.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+    status, body = await cluster.request(first, "POST", "/cluster/stop")
+    obstacle = f"n2 cannot save: it needs 2.0 MiB in {folder}: File too large"
+    assert (status, json.loads(body)["detail"]) == (409, f"{obstacle}; --force stops all the same")
+    assert not list(folder.glob("*.part"))
+
+    status, body = await cluster.request(first, "POST", "/cluster/stop?force=true")
+    assert (status, json.loads(body)["warnings"]) == (202, [obstacle])
+    assert [await exit_code(node) for node in cluster.nodes] == [0, 0, 0]
+    for node in cluster.nodes:
+        cluster.start(node)
+    await cluster.wait_ready()
+    await until(is_healthy)
+    [loss] = [notice for notice in (await health())["notices"] if "lost data" in notice]
+    assert loss.startswith("n2 lost data of its state file: the file is cut short")
+    assert {(await cluster.request(second, "GET", f"/kv/{number}"))[0] for number in range(40)} == {200}

@@ -154,6 +154,7 @@ os._exit(0)
     await asyncio.to_thread(subprocess.run, [sys.executable, "-c", program], check=True)
     disk = await opened(folder)
     assert not await disk.load(pytest.fail)
+    assert disk.status() == ([], ["its last process ended before it had saved"])
     await disk.close()
     assert not list(folder.iterdir())
 
@@ -211,6 +212,88 @@ async def test_a_full_disk_keeps_the_beginning(folder, monkeypatch):
     assert await load(folder) == STATE[:2500]
 
 
+async def test_a_disk_that_refuses_a_large_write_as_a_whole_gets_what_fits(folder, monkeypatch):
+    write = os.write
+
+    def all_or_nothing(file, data):
+        return write(file, data) if os.fstat(file).st_size + len(data) <= 900 else refusing(errno.ENOSPC)()
+
+    disk = await opened(folder)
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "write", all_or_nothing)
+        assert await disk.save(iter([STATE])) == "No space left on device"
+    await disk.close()
+    assert await load(folder) == STATE[: len(STATE) // 16]
+
+
+async def test_the_next_life_knows_why_a_save_was_incomplete(folder):
+    disk = await opened(folder)
+    try:
+        os.setxattr(folder, "user.test", b"")
+    except (OSError, AttributeError):
+        pytest.skip("this file system has no extended attributes")
+    disk.exit_s = 0
+    await disk.save(iter(ITEMS))
+    await disk.close()
+    disk = await opened(folder)
+    await disk.load(lambda _piece: True)
+    assert disk.status() == ([], ["its last save was incomplete: --drain-timeout is too short"])
+    await disk.close()
+
+
+async def test_a_reservation_takes_real_blocks_which_the_save_uses(folder):
+    disk, part = await opened(folder), folder / "n1@dev.part"
+    assert await disk.reserve(1 << 20) == ("", "")
+    reserved = part.stat()
+    assert reserved.st_blocks * 512 >= 1 << 20
+    assert await disk.save(iter(ITEMS)) == ""
+    assert (folder / "n1@dev.state").stat().st_ino == reserved.st_ino
+    assert await disk.reserve(1 << 60) == ("", ""), "it has saved, and needs no more"
+    await disk.unreserve()
+    await disk.close()
+    assert await load(folder) == STATE
+
+
+@pytest.mark.parametrize("end", [StateDisk.unreserve, StateDisk.close])
+async def test_a_reservation_is_given_back(folder, end):
+    disk = await opened(folder)
+    await disk.reserve(1 << 20)
+    await end(disk)
+    assert not (folder / "n1@dev.part").exists()
+
+
+async def test_a_reservation_that_fails_says_why_and_keeps_no_room(folder, monkeypatch):
+    disk, allocate = await opened(folder), os.posix_fallocate
+    assert (await disk.reserve(1 << 60))[0].endswith(f"MiB in {folder}: No space left on device")
+    monkeypatch.setattr(os, "posix_fallocate", lambda file, *_: (allocate(file, 0, 9999), refusing(errno.EDQUOT)()))
+    assert await disk.reserve(1 << 20) == (f"it needs 1.0 MiB in {folder}: Disk quota exceeded", "")
+    assert (folder / "n1@dev.part").stat().st_size == 0
+    monkeypatch.setattr(os, "posix_fallocate", refusing(errno.EOPNOTSUPP))
+    assert await disk.reserve(1 << 20) == ("", "its disk has enough now, but cannot reserve it")
+    await disk.close()
+
+
+async def test_a_folder_that_is_unusable_or_missing_has_no_room(tmp_path):
+    (tmp_path / "file").touch()
+    disk = await opened(tmp_path / "file")
+    assert await disk.reserve(1) == ("its --state-dir is unusable (File exists)", "")
+    assert disk.status() == ([], ["it loads and saves nothing, because its --state-dir is unusable (File exists)"])
+    assert await (await opened("")).reserve(1) == ("it has no --state-dir", "")
+
+
+async def test_the_problem_of_an_outdated_file_ends_when_it_can_be_removed(folder, monkeypatch):
+    disk = await loaded(folder)
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "unlink", refusing(errno.EROFS))
+        patch.setattr(os, "ftruncate", refusing(errno.EROFS))
+        await disk.spend()
+    assert disk.status()[0]
+    monkeypatch.setattr(state_disk, "REMOVE_AGAIN_S", 0)
+    await disk.retry_removal()
+    assert (disk.status(), list(folder.glob("*.state"))) == (([], []), [])
+    await disk.close()
+
+
 async def test_a_disk_that_cannot_flush_leaves_nothing(folder, monkeypatch):
     monkeypatch.setattr(os, "fsync", refusing(errno.EIO))
     assert await save(folder) == "Input/output error"
@@ -229,6 +312,10 @@ async def test_a_folder_in_memory_gets_no_more_than_the_limit_leaves(folder, mon
     monkeypatch.setattr(state_disk, "is_in_memory", lambda _folder: True)
     monkeypatch.setattr(state_disk, "process_limit_bytes", lambda: 16_000)
     monkeypatch.setattr(state_disk.heap, "resident_bytes", lambda: 10_000)
+    disk = await opened(folder)
+    assert "memory limit" in (await disk.reserve(3001))[0]
+    assert await disk.reserve(3000) == ("", "")
+    await disk.close()
     assert "memory limit" in await save(folder, itertools.repeat(b"x" * 100))
     assert await load(folder) == b"x" * 3000
 

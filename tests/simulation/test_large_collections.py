@@ -27,6 +27,7 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.large import body, holding
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.large.states import PIN_MS
+from zephyr.store.state_size import StateSize
 
 VALUE_MAX = Settings().value_max
 FIELDS = {b"field-%d" % number: b"%040d" % number for number in range(2000)}
@@ -471,3 +472,25 @@ def test_the_mutant_that_counts_a_head_without_its_body_is_red(scene, monkeypatc
         scene.node(node_id).coordinator.replica.lacking = {}
     with pytest.raises(AssertionError):
         acknowledges_only_with_a_quorum_of_bodies(scene)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        hset(FIELDS),
+        [b"sadd", KEY, *[b"%d" % number for number in range(20_000)]],
+        [b"zadd", KEY, *[b"%d" % (number // 2) for number in range(20_000)]],
+        hset({b"%d" % number: bytes(50_000) for number in range(10)}),
+    ],
+    ids=["hash", "set", "sorted set", "long values"],
+)
+def test_the_room_for_a_state_file_includes_the_bodies(command):
+    cluster = Restarts(1, redis="6379", memory=16 << 20)
+    cluster.write(KEY, None)
+    assert cluster.ask(block(command)).failure is None
+    cluster.ask(block([b"expire", KEY, b"1000"]))
+    assert cluster.node("n1").store.bodies.holdings
+    size = StateSize(cluster.node("n1").store, 0)
+    list(size.slices())
+    cluster.stop("n1")
+    assert 1 <= size.bytes_max / len(cluster.simulation.files["n1"]) < 1.7

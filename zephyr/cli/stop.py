@@ -6,6 +6,7 @@ import click
 
 from zephyr.cli.client import ask, client_options, document_of
 from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_json, printable
+from zephyr.client import Response
 
 
 @click.command()
@@ -13,18 +14,27 @@ from zephyr.cli.output import EXIT_ERROR, EXIT_NOT_FOUND, CommandError, print_js
     "--hold", "is_held", is_flag=True,
     help="Let each member wait for SIGTERM after saving. Use it where a supervisor restarts what exits.",
 )  # fmt: skip
+@click.option("--force", "is_forced", is_flag=True, help="Stop even if a member has no room, or no --state-dir.")
 @client_options
-def stop(*, is_held: bool, urls: list[str], timeout_s: float, output: str) -> None:
-    """Stop the whole cluster. Every member saves its data in its --state-dir, and exits."""
-    try:
-        answer = ask(urls, timeout_s, "POST", "/cluster/stop?hold=true" if is_held else "/cluster/stop")
-    except CommandError as error:
-        if error.exit_code != EXIT_NOT_FOUND:
-            raise
-        raise CommandError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None
+def stop(*, is_held: bool, is_forced: bool, urls: list[str], timeout_s: float, output: str) -> None:
+    """Stop the whole cluster. Every member reserves room in its --state-dir, saves its data there, and exits."""
+    answer = _order(urls, timeout_s, ["hold=true"] * is_held + ["force=true"] * is_forced)
     document = document_of(answer, "members", "hold")
     if output == "json":
         print_json(document)
     else:
+        for warning in document.get("warnings", ["this node runs a release that reserves no room"]):
+            click.echo(printable(f"warning: {warning}"), err=True)
         then = "wait for SIGTERM" if document["hold"] else "exit"
         click.echo(printable(f"stopping {', '.join(document['members'])}: they save their data and {then}"), err=True)
+
+
+def _order(urls: list[str], timeout_s: float, parameters: list[str]) -> Response:
+    try:
+        return ask(urls, timeout_s, "POST", f"/cluster/stop?{'&'.join(parameters)}".removesuffix("?"))
+    except CommandError as error:
+        if "force=true" in parameters and "'force' is no parameter" in str(error):  # 0.3.0, which checks no room.
+            return _order(urls, timeout_s, parameters[:-1])
+        if error.exit_code != EXIT_NOT_FOUND:
+            raise
+        raise CommandError("this node runs a release that cannot save its data: upgrade it", EXIT_ERROR) from None

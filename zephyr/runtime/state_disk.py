@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Iterator
 from functools import partial
-from math import inf
+from math import ceil, inf
 from pathlib import Path
 from typing import TypeVar
 
@@ -30,10 +30,12 @@ STALL_MAX_S = 20.0
 FINISH_S = 2.0
 """Saving ends this long before the exit, so that the part that is written still gets its name."""
 RELEASE_MAX_S = 1.0
+REMOVE_AGAIN_S = 5.0
 PROGRESS_PERIOD_S = 2.0
 HEADROOM_SHARE = 1 / 2
 """A file in memory (tmpfs) may take this share of what the process has left below its limit."""
 
+_IN_MEMORY = "--state-dir is in memory, and more would exceed the memory limit"
 _T = TypeVar("_T")
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -55,6 +57,11 @@ class StateDisk:
         """Whether the folder may have a file that lacks what this life has acknowledged."""
         self.problem = ""
         """What an operator must do, because such a file could not be removed."""
+        self._notices: list[str] = []
+        self._unusable = ""
+        """Why `open` has failed."""
+        self._reserved: StateWriter | None = None
+        self._has_begun_saving = False
         self.exit_s = inf
         """The monotonic second at which the process exits, saved or not."""
 
@@ -67,6 +74,11 @@ class StateDisk:
         """Return the gauges by name."""
         return {"zephyr_state_folder_unusable": int(bool(self._settings.state_dir) and not self.is_usable)}
 
+    def status(self) -> tuple[list[str], list[str]]:
+        """Return what an operator must repair, and what else is worth knowing."""
+        unusable = [f"it loads and saves nothing, because {self._unusable}"] if self._unusable else []
+        return [self.problem] if self.problem else [], unusable + self._notices
+
     async def open(self) -> None:
         """Claim this node's files, if there is a state folder, and remove those that no node can use any more."""
         settings = self._settings
@@ -77,7 +89,10 @@ class StateDisk:
         except OSError as error:
             detail = "this node loads and saves nothing; fix --state-dir, and restart it"
             log.warning("state-folder-unusable", folder=settings.state_dir, reason=error_name(error), detail=detail)
+            self._unusable = f"its --state-dir is unusable ({error_name(error)})"
             return
+        if self._folder.had_part:
+            self._notices.append("its last process ended before it had saved")
         with contextlib.suppress(OSError):
             if removed := await _call(partial(self._folder.remove_abandoned, settings.tombstone_grace)):
                 log.info("state-files-removed", of=",".join(removed), detail="older than --tombstone-grace")
@@ -99,6 +114,8 @@ class StateDisk:
         folder = self._folder or self._claim()
         try:
             self._forget_found()
+            if self._reserved is not None:
+                self._reserved.discard()
             if self._is_outdated:
                 folder.remove()
         finally:
@@ -120,11 +137,14 @@ class StateDisk:
             if (reader := await _call(self._folder.open)) is None:
                 return False
             self._found = reader
+            if reader.problem:
+                self._notices.append(f"its last save was incomplete: {reader.problem}")
             progress = _Progress("state-loading", file=str(self._folder.path), of_bytes=reader.size_bytes)
             while (piece := await _call(partial(reader.read, PIECE_BYTES))) and feed(piece):
                 progress.add(len(piece))
         except OSError as error:
             log.warning("state-unreadable", file=str(self._folder.path), reason=error_name(error))
+            self._notices.append(f"its state file could not be read: {error_name(error)}")
             if isinstance(error, _StalledError):
                 self._found = None  # A thread still uses it.
         self._is_unspent = True
@@ -141,14 +161,29 @@ class StateDisk:
             try:
                 reason = await _call(self._remove_or_wipe)
             except OSError as error:
-                self.problem = f"cannot remove its outdated state file ({error_name(error)}): delete {path}"
+                self.problem = f"it cannot remove its outdated state file ({error_name(error)}): delete {path}"
                 detail = "delete it before this node starts again, or deleted keys may return"
                 log.error("state-not-removed", file=path, reason=error_name(error), detail=detail)  # noqa: TRY400
                 return error_name(error)
             self._is_outdated = False
             if reason:
                 log.warning("state-emptied", file=path, reason=reason, detail="the file could not be removed")
+                self._notices.append(f"it could only empty its state file, and may be unable to save: {reason}")
             return ""
+
+    async def retry_removal(self) -> None:
+        """Go on trying to remove an outdated file, so that a repair of the disk ends the problem."""
+        while self.problem and self._folder is not None:
+            await asyncio.sleep(REMOVE_AGAIN_S)
+            async with self._turn:
+                if self.problem:
+                    try:
+                        await _call(self._folder.remove)
+                    except _StalledError:
+                        return
+                    except OSError:
+                        continue
+                    self.problem, self._is_outdated = "", False
 
     def _remove_or_wipe(self) -> str:
         """Return why the file was only emptied, or nothing. Raises OSError."""
@@ -170,12 +205,42 @@ class StateDisk:
                     found.close()
         return ""
 
+    async def reserve(self, size_bytes: int) -> tuple[str, str]:
+        """Take the room that `save` will use. Return why there is none, and why it is uncertain, or empty texts."""
+        async with self._turn:
+            if self._folder is None:
+                return self._unusable or "it has no --state-dir", ""
+            if self._has_begun_saving:
+                return "", ""
+            try:
+                if size_bytes > await _call(self._room_bytes):
+                    raise OSError(_IN_MEMORY)  # noqa: TRY301  # as the disk's own refusals
+                self._reserved = self._reserved or await _call(self._folder.create)
+                is_reserved = await _call(partial(self._reserved.reserve, size_bytes))
+            except OSError as error:
+                if isinstance(error, _StalledError):
+                    self._reserved = None  # A thread still uses it.
+                log.warning("state-not-reserved", bytes=size_bytes, reason=error_name(error))
+                needed = f"{ceil(size_bytes * 10 / (1 << 20)) / 10:.1f} MiB"
+                return f"it needs {needed} in {self._settings.state_dir}: {error_name(error)}", ""
+            return "", "" if is_reserved else "its disk has enough now, but cannot reserve it"
+
+    async def unreserve(self) -> None:
+        """Give back the room, unless `save` has taken it."""
+        async with self._turn:
+            reserved, self._reserved = self._reserved, None
+            if reserved is not None:
+                with contextlib.suppress(OSError):
+                    await _call(reserved.discard)
+
     async def save(self, state: Iterator[bytes]) -> str:
         """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing."""
         assert self._folder is not None
         progress, problem = _Progress("state-writing", file=str(self._folder.path)), ""
         try:
-            writer = await _call(self._folder.create)
+            async with self._turn:
+                writer, self._reserved, self._has_begun_saving = self._reserved, None, True
+            writer = writer or await _call(self._folder.create)
             try:
                 await self._write(writer, state, progress)
             except _StalledError:
@@ -183,7 +248,7 @@ class StateDisk:
             except OSError as error:
                 problem = error_name(error)
             async with self._turn:
-                await _call(writer.finish)
+                await _call(partial(writer.finish, problem))
                 self._is_unspent = self._is_outdated = False
                 self.problem = ""
         except OSError as error:
@@ -197,11 +262,11 @@ class StateDisk:
 
     async def _write(self, writer: StateWriter, state: Iterator[bytes], progress: _Progress) -> None:
         """Raises OSError, also when time or memory runs out."""
-        room_bytes = await _call(self._room_bytes)
+        room_bytes = max(writer.reserved_bytes, await _call(self._room_bytes))
         piece = await _next_piece(state)
         while piece:
             if writer.size_bytes + len(piece) > room_bytes:
-                raise OSError("--state-dir is in memory, and more would exceed the memory limit")
+                raise OSError(_IN_MEMORY)
             progress.add(len(piece))
             _, piece = await asyncio.gather(_call(partial(writer.write, piece)), _next_piece(state))
             if piece and monotonic_s() > self.exit_s - FINISH_S:

@@ -1,7 +1,7 @@
 """The files of one node in `--state-dir`. Every call blocks, and raises OSError if the disk refuses.
 
     ID@CLUSTER.lock     locked while the node runs, so that a second node of that name gets none of these files
-    ID@CLUSTER.part     the state while it is written
+    ID@CLUSTER.part     the room for the state, and the state while it is written
     ID@CLUSTER.state    the state, from the exit of one process until the next one has spent it
 
 Nodes with different names can therefore share a folder.
@@ -25,6 +25,10 @@ from zephyr.config import NODE_ID_PATTERN
 _SUFFIXES = (".state", ".part", ".lock")
 _CAUTIOUS = os.O_NOFOLLOW | os.O_NONBLOCK
 """A link leads nowhere, and opening a pipe does not hang."""
+_WRITE_BYTES_MIN = 512
+_CANNOT_ALLOCATE = (errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS)
+_PROBLEM = "user.zephyr.problem"
+"""The extended attribute that says why a file is incomplete. It fits into the inode, so a full disk has room for it."""
 _MEMORY_FILE_SYSTEMS = ("tmpfs", "ramfs")
 
 
@@ -34,6 +38,10 @@ class StateReader:
     def __init__(self, descriptor: int) -> None:
         self._descriptor = descriptor
         self.size_bytes = os.fstat(descriptor).st_size
+        self.problem = ""
+        """Why the save was incomplete, if the file system has kept that."""
+        with contextlib.suppress(OSError, AttributeError):
+            self.problem = os.getxattr(descriptor, _PROBLEM).decode(errors="replace")
 
     def read(self, size_bytes: int) -> bytes:
         """Return the next piece, which is empty at the end."""
@@ -57,26 +65,62 @@ class StateWriter:
     def __init__(self, part: Path, target: Path) -> None:
         self._part, self._target = part, target
         self._descriptor = _create(part)
-        self.size_bytes = 0
+        self.size_bytes = self.reserved_bytes = 0
+
+    def reserve(self, size_bytes: int) -> bool:
+        """Take room before the first `write`. Return False if there is enough, but the file system cannot reserve."""
+        if size_bytes <= self.reserved_bytes:
+            return True
+        disk = os.fstatvfs(self._descriptor)
+        if disk.f_blocks and disk.f_bfree * disk.f_frsize < size_bytes - self.reserved_bytes:
+            # An attempt would fill the disk for a moment, and other programs use it too.
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        if not hasattr(os, "posix_fallocate"):
+            return False
+        try:
+            os.posix_fallocate(self._descriptor, 0, size_bytes)
+        except OSError as error:
+            os.ftruncate(self._descriptor, self.reserved_bytes)
+            if error.errno in _CANNOT_ALLOCATE:
+                return False
+            raise
+        self.reserved_bytes = size_bytes
+        return True
+
+    def discard(self) -> None:
+        """Give the room back."""
+        os.close(self._descriptor)
+        self._part.unlink(missing_ok=True)
 
     def write(self, data: bytes) -> None:
         """Append a piece."""
-        rest = memoryview(data)
+        rest, step_bytes = memoryview(data), len(data)
         while rest:
-            count = os.write(self._descriptor, rest)
+            try:
+                count = os.write(self._descriptor, rest[:step_bytes])
+            except OSError as error:
+                # ext4 may refuse a large write as a whole, although its beginning would fit.
+                if error.errno not in (errno.ENOSPC, errno.EDQUOT) or step_bytes <= _WRITE_BYTES_MIN:
+                    raise
+                step_bytes //= 2
+                continue
             self.size_bytes, rest = self.size_bytes + count, rest[count:]
         os.fsync(self._descriptor)
         _uncache(self._descriptor)
 
-    def finish(self) -> None:
-        """Put the file in place, also after a `write` has failed. If that is impossible, remove it."""
+    def finish(self, problem: str = "") -> None:
+        """Put the file in place, also after a `problem` in writing. If that is impossible, remove it."""
         try:
+            if problem:
+                with contextlib.suppress(OSError, AttributeError):
+                    os.setxattr(self._descriptor, _PROBLEM, problem.encode(errors="replace"))
+            if self.reserved_bytes:
+                os.ftruncate(self._descriptor, self.size_bytes)
             os.fsync(self._descriptor)
             self._part.replace(self._target)
             _sync_names(self._target.parent)
         finally:
-            os.close(self._descriptor)
-            self._part.unlink(missing_ok=True)
+            self.discard()
 
 
 class StateFolder:
@@ -88,6 +132,8 @@ class StateFolder:
         self.path, self._part, self._lock = (folder / f"{node_id}@{cluster}{suffix}" for suffix in _SUFFIXES)
         folder.mkdir(0o700, parents=True, exist_ok=True)
         self._locked = _lock(self._lock)
+        self.had_part = os.path.lexists(self._part)
+        """Whether the last process ended between the preparation of its save and the end of it."""
         try:
             probe = _create(self._part)
             self._owner = os.fstat(probe).st_uid  # A network file system may map this process's user to another.

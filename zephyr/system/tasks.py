@@ -16,7 +16,7 @@ _T = TypeVar("_T")
 Tasks: TypeAlias = set[asyncio.Task[Any]]
 
 
-def spawn(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, None], tasks: Tasks) -> asyncio.Task[Any]:
+def spawn(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, _T], tasks: Tasks) -> asyncio.Task[_T]:
     """Start a task, and keep it in `tasks` until it ends."""
     task = loop.create_task(work)
     tasks.add(task)

@@ -67,6 +67,11 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "slots_pending_first": node.rebalancing.pending_first,
         "copies_left_out": repair.left_out,
         "copied_in_s": None if repair.left_s is None else round(repair.left_s, 1),
+        "state_file": {
+            "losses": list(status.state_file.losses),
+            "waiting_values": status.state_file.waiting_values,
+            "waiting_for": list(status.state_file.waiting_for),
+        },
         "hints": {**repair.hints, "pending": repair.hints_pending},
         "requests_in_flight": status.requests.in_flight,
         "requests": counts.by_operation(),

@@ -40,6 +40,7 @@ def health_page(
     if _is_starting(own) and not _restarting(own):  # Its own witnesses say nothing yet.
         others = [node for node in nodes if node is not own]
         problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
+    problems += _problems_of_state_files(answered)
     return {
         "node": node_id,
         "healthy": not problems,
@@ -49,6 +50,7 @@ def health_page(
             *_of_keyrings(answered),
             *_of_client_security(answered),
             *_of_memory(answered),
+            *_notices_of_state_files(answered),
             *_of_errors(answered, sees_keys=sees_keys),
         ],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
@@ -88,6 +90,23 @@ def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
             yield f"{node['id']} had no memory for {left_out} copies in the last rebalancing"
         if withheld_mib := (_info(node).get("bytes_withheld") or 0) >> 20:
             yield f"{node['id']} is near its memory limit, and has shrunk its store by {withheld_mib} MiB"
+
+
+def _problems_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
+    for node in answered:
+        file = _info(node).get("state_file", {})
+        yield from (f"{node['id']}: {problem}" for problem in file.get("problems", ()))
+        if count := file.get("waiting_values"):
+            absent = ", ".join(file["waiting_for"]) or "other owners"
+            yield f"{node['id']} cannot serve {count} saved values without {absent}"
+
+
+def _notices_of_state_files(answered: Iterable[Said]) -> Iterable[str]:
+    """Yield what was lost at the start. Nothing can be done about it, so it is no problem."""
+    for node in answered:
+        file = _info(node).get("state_file", {})
+        yield from (f"{node['id']} lost data of its state file: {loss}" for loss in file.get("losses", ()))
+        yield from (f"{node['id']}: {notice}" for notice in file.get("notices", ()))
 
 
 def _of_errors(answered: Iterable[Said], *, sees_keys: bool) -> Iterable[str]:

@@ -27,7 +27,8 @@ from zephyr.api.admin.experience import experience
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import History
-from zephyr.api.admin.peer_pages import PeerPages
+from zephyr.api.admin.peer_pages import OwnPage, PeerPages
+from zephyr.api.admin.reservations import Disk, Reservations
 from zephyr.api.admission import Caller
 from zephyr.api.backend import Backend, ask
 from zephyr.api.errors import RefusedError
@@ -95,6 +96,7 @@ class Pages:
     redis_port: int | None = None
     security_status: Callable[[], dict[str, object]] = dict
     """Returns the fields `keyring` and `security` of `/info`."""
+    disk: Disk | None = None
     streams: dict[Page, asyncio.Event] = field(default_factory=dict)
     """The endless answers in progress. Each has an event that wakes it."""
 
@@ -104,6 +106,8 @@ class Pages:
         self.gatherer = Gatherer(self.settings.id)
         self.history = History(self.metrics.requests)
         self._copies = Copies(self.served_node)
+        self._reservations: Reservations | None = None
+        self._stop_turn = asyncio.Lock()
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
         # The connection has already checked the size of the headers.
@@ -151,6 +155,8 @@ class Pages:
     async def close(self) -> None:
         """Stop to answer requests."""
         await self.gatherer.close()
+        if self._reservations is not None:
+            await self._reservations.close()
         await self._runner.cleanup()
 
     def connection(self) -> asyncio.Protocol:
@@ -282,9 +288,13 @@ class Pages:
     def use_peer_links(self, send: Callable[[SendPeer], None]) -> None:
         """Exchange status pages with other members over the peer links."""
         self.gatherer.links = PeerPages(self.served_node(), send, self._page_for_peer)
+        if self.disk is not None:
+            self._reservations = Reservations(self.served_node(), self.disk, self.gatherer.links)
 
-    def _page_for_peer(self, path: str) -> dict[str, Any] | None:
+    def _page_for_peer(self, path: str) -> OwnPage:
         match path.split("/"):
+            case ["", "stop", "reserve" | "release" as verb, node_id] if self._reservations is not None:
+                return self._reservations.serve(verb, node_id)
             case ["", "info"]:
                 return self._own_info()
             case ["", "debug", "views"]:
@@ -299,6 +309,8 @@ class Pages:
 
     def _own_info(self) -> dict[str, Any]:
         page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+        problems, notices = ([], []) if self.disk is None else self.disk.status()
+        page["state_file"] |= {"problems": problems, "notices": notices}
         page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
         return {**page, "redis_port": self.redis_port, "recent": self.history.recent(), **self.security_status()}
 
@@ -450,20 +462,40 @@ class Pages:
 
     async def _stop(self, request: web.Request) -> web.Response:
         """Answer only when the ring record has the full stop, because soon afterwards no node is left to ask."""
-        if unknown := sorted(set(request.query) - {"hold"}):
-            raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; the only one is hold")
-        hold = read_parameter(parse_boolean, "hold", request.query.get("hold", "false"), "true or false")
+        if unknown := sorted(set(request.query) - {"hold", "force"}):
+            raise RefusedError(errors.BAD_PARAMETER, f"{unknown[0][:64]!a} is no parameter; there are hold and force")
+        hold, force = (
+            read_parameter(parse_boolean, name, request.query.get(name, "false"), "true or false")
+            for name in ("hold", "force")
+        )
         node = self.served_node()
-        if objection := node.stop_objection():
+        async with self._stop_turn:  # A refusal must not release the room of another request.
+            warnings = await self._prepare_stop(node, force=force)
+            self.dispatch(StopRequested(hold, force))
+            until_s = monotonic_s() + ORDER_KEPT_S
+            while (absence := node.full_stop) is None:
+                if monotonic_s() >= until_s:
+                    reason = node.stop_objection(force=force) or "etcd has not confirmed it, and may still do so"
+                    raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")
+                await asyncio.sleep(STOP_LOOK_S)
+        return self._json({"members": list(absence.ids), "hold": absence.hold, "warnings": warnings}, 202)
+
+    async def _prepare_stop(self, node: Node, *, force: bool) -> list[str]:
+        """Have all members reserve their room. Return what may cost data all the same. Raises `RefusedError`."""
+        if objection := node.stop_objection(force=True):
             raise RefusedError(errors.CANNOT_STOP, objection)
-        self.dispatch(StopRequested(hold))
-        until_s = monotonic_s() + ORDER_KEPT_S
-        while (absence := node.full_stop) is None:
-            if monotonic_s() >= until_s:
-                reason = node.stop_objection() or "etcd has not confirmed it, and may still do so"
-                raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")
-            await asyncio.sleep(STOP_LOOK_S)
-        return self._json({"members": list(absence.ids), "hold": absence.hold}, 202)
+        reservations = self._reservations
+        members = [] if reservations is None else reservations.members()
+        outcomes = {} if reservations is None else await reservations.reserve_at(members)
+        obstacles = [f"{name} cannot save: {said.obstacle}" for name, said in outcomes.items() if said.obstacle]
+        objection = node.stop_objection(force=True)
+        if not objection and not obstacles and (unsaved := node.stop_objection()):
+            obstacles.append(unsaved)  # Of a release that cannot say so itself.
+        if objection or (obstacles and not force):
+            if reservations is not None:
+                await reservations.release_at(members)
+            raise RefusedError(errors.CANNOT_STOP, objection or f"{'; '.join(obstacles)}; --force stops all the same")
+        return obstacles + [f"{name} may lack room: {said.doubt}" for name, said in outcomes.items() if said.doubt]
 
     async def _upgrade(self, _request: web.Request) -> web.Response:
         return self._json(debug.upgrade_page(self.served_node().status(self.now()).upgrade))

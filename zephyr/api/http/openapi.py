@@ -276,10 +276,10 @@ def _orders() -> dict[str, Json]:
         "orders", "finishUpgrade", "Raise the cluster version; this cannot be undone", {"202": upgrade},
         errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_UPGRADE,
     )  # fmt: skip
-    stopping = _json("The ring record has the full stop.", _object(members=list[_Id], hold=bool))
+    stopping = _json("The ring record has the full stop.", _object(members=list[_Id], hold=bool, warnings=list[str]))
     stop = _operation(
         "orders", "stop", "Let all members save their data and stop", {"202": stopping},
-        errors.BAD_PARAMETER, errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_STOP, parameters=("hold",),
+        errors.BAD_PARAMETER, errors.CROSS_ORIGIN, errors.NOT_READY, errors.CANNOT_STOP, parameters=("hold", "force"),
     )  # fmt: skip
     refusals = (errors.CROSS_ORIGIN, old_routes.NOTHING_HELD)
     release = _operation("orders", "release", "Obsolete: a ring is never held", {}, *refusals, deprecated=True)
@@ -404,6 +404,9 @@ def _parameters(settings: Settings) -> dict[str, Json]:
         "hold": _parameter(
             "query", {"type": "boolean", "default": False}, "Each member waits for SIGTERM after it has saved.",
         ),
+        "force": _parameter(
+            "query", {"type": "boolean", "default": False}, "Stop even if a member cannot save all its data.",
+        ),
         "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),
         "ringKey": _parameter("query", key, "A key.", name="key"),
         "If-Match": _parameter("header", tags, "The current value must have one of these tags (RFC 9110, 13.1.1)."),
@@ -505,6 +508,9 @@ INFO = _object(
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
     troubles=[_TROUBLE], slow=[_SLOW],
+    state_file=_object(
+        losses=list[str], waiting_values=int, waiting_for=list[_Id], problems=list[str], notices=list[str]
+    ),
     keyring=_object(fingerprints=list[str], plaintext=str, problem=str),
     security=_object(tokens=int | None, tls=str, certificate_serial=str | None, exposures=list[str], notices=list[str]),
 )  # fmt: skip

@@ -32,8 +32,19 @@ export function banner(said, known) {
       )}
     </ul>
     ${said.more ? html`<p class="quiet">and ${said.more} more</p>` : nothing} ${facts(known)}
-    ${security(known.link.gathered?.nodes ?? [])}
+    ${stateFiles(known.link.gathered?.nodes ?? [])} ${security(known.link.gathered?.nodes ?? [])}
   </section>`;
+}
+
+/** What each node's state file has lost or waits for, and what is wrong with its folder. */
+function stateFiles(nodes) {
+  const lines = nodes.flatMap(({ id, info }) => {
+    const { losses = [], problems = [], notices = [], waiting_values: count, waiting_for: absent } = info?.state_file ?? {};
+    const waiting = count ? [`${count} saved values wait for ${listed(absent) || "other owners"}`] : [];
+    const texts = [...problems, ...waiting, ...losses.map((loss) => `data was lost: ${loss}`), ...notices];
+    return texts.map((text) => html`<li><b>State file of ${id}</b> ${text}</li>`);
+  });
+  return lines.length ? html`<ul class="state-files" aria-label="State files">${lines}</ul>` : nothing;
 }
 
 /** Open ports and unusable secret files, with the nodes that report each. They do not change the verdict. */

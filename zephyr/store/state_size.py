@@ -1,0 +1,66 @@
+"""An upper bound of the size of a state file (`zephyr.store.state_file`), found without writing it.
+
+The store's own account would be several times too high for small entries, so this adds up their lengths.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Final
+
+from zephyr.config import SLOTS
+from zephyr.store.large.head import body_bytes
+from zephyr.store.ranges import POSITIONS, range_positions
+from zephyr.store.state_file import GHOST_ROW_BYTES
+from zephyr.store.store import Store
+
+ENTRY_BYTES: Final = 15
+"""What msgpack adds to a short entry, with its database and its time of use."""
+RANGE_BYTES: Final = 24
+"""The same for the entries and ghosts of a range."""
+MARGIN_SHARE: Final = 1 / 32
+FIXED_BYTES: Final = 16 << 10
+"""These two cover the longer lengths of long entries, the heads of blocks, and the writes until the stop."""
+SLICE_WORK: Final = 8192
+"""Number of entries that are measured in about a millisecond."""
+RANGE_WORK: Final = 16
+
+
+class StateSize:
+    """Measures a store, which may change between the slices."""
+
+    def __init__(self, store: Store, header_bytes: int) -> None:
+        self._store = store
+        # Unchecked pages count first. One that is stored meanwhile then counts twice, and is not missed.
+        self._bytes = header_bytes + store.memory.restored_bytes + store.ghosts * GHOST_ROW_BYTES
+
+    @property
+    def bytes_max(self) -> int:
+        """The bound, after the last slice."""
+        return int(self._bytes * (1 + MARGIN_SHARE)) + FIXED_BYTES
+
+    def slices(self) -> Iterator[None]:
+        """Do the work."""
+        store, work = self._store, 0
+        for slot in range(SLOTS):
+            position = POSITIONS if store.is_blank(slot) else 0
+            while position < POSITIONS:
+                leaf = store.leaf_at(slot, position)
+                work += RANGE_WORK + self._add(leaf)
+                position = range_positions(leaf)[1]
+                if work >= SLICE_WORK:
+                    work = 0
+                    yield
+
+    def _add(self, leaf: int) -> int:
+        """Add a range, and return the number of its entries."""
+        entries, bodies = self._store.entries(leaf), self._store.bodies
+        size_bytes = RANGE_BYTES + ENTRY_BYTES * len(entries)
+        for key, record in entries.items():
+            size_bytes += len(key) + len(record)
+            if bodies.holdings and key in bodies.holdings:
+                lack = bodies.lacking.get(key)
+                earlier = b"" if lack is None else lack.last_head  # It is saved while the body is missing.
+                size_bytes += max(body_bytes(record), len(earlier) + body_bytes(earlier))
+        self._bytes += size_bytes
+        return len(entries)
