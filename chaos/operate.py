@@ -1,0 +1,170 @@
+"""Plays every sequence of an operator's actions in the simulator, and prints commands that repeat those that fail.
+
+    python -m zephyr.chaos.operate --depth 3                           all sequences of up to three actions
+    python -m zephyr.chaos.operate --depth 3 --share 7/40              one of forty shares of them
+    python -m zephyr.chaos.operate --depth 0 --samples 100             random sequences of seven actions
+    python -m zephyr.chaos.operate --replay '4 kill:n4 term-all@copy+' --log
+
+`zephyr.chaos.sim.operations` describes the actions, the moments and the rules.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import sys
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+from zephyr.chaos.sim.operations.keys import Excuse
+from zephyr.chaos.sim.operations.play import Play
+from zephyr.chaos.sim.operations.search import (
+    MOMENTS,
+    STEPS_MAX,
+    WHOLE,
+    Part,
+    Result,
+    Search,
+    judge,
+    play_branch,
+    play_one,
+    play_sample,
+)
+from zephyr.chaos.sim.operations.steps import CLUSTERS, LASTING_PHASES, NAMED, Sequence, parse_sequence
+
+DEPTH_OF_ALL_PHASES: Final = 3
+"""It takes a stop and a start before a node loads or checks a file."""
+
+_Map: TypeAlias = Callable[[Callable[[Any], Any], Iterable[Any]], Iterable[Any]]
+
+
+class Tally:
+    """Counts results, and prints each failure at once."""
+
+    def __init__(self) -> None:
+        self.played = 0
+        self.failures: Counter[str] = Counter()
+        self.moments: Counter[str] = Counter()
+        self._excuses: Counter[Excuse] = Counter()
+        self._refusals: Counter[str] = Counter()
+
+    def add(self, result: Result) -> None:
+        """Count one result."""
+        if result.refusal:
+            self._refusals[re.sub(r"\bn\d\b", "a node", result.refusal)] += 1
+            return
+        self.played += 1
+        self.moments.update({step.when for step in result.sequence.steps})
+        self._excuses.update(result.excuses)
+        if result.failure:
+            self.failures[result.failure.partition(":")[0]] += 1
+            print(f"{result.failure}\n  replay: {replay_command(result.sequence)}", flush=True)
+
+    def show(self) -> None:
+        """Print the counts."""
+        excuses = {excuse.value: self._excuses[excuse] for excuse in Excuse}
+        for title, counts in (
+            ("Sequences with an action at each moment", self.moments),
+            ("Sequences that needed an excuse", excuses),
+            ("Commands that the cluster refused", self._refusals),
+            ("Failures", self.failures),
+        ):
+            if counts:
+                print(f"\n{title}", *(f"{count:8}  {name}" for name, count in sorted(counts.items())), sep="\n")
+
+
+def replay_command(sequence: Sequence) -> str:
+    """Return the command that repeats a sequence and prints its event log."""
+    return f"python -m zephyr.chaos.operate --replay '{sequence}' --log"
+
+
+def replay(sequence: Sequence, *, log: bool) -> int:
+    """Repeat one sequence in this process."""
+    play = Play(sequence.cluster)
+    result = judge(play, partial(play.play, sequence.steps))
+    if log:
+        print("\n".join(play.world.log))
+    for excuse in sorted(item.value for item in result.excuses):
+        print(f"excused, {excuse}")
+    print(f"{sequence}: {result.failure or result.refusal or 'passed'}")
+    return 1 if result.failure or result.refusal else 0
+
+
+def enumerate_all(names: list[str], depth: int, share: Part, tally: Tally, map_all: _Map) -> None:
+    """Play the sequences of these clusters."""
+    for name in names if depth else []:
+        search, before = Search(CLUSTERS[name], share), tally.played
+        for level in range(1, depth + 1):
+            for result in search.advance(map_all(partial(play_branch, share=share), search.branches)):
+                tally.add(result)
+            stand_for = f", which stand for {search.represented(level)}" if share == WHOLE else ""
+            print(f"cluster {name}, depth {level}: {tally.played - before} sequences{stand_for}", flush=True)
+
+
+@contextmanager
+def _mapper(jobs: int) -> Iterator[_Map]:
+    if jobs == 1:
+        yield map
+    else:
+        with ProcessPoolExecutor(jobs) as pool:
+            yield pool.map
+
+
+def _share(text: str) -> Part:
+    number, count = map(int, text.split("/"))
+    if count < 1:
+        raise ValueError(text)
+    return WHOLE.piece(number % count, count)
+
+
+def _arguments() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description="Play sequences of an operator's actions in virtual time.")
+    steps = range(STEPS_MAX + 1)
+    parser.add_argument("--depth", type=int, choices=steps, default=3, help="most actions in a sequence (default 3)")
+    parser.add_argument("--cluster", action="append", choices=tuple(CLUSTERS), help="enumerate only this one")
+    parser.add_argument("--share", type=_share, default=WHOLE, metavar="I/N", help="play share I modulo N, of N")
+    parser.add_argument("--samples", type=int, default=0, help="number of random sequences")
+    parser.add_argument("--seed", type=int, default=1, help="seed of the first of them")
+    parser.add_argument("--steps", type=int, choices=steps, default=7, help="actions in each of them (default 7)")
+    parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="number of processes")
+    parser.add_argument("--replay", help=f"play one sequence, as a failure gives it, or {', '.join(NAMED)}")
+    parser.add_argument("--log", action="store_true", help="print the event log (with --replay)")
+    arguments = parser.parse_args()
+    try:
+        arguments.replay = arguments.replay and parse_sequence(arguments.replay)
+    except ValueError as error:
+        parser.error(str(error))
+    if arguments.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    return arguments
+
+
+def main() -> int:
+    """Run the command line."""
+    arguments, tally = _arguments(), Tally()
+    if arguments.replay:
+        return replay(arguments.replay, log=arguments.log)
+    with _mapper(arguments.jobs) as map_all:
+        for result in map_all(play_one, map(parse_sequence, NAMED)):
+            tally.add(result._replace(failure=result.failure or result.refusal, refusal=""))
+        enumerate_all(arguments.cluster or list(CLUSTERS), arguments.depth, arguments.share, tally, map_all)
+        seeds = range(arguments.seed, arguments.seed + arguments.samples)
+        for result in map_all(partial(play_sample, steps=arguments.steps), seeds):
+            tally.add(result)
+    tally.show()
+    wanted = [f"@{moment}" for moment in MOMENTS] + [f"@{phase}+" for phase in LASTING_PHASES]
+    is_complete = arguments.depth >= DEPTH_OF_ALL_PHASES and arguments.share == WHOLE
+    if missed := [moment for moment in wanted if is_complete and not tally.moments[moment]]:
+        print(f"\nNo action was taken at {', '.join(missed)}")
+    failed, cpu_s = tally.failures.total(), sum(os.times()[:4])
+    print(f"\n{tally.played - failed} of {tally.played} sequences passed, in {cpu_s:.0f} s of CPU")
+    return 1 if failed or missed else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,8 @@
+"""The enumeration of an operator's actions. `zephyr.chaos.operate` is its command.
+
+steps     the actions and the moments, and how a sequence is written
+world     a simulated cluster whose phases can be held
+keys      what is written between the actions, and what a read may return
+play      plays one sequence, and judges it
+search    finds all sequences, or samples longer ones
+"""

@@ -1,0 +1,314 @@
+"""The keys that are written between an operator's actions, and what a read of each may return.
+
+Each *group* of keys has one slot, and together the groups have all sets of owners. Each round of writes
+
+1. overwrites a string, changes a large hash, and deletes a key that has rested so far;
+2. deletes so many other keys that the nodes forget those deletions;
+3. creates a key, overwrites one and deletes one, all of which one owner misses until the next round.
+
+The rules are those of docs/guarantees.md. Only the reasons in `Excuse` allow an exception.
+
+    revived    a read returns a value that an acknowledged write or deletion has replaced
+    lost       a read finds no value, although the last acknowledged write gave one
+    unserved   in a settled cluster, a read fails although most owners run and have the value
+    unnamed    after a full stop, a read fails for lack of an owner's file, and the error does not name that owner
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from itertools import count
+from typing import Final
+
+from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
+from zephyr.protocol.limits import memory_shares
+from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, Version, WriteRequest
+from zephyr.redis.requests import replies_for, request_for
+from zephyr.ring.record import RingRecord
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import record_is_tombstone, record_value, record_version
+from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
+
+ROUNDS_MAX: Final = 10
+GROUPS: Final = 4
+TIMEOUT_S: Final = 0.25
+"""Of each request. It is short, so that a round in which requests fail takes little time."""
+ANSWER_MAX_S: Final = 5.0
+LOOK_S: Final = 0.005
+_LARGE: Final = b"large"
+
+
+class Excuse(enum.Enum):
+    """The reasons that docs/guarantees.md gives for a lost or a stale value."""
+
+    OWNERS_KILLED = "lost: two owners of the key were killed"
+    KILL_AND_RESTART = "lost: an owner was killed, and too few of the others kept running or saved the key"
+    SPLIT_BRAIN = "lost or stale: without etcd, a node without a file started alone and founded a cluster"
+    ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
+
+
+class ViolationError(AssertionError):
+    """A sequence has broken a rule. The text begins with the rule's name."""
+
+
+@dataclass
+class _Key:
+    """What is known of one key."""
+
+    name: bytes
+    value: bytes | None = None
+    version: Version = b""
+    """Both are those of the last acknowledged write."""
+    unknown: set[bytes | None] = field(default_factory=set)
+    """The values of later writes whose outcome is unknown."""
+    holders: set[NodeId] = field(default_factory=set)
+    """The nodes that have the acknowledged write, in memory or in a file."""
+    kills: int = 0
+    """Holders that were killed since all owners had it."""
+    is_weak: bool = False
+    """Whether a kill has left it with fewer holders than a majority of its owners."""
+    has_restarted: bool = False
+    """Whether a holder has stopped since all owners had it."""
+    stale: set[bytes] = field(default_factory=set)
+    """Older values that running owners still had when its last holder was killed."""
+    is_read: bool = True
+
+    @property
+    def is_large(self) -> bool:
+        return self.name.endswith(_LARGE)
+
+
+class Keys:
+    """The workload of one sequence, and its judge."""
+
+    def __init__(self, world: World, wait: Callable[[float], None]) -> None:
+        self.excuses: set[Excuse] = set()
+        """The reasons that a read has needed."""
+        self.is_split = False
+        self.wrong_failure = ""
+        """The first read that should not have failed so. The sequence goes on, because a loss would matter more."""
+        self._world = world
+        self._wait = wait
+        self._keys: dict[bytes, _Key] = {}
+        self._tags = _tags(world)
+        self._round = self._values = self._turn = 0
+
+    @property
+    def is_weak(self) -> bool:
+        """Whether kills may excuse a loss."""
+        return any(key.is_weak for key in self._keys.values())
+
+    # --- writes -----------------------------------------------------------------------------------------
+
+    def fill(self) -> None:
+        """Give each key that a round may change its first value, at all owners."""
+        self._write([key for name in ("rests", "rests-large", "changes", "changes-large") for key in self._each(name)])
+        for number in range(ROUNDS_MAX):
+            victims = self._victims(number) + [self._missed(group, f"deleted-{number}") for group in range(GROUPS)]
+            self._write(victims)
+            for key in victims:
+                key.is_read = False
+        self._write([self._missed(group, "changes") for group in range(GROUPS)])
+        self._wait(TIMEOUT_S)
+
+    def write_round(self) -> None:
+        """Write and delete through the nodes that run, if there are any."""
+        world, number = self._world, self._round
+        assert number < ROUNDS_MAX, f"a sequence has at most {ROUNDS_MAX - 1} steps"
+        self._round += 1
+        if not self._write(self._each("changes") + self._each("changes-large"), self._victims(number)):
+            return
+        self._forget()
+        for group in range(GROUPS):
+            deaf = self._deaf(group)
+            world.missing.add(deaf)
+            written = [self._missed(group, "changes"), self._missed(group, f"new-{number}")]
+            self._write(written, [self._missed(group, f"deleted-{number}")], without=deaf)
+
+    def _each(self, name: str) -> list[_Key]:
+        return [self._key(group, name) for group in range(GROUPS)]
+
+    def _victims(self, number: int) -> list[_Key]:
+        return [self._key(group, f"deleted-{number}" + "-large" * ((group + number) % 2)) for group in range(GROUPS)]
+
+    def _deaf(self, group: int) -> NodeId:
+        return self._tags[group][1]
+
+    def _missed(self, group: int, name: str) -> _Key:
+        return self._key(group, MISSED_BY.format(self._deaf(group)) + name)
+
+    def _key(self, group: int, name: str) -> _Key:
+        text = f"{self._tags[group][0]}{name}".encode()
+        return self._keys.get(text) or self._keys.setdefault(text, _Key(text))
+
+    def _write(self, written: Iterable[_Key], deleted: Iterable[_Key] = (), without: NodeId = "") -> bool:
+        """Return whether any write was acknowledged."""
+        changes = [(key, self._new_value()) for key in written] + [(key, None) for key in deleted]
+        outcomes = self._ask([self._change(key, value) for key, value in changes], without)
+        for (key, value), outcome in zip(changes, outcomes, strict=False):
+            key.is_read = True
+            if outcome.failure is None:
+                self._keys[key.name] = _Key(key.name, value, outcome.version)
+            elif outcome.failure is Failure.UNKNOWN:
+                key.unknown.add(value)
+        self.follow()
+        return any(outcome.failure is None for outcome in outcomes)
+
+    def _new_value(self) -> bytes | None:
+        self._values += 1
+        return b"%d" % self._values
+
+    def _change(self, key: _Key, value: bytes | None) -> Request:
+        if value is None or not key.is_large:
+            return WriteRequest(key.name, value)
+        return request_for(key.name, [[b"hset", key.name, b"value", value, b"other", value]], 1 << 20)
+
+    def _forget(self) -> None:
+        """Make the nodes forget all deletions, unless one that runs has missed a write: its value could then return."""
+        if any(self._stale_values(key) for key in self._keys.values()):
+            return
+        shares = memory_shares(self._world.settings)
+        remembered = shares.ghosts_max + shares.tombstones // TOMBSTONE_OVERHEAD_BYTES
+        total = int(1.2 * remembered * max(1, len(self._world.ids) / self._world.settings.replicas))
+        self._ask([WriteRequest(b"many/%d/%d" % (self._round, number), None) for number in range(total)])
+
+    def _ask(self, requests: list[Request], without: NodeId = "") -> list[Outcome]:
+        """Send requests through the next node, and return their outcomes. None if no node runs."""
+        world = self._world
+        if not (node_ids := [node_id for node_id in world.running() if node_id != without]):
+            return []
+        self._turn += 1
+        simulated, until_s = world.nodes[node_ids[self._turn % len(node_ids)]], world.now_s + ANSWER_MAX_S
+        for request in requests:
+            request.timeout_s = TIMEOUT_S
+        tickets = [world.submit(simulated.host, request) for request in requests]
+        while not simulated.stopped and not all(isinstance(it, Outcome) or it in world.outcomes for it in tickets):
+            if world.now_s > until_s:
+                raise ViolationError(f"unanswered: {simulated.host} never answers a request")
+            self._wait(LOOK_S)
+        cut = Outcome(Failure.UNKNOWN, "the connection ended")
+        return [item if isinstance(item, Outcome) else world.outcomes.pop(item, cut) for item in tickets]
+
+    # --- who has what -----------------------------------------------------------------------------------
+
+    def follow(self) -> None:
+        """Note which nodes have each write. A node that has not checked its file keeps what it had."""
+        for node_id, simulated in self._world.nodes.items():
+            node = simulated.node
+            for key in self._keys.values():
+                slot = key_slot(key.name)
+                record = node.store.stored(slot, key.name)
+                if record and record_version(record) >= key.version:
+                    key.holders.add(node_id)
+                elif key.value is not None and not node.restore.pages_left:
+                    key.holders.discard(node_id)
+
+    def note_exit(self, node_id: NodeId) -> None:
+        """Take note of a node that has stopped in good order."""
+        for key in self._keys.values():
+            key.has_restarted |= node_id in key.holders
+
+    def note_kill(self, node_id: NodeId, record: RingRecord | None) -> None:
+        """Take note of a node that is about to be killed. `record` is the newest one."""
+        self.follow()
+        for key in self._keys.values():
+            if node_id in key.holders:
+                key.holders.remove(node_id)
+                key.kills += 1
+                owners = self._owners(key, record)
+                key.is_weak |= 2 * len(key.holders.intersection(owners)) <= len(owners)
+                if not key.holders.intersection(owners):
+                    key.stale |= self._stale_values(key)
+
+    def note_settled(self, record: RingRecord | None) -> None:
+        """Forget the kills before a key was at all its owners again."""
+        self.follow()
+        in_sync = [node_id for node_id, node in self._world.running().items() if node.rebalancing.is_done]
+        for key in self._keys.values():
+            owners = self._owners(key, record)
+            if owners and key.holders.intersection(in_sync).issuperset(owners):
+                key.kills, key.is_weak, key.has_restarted = 0, False, False
+
+    def _stale_values(self, key: _Key) -> set[bytes]:
+        records = [node.store.stored(key_slot(key.name), key.name) for node in self._world.running().values()]
+        older = [item for item in records if item and record_version(item) < key.version]
+        return {record_value(item) for item in older if not record_is_tombstone(item)}
+
+    def _owners(self, key: _Key, record: RingRecord | None) -> tuple[NodeId, ...]:
+        """Return the owners whose data is read."""
+        if record is None:
+            return ()
+        places = record.former.places if record.step == "copy" and record.former is not None else record.places
+        return ring_of(tuple(place.id for place in places)).owners(key_slot(key.name))
+
+    # --- reads ------------------------------------------------------------------------------------------
+
+    def read(self, settled: RingRecord | None = None, *, is_whole: bool = False, quorum: str | None = None) -> None:
+        """Read and judge each key. Raises ViolationError.
+
+        `settled` is the record of a cluster that has settled and can confirm its ring. `is_whole`: all nodes are ready.
+        """
+        keys = [key for key in self._keys.values() if key.is_read]
+        requests = [self._question(key) for key in keys]
+        for request in requests:
+            request.quorum = quorum
+        for key, request, outcome in zip(keys, requests, self._ask(requests), strict=False):
+            if outcome.failure is None:
+                self._judge(key, self._answer(key, request, outcome))
+            elif is_whole:
+                raise ViolationError(f"unserved: {key.name.decode()} fails although all are ready: {outcome.detail}")
+            elif settled is not None and key.value is not None and not key.kills and not self.is_split:
+                self.wrong_failure = self.wrong_failure or self._judge_failure(key, outcome.detail, settled)
+
+    def _question(self, key: _Key) -> Request:
+        return request_for(key.name, [_hget(key)], 1 << 20) if key.is_large else ReadRequest(key.name)
+
+    def _answer(self, key: _Key, request: Request, outcome: Outcome) -> bytes | None:
+        if not key.is_large:
+            return record_value(outcome.record) if outcome.record else None
+        reply = replies_for(request, [_hget(key)], outcome, self._world.instant().unix_ms, 1 << 20)[0]
+        assert reply is None or isinstance(reply, bytes), reply
+        return reply
+
+    def _judge(self, key: _Key, value: bytes | None) -> None:
+        if value == key.value or value in key.unknown:
+            return
+        if self.is_split:
+            self.excuses.add(Excuse.SPLIT_BRAIN)
+        elif value is not None and value in key.stale:
+            self.excuses.add(Excuse.ONLY_STALE_OWNER)
+        elif value is not None:
+            raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
+        elif key.is_weak and key.kills > 1:
+            self.excuses.add(Excuse.OWNERS_KILLED)
+        elif key.is_weak and (key.has_restarted or not key.holders):
+            self.excuses.add(Excuse.KILL_AND_RESTART)
+        else:
+            raise ViolationError(f"lost: {key.name.decode()}")
+
+    def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
+        owners, running = self._owners(key, record), self._world.running()
+        back = [item for item in owners if item in running]
+        if 2 * len(key.holders.intersection(back)) > len(owners):
+            return f"unserved: {key.name.decode()} fails although {', '.join(back)} run: {detail}"
+        absent = [item for item in owners if item not in running]
+        is_awaited = record.full_stop is not None and 2 * len(back) > len(owners)
+        if is_awaited and absent and not any(item in detail for item in absent):
+            return f"unnamed: {key.name.decode()} waits for {', '.join(absent)}: {detail}"
+        return ""
+
+
+def _hget(key: _Key) -> list[bytes]:
+    return [b"hget", key.name, b"value"]
+
+
+def _tags(world: World) -> list[tuple[str, NodeId]]:
+    """Return the hash tag of each group, and the owner that misses writes. Each of four nodes lacks one group."""
+    ids = [f"n{number + 1}" for number in range(GROUPS)]
+    ring, tags = ring_of(tuple(ids)), []
+    for number, node_id in enumerate(ids):
+        tag = next(it for it in map("{{{}}}".format, count()) if node_id not in ring.owners(key_slot(it.encode())))
+        tags.append((tag, ids[(number + 1) % len(world.ids)]))
+    return tags

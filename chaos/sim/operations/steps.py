@@ -1,0 +1,105 @@
+"""An operator's actions, the moments at which they are taken, and the text of a sequence.
+
+A sequence is the name of a cluster and its steps, as in `4 kill:n4 term-all@copy+`. A step is `ACTION[:NODE][@MOMENT]`.
+Without a moment, the cluster settles first. With `+`, the phase lasts until the nodes that stop have exited.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from zephyr.protocol.model import NodeId
+
+ACTIONS_ON_ONE: Final = ("term", "kill", "start", "drain")
+ACTIONS_ON_ALL: Final = ("term-all", "stop", "start-all", "add", "etcd-stop", "etcd-start", "nothing")
+PATIENT_ACTIONS: Final = ("term", "term-all", "stop")
+"""The actions after which a node may wait for the end of a phase."""
+
+SETTLED: Final = "settled"
+LOADING: Final = "loading"
+CHECKING: Final = "checking"
+FETCHING: Final = "fetching"
+"""A node that has started again catches up, in a settled ring."""
+COPY: Final = "copy"
+SWITCH: Final = "switch"
+STOPPING: Final = "stopping"
+"""A node has had its signal, and has not exited."""
+PHASES: Final = (LOADING, CHECKING, FETCHING, COPY, SWITCH, STOPPING)
+LASTING_PHASES: Final = (CHECKING, FETCHING, COPY, SWITCH)
+"""The phases that can outlast the patience of a node that stops."""
+
+
+class Cluster(NamedTuple):
+    """The cluster with which a sequence begins."""
+
+    nodes: int
+    has_etcd: bool
+
+    def __str__(self) -> str:
+        """Return its name."""
+        return str(self.nodes) if self.has_etcd else f"{self.nodes}-no-etcd"
+
+
+CLUSTERS: Final = {str(item): item for item in (Cluster(count, etcd) for etcd in (True, False) for count in (3, 4))}
+
+
+class Step(NamedTuple):
+    """One action at one moment."""
+
+    action: str
+    node_id: NodeId = ""
+    moment: str = SETTLED
+    is_lasting: bool = False
+
+    def __str__(self) -> str:
+        """Return its text."""
+        return (
+            self.action + (f":{self.node_id}" if self.node_id else "") + ("" if self.moment == SETTLED else self.when)
+        )
+
+    @property
+    def when(self) -> str:
+        """The text of its moment."""
+        return f"@{self.moment}{'+' * self.is_lasting}"
+
+
+class Sequence(NamedTuple):
+    """What an operator does to a cluster."""
+
+    cluster: Cluster
+    steps: tuple[Step, ...] = ()
+
+    def __str__(self) -> str:
+        """Return the text that `parse_sequence` reads."""
+        return " ".join(map(str, (self.cluster, *self.steps)))
+
+    def then(self, step: Step) -> Sequence:
+        """Return the sequence with one more step."""
+        return Sequence(self.cluster, (*self.steps, step))
+
+
+def parse_sequence(text: str) -> Sequence:
+    """Read a sequence, or the name of one. Raises ValueError."""
+    name, *words = NAMED.get(text, text).split() or [""]
+    if name not in CLUSTERS:
+        raise ValueError(f"{name!r} is neither a cluster ({', '.join(CLUSTERS)}) nor a sequence ({', '.join(NAMED)})")
+    return Sequence(CLUSTERS[name], tuple(map(_parse_step, words)))
+
+
+def _parse_step(word: str) -> Step:
+    what, _, when = word.partition("@")
+    action, _, node_id = what.partition(":")
+    step = Step(action, node_id, when.removesuffix("+") or SETTLED, when.endswith("+"))
+    moments = LASTING_PHASES if step.is_lasting else (SETTLED, *PHASES)
+    if action not in (ACTIONS_ON_ONE if node_id else ACTIONS_ON_ALL) or step.moment not in moments:
+        raise ValueError(f"{word!r} is no step: write ACTION[:NODE][@MOMENT], as in term:n1@copy")
+    return step
+
+
+NAMED: Final = {
+    "second-restart": "3 stop start:n1 start:n2 term-all",
+    "restart-without-etcd": "3 stop etcd-stop start-all term-all",
+    "stop-while-healing": "4 kill:n4 term-all@copy+",
+    "one-stays-away": "3 stop start:n1 start:n2",
+}
+"""Sequences that use only steps of the manual, and are played at any depth."""

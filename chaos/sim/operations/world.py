@@ -1,0 +1,206 @@
+"""A simulated cluster as its operator meets it: processes that load, run and exit, and phases that can be held.
+
+A phase is over within milliseconds when nodes have a few keys. While it is *held*, it lasts as with much data:
+
+    loading            the process has started, and its node has not
+    checking           no answer about a saved page arrives. If several nodes check, the first is let through
+    fetching, copy     no page of slots arrives
+    switch             no member reports that it knows this step
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from functools import cache, partial
+from itertools import combinations
+from typing import Any, Final
+
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.operations.steps import CHECKING, COPY, FETCHING, LOADING, STOPPING, SWITCH, Cluster
+from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.config import SLOTS, Settings
+from zephyr.node import Node
+from zephyr.protocol.events import DrainRequested, SendPeer, StopRequested
+from zephyr.protocol.model import NodeId, RingVersion
+from zephyr.protocol.operations import BATCHED, Answer
+from zephyr.protocol.peer import Operation
+from zephyr.ring.record import RingRecord
+from zephyr.ring.ring import Ring, RingMember, build_ring
+
+MEMORY_BYTES: Final = 96 << 10
+"""A node remembers 20 tombstones and 64 ghosts."""
+VIRTUAL_NODES: Final = 7
+"""No other scenario has this number, so none shares the tables of `ring_of`."""
+LOAD_S: Final = 0.05
+PAGE_S: Final = 0.02
+"""Time that each page takes while no phase is held, so that `World.phases` sees it."""
+FOREVER_S: Final = 3600.0
+MISSED_BY: Final = "missed-by-{}/"
+"""A node in `World.missing` gets no write and no hint of a key that has this in its name."""
+_KEY_OPERATIONS: Final = BATCHED | {Operation.MANY}
+_PULLS: Final = (Operation.PULL, Operation.PULL_RANGES)
+
+
+def settings_for(cluster: Cluster) -> Settings:
+    """Return settings with short waits, because idle time costs CPU. No sequence outlasts the restart grace."""
+    settings = replace(
+        SETTINGS, redis="6379", memory=MEMORY_BYTES, packed_max=1, state_dir="state", restart_grace=FOREVER_S,
+        shutdown_delay=0.3, drain_timeout=6.0, lease_ttl=3.0, evict_after=1.0, unknown_timeout=4.0, etcd_timeout=1.0,
+        virtual_nodes=VIRTUAL_NODES,
+    )  # fmt: skip
+    seeds = tuple(f"n{number}:79" for number in range(1, cluster.nodes + 2))
+    return settings if cluster.has_etcd else replace(settings, etcd=(), join=seeds)
+
+
+@cache
+def ring_of(ids: tuple[NodeId, ...]) -> Ring:
+    """Return the ring of these members. Nodes share its table, and take it over in one event instead of 128."""
+    ring = build_ring(map(RingMember, ids), SETTINGS.replicas, VIRTUAL_NODES)
+    ring._table.slice_slots = SLOTS  # noqa: SLF001 - those events would be most of all
+    return ring
+
+
+class World(Simulation):
+    """The machines of one cluster, and its etcd."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        super().__init__(1, settings=settings_for(cluster))
+        ids = [f"n{number + 1}" for number in range(cluster.nodes + 1)]
+        self.rings = [ring_of(members) for count in range(len(ids)) for members in combinations(ids, count + 1)]
+        """All that a sequence can have."""
+        self.copy_s = PAGE_S
+        self.ids: list[NodeId] = []
+        """All nodes that were ever started."""
+        self.loading: list[NodeId] = []
+        self.signalled: dict[NodeId, float] = {}
+        """Running nodes that were told to stop -> the virtual second of that."""
+        self.missing: set[NodeId] = set()
+        self.held = ""
+        """The phase that is held."""
+        self.on_start: Callable[[NodeId], None] = lambda _node_id: None
+        self._spared = ""
+        self._withheld: list[Callable[[], None]] = []
+        self._pages_asked: dict[NodeId, int] = {}
+        """Node -> the requests for pages of slots that it has made since it was last in sync."""
+        if cluster.has_etcd:
+            self.tick_etcd(0.5, FOREVER_S)
+
+    # --- what an operator sees ------------------------------------------------------------------------
+
+    def running(self) -> dict[NodeId, Node]:
+        """Return the nodes that have loaded and not exited, by id."""
+        return {host: self.nodes[host].node for host in self.ids if host in self.nodes and not self.nodes[host].stopped}
+
+    def down(self) -> list[NodeId]:
+        """Return the nodes without a process."""
+        return [node_id for node_id in self.ids if node_id not in self.nodes and node_id not in self.loading]
+
+    def phases(self) -> list[str]:
+        """Return the phases that are under way. A transfer counts once its first page has arrived."""
+        phases = [LOADING] if any(node_id in self.files for node_id in self.loading) else []
+        for node_id, node in self.running().items():
+            step = "" if node.record is None else node.record.step
+            if not node.rebalancing.is_copying:
+                self._pages_asked.pop(node_id, None)
+            elif self._pages_asked.get(node_id, 0) > len(self.nodes) - 1 and step != "switch":
+                phases.append(COPY if step == "copy" else FETCHING)
+            phases += [CHECKING] * node.restore.is_checking + [SWITCH] * (step == "switch")
+        return phases + [STOPPING] * bool(self.signalled)
+
+    # --- what an operator does ------------------------------------------------------------------------
+
+    def launch(self, node_id: NodeId) -> None:
+        """Start a process. Its node starts when it has loaded."""
+        if node_id not in self.ids:
+            self.ids.append(node_id)
+        self.loading.append(node_id)
+        self.at(self.now_s + LOAD_S, partial(self._end_loading, node_id))
+
+    def _end_loading(self, node_id: NodeId) -> None:
+        if self.held == LOADING:
+            self._withheld.append(partial(self._end_loading, node_id))
+        elif node_id in self.loading:
+            self.loading.remove(node_id)
+            self.on_start(node_id)
+            self.start(node_id)
+
+    def terminate(self, node_id: NodeId) -> None:
+        """Send SIGTERM. A process that loads exits at once, and leaves its file as it is."""
+        if node_id in self.loading:
+            self.loading.remove(node_id)
+        else:
+            self.signalled.setdefault(node_id, self.now_s)
+            self.leave(node_id)
+
+    def end(self, node_id: NodeId) -> None:
+        """Remove a process that is killed or has exited."""
+        self.signalled.pop(node_id, None)
+        self._pages_asked.pop(node_id, None)
+        if node_id in self.loading:
+            self.loading.remove(node_id)
+        else:
+            self.crash(node_id)
+
+    def order(self, node_id: NodeId, event: StopRequested | DrainRequested) -> None:
+        """Give an admin command to a node."""
+        self._handle(self.nodes[node_id], event)
+
+    def switch_etcd(self, *, is_up: bool) -> None:
+        """Stop etcd, or start it with its data."""
+        self.etcd_up = is_up
+        if is_up:
+            self.etcd.restart(self.now_s)
+        else:
+            self.break_watches()
+
+    # --- holding a phase ------------------------------------------------------------------------------
+
+    def hold(self, phase: str) -> None:
+        """Keep a phase from ending until `release`."""
+        self.release()
+        self.held, running = phase, self.running()
+        checking = [node_id for node_id, node in running.items() if node.restore.pages_left]
+        self._spared = checking[0] if checking[1:] else ""
+        if phase == SWITCH:
+            for node in running.values():
+                self._withhold_reports(node)
+
+    def release(self) -> None:
+        """Let the held phase go on."""
+        self.held, withheld, self._withheld = "", self._withheld, []
+        for action in withheld:
+            action()
+
+    def _withhold_reports(self, node: Node) -> None:
+        progress: Any = node.cluster.progress
+        publish = progress.publish
+
+        def publish_late(version: RingVersion, **report: Any) -> None:
+            publish(_before(version) if _is_switching(node.record) else version, **report)
+
+        progress.publish = publish_late
+        self._withheld.append(partial(delattr, progress, "publish"))
+
+    def _answer(self, caller: SimulatedNode, effect: SendPeer, reply: Answer) -> None:
+        is_checked = self.held == CHECKING and effect.operation == Operation.VOUCH and caller.host != self._spared
+        if is_checked or (self.held in (COPY, FETCHING) and effect.operation in _PULLS):
+            self._withheld.append(partial(self._answer, caller, effect, reply))
+        else:
+            super()._answer(caller, effect, reply)
+
+    def _send(self, caller: SimulatedNode, effect: SendPeer) -> None:
+        if effect.operation in _PULLS:
+            self._pages_asked[caller.host] = self._pages_asked.get(caller.host, 0) + 1
+        is_deaf = effect.node_id in self.missing and effect.operation in _KEY_OPERATIONS
+        if not (is_deaf and MISSED_BY.format(effect.node_id) in repr(effect.arguments)):
+            super()._send(caller, effect)
+
+
+def _is_switching(record: RingRecord | None) -> bool:
+    return record is not None and record.step == "switch"
+
+
+def _before(version: RingVersion) -> RingVersion:
+    """Return a version just below this one."""
+    return (int.from_bytes(version) - 1).to_bytes(len(version))
