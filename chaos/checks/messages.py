@@ -29,6 +29,8 @@ class Sent:
     is_owed: bool = False
     """Whether its PUBLISH has succeeded, or its script has written."""
     receivers: int | None = None
+    may_be_refused: bool = False
+    """Whether the node of its connection was stopping."""
 
     @property
     def name(self) -> str:
@@ -46,6 +48,8 @@ class Subscription:
     ring: frozenset[NodeId]
     ended_s: float = inf
     dropped_for: str = ""
+    may_be_dropped: bool = False
+    """Whether its own node was stopping when it was disconnected."""
     received: list[Sent] = field(default_factory=list)
     too_early: list[Sent] = field(default_factory=list)
     """Messages that came before the write of their script."""
@@ -65,7 +69,11 @@ class Subscription:
 def check_messages(
     messages: Sequence[Sent], subscriptions: Sequence[Subscription], faults: Sequence[Fault], *, is_healthy: bool
 ) -> list[Verdict]:
-    """Return the verdicts. A healthy cluster must also disconnect nobody, and count all receivers."""
+    """Return the verdicts.
+
+    Without a fault, a cluster must also confirm each message, count all receivers and disconnect nobody. Graceful
+    stops, joins and drains are no faults: they may affect only the clients of the node that stops.
+    """
     names = ("at most once", "message order", "no silent loss", "after the write", *["undisturbed"] * is_healthy)
     once, order, loss, after, *undisturbed = verdicts = [Verdict(name) for name in names]
     for subscription in subscriptions:
@@ -117,8 +125,10 @@ def _check_undisturbed(messages: Sequence[Sent], subscriptions: Sequence[Subscri
     deliveries = Counter(sent for subscription in subscriptions for sent in subscription.received)
     verdict.judged = len(messages) + len(subscriptions)
     for subscription in subscriptions:
-        if subscription.dropped_for:
+        if subscription.dropped_for and not subscription.may_be_dropped:
             verdict.add(f"{subscription} was disconnected: {subscription.dropped_for}")
     for sent in messages:
+        if sent.outcome == "fail" and sent.may_be_refused:
+            continue
         if sent.outcome != "ok" or sent.receivers != deliveries[sent]:
             verdict.add(f"{sent.name} ({sent.outcome}) counted {sent.receivers} of {deliveries[sent]} receivers")

@@ -1,8 +1,9 @@
 """Random runs of publishers and subscribers. One seed is one run.
 
-    seed modulo 4   the cluster             seed // 4 modulo 2   the subscribers
-    0               is healthy, and grows   0                    are many, and come back when they are disconnected
-    1, 2, 3         has `random_faults`     1                    come and go, so that there are often none
+    bit of the seed   0                                           1
+    1                 an operator runs `PlannedChanges`           there are `random_faults`, graceful stops among them
+    2                 nodes that stop hand their data off         they save it
+    4                 subscribers are many, and come back         they come and go, so that there are often none
 
 Each run draws its own rate of messages: after a rare one, no later message reveals its loss. Some are published by a
 script that writes a key of its own. `zephyr.chaos.checks.messages` judges the run.
@@ -20,6 +21,7 @@ from zephyr.chaos.checks.checkers import Report
 from zephyr.chaos.checks.history import Run
 from zephyr.chaos.checks.messages import NOTICED_WITHIN_S, Sent, Subscription, check_messages
 from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.planned_changes import PlannedChanges
 from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S, RecordedSimulation
 from zephyr.chaos.sim.simulator import SimulatedNode
@@ -29,10 +31,11 @@ from zephyr.protocol.posts import CHANNEL, PATTERN, UNKNOWN_POSTS, Post
 from zephyr.redis.replies import Publishing
 from zephyr.ring.slots import key_slot
 
-NODES = (3, 5, 4, 3, 5)
+NODES = (3, 5, 4, 2, 5, 3, 4)
 WARM_S = 5.0
 HEALTHY_S = 14.0
 FAULTY_S = 30.0
+SHUTDOWN_DELAYS_S = (0.0, 1.0)
 CHANNELS = (b"news", b"notes", b"sport")
 NAMES = ((CHANNEL, b"news", CHANNELS[:1]), (PATTERN, b"n*", CHANNELS[:2]), (PATTERN, b"*", CHANNELS))
 """(kind, name, the channels that it covers)."""
@@ -40,6 +43,9 @@ PAUSES_S = (0.05, 0.5, 4.0)
 """Average times between two requests of a publisher."""
 STAYS_S = {True: (0.3, 10.0, 60.0), False: (0.1, 1.0, 10.0)}
 """Times after which a subscriber leaves, by whether there are many."""
+SLOW_SHARE = 0.2
+SLOW_S = 0.3
+"""Some scripts publish this long after their write, as in a transaction with a slow key."""
 SCRIPT = b"redis.call('set', KEYS[1], 1); redis.call('publish', ARGV[1], KEYS[1])"
 
 
@@ -53,6 +59,10 @@ def replay_command(seed: int, node_count: int) -> str:
     return f"python -m zephyr.chaos.simulate --scenario messages --seed {seed} --nodes {node_count}"
 
 
+def _is_stopping(simulated: SimulatedNode) -> bool:
+    return simulated.node.member.state != "serving"
+
+
 class MessagesRun(RandomFaults):
     """One seed."""
 
@@ -60,8 +70,11 @@ class MessagesRun(RandomFaults):
         """`nodes` 0 selects `node_count` of the seed."""
         self._rng = random.Random(f"messages/{seed}")
         ids = [f"n{number}" for number in range(1, (nodes or node_count(seed)) + 1)]
-        self.is_healthy, self._is_crowded = seed % 4 == 0, seed // 4 % 2 == 0
-        settings = replace(SETTINGS, redis="6379")
+        self.is_healthy, self._is_crowded = not seed & 1, not seed & 4
+        settings = replace(
+            SETTINGS, redis="6379", state_dir="state" if seed & 2 else "",
+            shutdown_delay=self._rng.choice(SHUTDOWN_DELAYS_S),
+        )  # fmt: skip
         run = Run(
             "messages", tuple(ids), settings.replicas, 0, SKEW_MAX_MS, settings.request_timeout, SETTLE_S, seed=seed,
             replay=replay_command(seed, len(ids)),
@@ -71,6 +84,8 @@ class MessagesRun(RandomFaults):
         self.messages: dict[bytes, Sent] = {}
         self.subscriptions: dict[int, tuple[Subscription, SimulatedNode]] = {}
         self._scripted: set[bytes] = set()
+        self._used: set[str] = set()
+        """The addresses of the processes that have been ready."""
         self._next_number = count(1).__next__
         self._pause_s = self._rng.choice(PAUSES_S)
         self._share_of_scripts = self._rng.choice((0.0, 0.3)) if settings.runs_scripts else 0.0
@@ -82,12 +97,14 @@ class MessagesRun(RandomFaults):
         simulation.tick_etcd(0.5, end_s)
         for node_id in self.ids:
             simulation.clock_offsets_ms[node_id] = 0
-            is_late = self.is_healthy and node_id == self.ids[-1]
-            simulation.at(WARM_S + 5 if is_late else 0.2 * self.ids.index(node_id), partial(simulation.start, node_id))
+            if not self.is_healthy or node_id != self.ids[-1]:
+                simulation.at(0.2 * self.ids.index(node_id), partial(simulation.start, node_id))
             simulation.at(WARM_S, partial(self._publish, node_id))
         for _ in range(2 * len(self.ids) if self._is_crowded else 1):
             simulation.at(WARM_S + self._rng.uniform(0, 2), self._subscribe)
-        if not self.is_healthy:
+        if self.is_healthy:
+            PlannedChanges(simulation, self.ids, self._rng).play(WARM_S + 2, self.faults_end_s)
+        else:
             simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
             self._begin_faults(WARM_S + 1)
         simulation.run_until(end_s)
@@ -103,9 +120,13 @@ class MessagesRun(RandomFaults):
         return sum(bool(item.node.store.stored(key_slot(key), key)) for item in self.simulation.nodes.values())
 
     def _serving(self, node_id: str) -> SimulatedNode | None:
-        """Clients of a healthy cluster wait until a new node has a ring."""
+        """Clients of a healthy cluster wait until a new node is ready. Then they use it until it exits."""
         simulated = self.simulation.nodes[node_id] if self.simulation.is_running(node_id) else None
-        return None if self.is_healthy and simulated is not None and simulated.node.readiness() else simulated
+        if simulated is None or not self.is_healthy:
+            return simulated
+        if not simulated.node.readiness():
+            self._used.add(simulated.address)
+        return simulated if simulated.address in self._used else None
 
     # --- publishers ---------------------------------------------------------------------------------------
 
@@ -131,6 +152,7 @@ class MessagesRun(RandomFaults):
     def _new_message(self, simulated: SimulatedNode) -> Sent:
         ring = frozenset(simulated.node.view.owners)
         sent = Sent(simulated.address, self._next_number(), self._rng.choice(CHANNELS), self.simulation.now_s, ring)
+        sent.may_be_refused = _is_stopping(simulated)
         self.messages[sent.name.encode()] = sent
         return sent
 
@@ -144,8 +166,17 @@ class MessagesRun(RandomFaults):
             self.simulation.record(sent.connection, f"published {sent.name} {sent.outcome} {outcome.detail}")
 
     def _run_script(self, simulated: SimulatedNode, sent: Sent, go_on: Callable[[], None]) -> None:
-        """Do what `zephyr.api.resp.run.publishing.run_script` does."""
+        """Do what `zephyr.api.resp.run.execution.run_alone` does."""
         simulation, key = self.simulation, sent.name.encode()
+        if simulated.node.hub.owe():
+            sent.outcome = "fail"
+            go_on()
+            return
+
+        def on_published(outcome: Outcome) -> None:
+            simulated.node.hub.settle()
+            if sent.is_owed:
+                self._complete([sent], outcome)
 
         def on_written(outcome: Outcome) -> None:
             reply = outcome.replies[0] if outcome.failure is None else None
@@ -153,17 +184,21 @@ class MessagesRun(RandomFaults):
                 pass
             elif isinstance(reply, Publishing):
                 sent.is_owed = True
-                request = PublishRequest(reply.posts, is_owed=True)
-                simulation.submit_then(simulated, request, lambda last: self._complete([sent], last))
+                simulation.submit_then(simulated, PublishRequest(reply.posts, is_owed=True), on_published)
             elif outcome.failure is Failure.UNKNOWN:
-                simulation.submit_then(simulated, PublishRequest([UNKNOWN_POSTS], is_owed=True), lambda _last: None)
+                simulation.submit_then(simulated, PublishRequest([UNKNOWN_POSTS], is_owed=True), on_published)
             else:
+                simulated.node.hub.settle()
                 sent.outcome = "fail"
             go_on()
 
         self._scripted.add(key)
         block = [[b"eval", SCRIPT, b"1", key, sent.channel]]
-        simulation.submit_then(simulated, UpdateRequest(key, "commands", commands=block), on_written)
+        request = UpdateRequest(key, "commands", commands=block)
+        if self.is_healthy and self._rng.random() < SLOW_SHARE:
+            simulation.submit_then(simulated, request, lambda late: self._after(SLOW_S, partial(on_written, late)))
+        else:
+            simulation.submit_then(simulated, request, on_written)
 
     # --- subscribers --------------------------------------------------------------------------------------
 
@@ -203,12 +238,14 @@ class MessagesRun(RandomFaults):
 
     def _tell(self, effect: PushMessage | DropSubscribers) -> None:
         for number in effect.subscribers:
-            subscription = self.subscriptions[number][0]
+            subscription, simulated = self.subscriptions[number]
             if isinstance(effect, DropSubscribers):
                 subscription.ended_s, subscription.dropped_for = self.simulation.now_s, effect.reason
+                subscription.may_be_dropped = _is_stopping(simulated)
                 self.simulation.record(subscription.node_id, f"dropped {number}: {effect.reason}")
                 continue
-            subscription.received.append(self.messages[effect.text])
-            needed = SETTINGS.replicas // 2 + 1 if self.is_healthy else 1
+            sent = self.messages[effect.text]
+            subscription.received.append(sent)
+            needed = min(SETTINGS.replicas, len(sent.ring)) // 2 + 1 if self.is_healthy else 1
             if effect.text in self._scripted and self._holders(effect.text) < needed:
-                subscription.too_early.append(self.messages[effect.text])
+                subscription.too_early.append(sent)

@@ -1,9 +1,10 @@
 """Publish and subscribe at one node: the order of messages and writes, roles and bounds."""
 
 import asyncio
+from math import inf
 
 import pytest
-from resp_wire import serving
+from resp_wire import NEVER_S, serving
 from waiting import until
 
 from zephyr.api import keyspace
@@ -13,6 +14,7 @@ from zephyr.protocol.model import Failure
 from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, PATTERN
 from zephyr.protocol.tokens import Role, TokenLine
 from zephyr.redis.globs import TURN_WORK_MAX, Glob
+from zephyr.system.clock import monotonic_s
 
 ANNOUNCING = "local n = redis.call('incr', KEYS[1]); redis.call('publish', 'news', n); return n"
 
@@ -325,3 +327,41 @@ async def test_a_command_that_loses_its_room_between_slices_ends_its_connection(
     assert await redis.ended() == b""
     redis.writer.close()
     await until(lambda: subscribers.count == 30)
+
+
+OWING = pytest.mark.parametrize(
+    "commands",
+    [[["EVAL", ANNOUNCING, 1, "a"]], ["MULTI", "INCR a", "PUBLISH news 1", "EXEC"]],
+    ids=["script", "transaction"],
+)
+
+
+def has_parted(served):
+    parting = served.node.hub.parting
+    parting.poll(monotonic_s())
+    return parting.finish(-inf, monotonic_s() + NEVER_S, monotonic_s())
+
+
+@OWING
+@pytest.mark.parametrize("is_connected", [True, False])
+async def test_a_node_that_stops_waits_for_a_write_that_publishes(served, redis, listener, commands, is_connected):
+    served.holding.add(b"a")
+    redis.send(*commands)
+    await until(served.held)
+    if not is_connected:
+        [session] = [item for item in served.api.sessions.values() if item.owes_messages]
+        session.abort("killed")
+        await redis.ended()
+    assert not has_parted(served)
+    served.release()
+    assert await listener.read() == [b"message", b"news", b"1"]
+    await until(lambda: not served.node.hub.parting.debts)
+    assert has_parted(served)
+
+
+@OWING
+async def test_a_node_that_has_said_farewell_begins_no_write_that_publishes(served, redis, commands):
+    assert has_parted(served)
+    redis.send(*commands)
+    assert "this node is stopping" in str(await redis.read(len(commands)))
+    assert await redis("EXISTS a") == 0

@@ -1,16 +1,12 @@
 """A subscriber gets each message or is disconnected, whatever happens to the nodes."""
 
 from collections import Counter
-from dataclasses import replace
 
 import pytest
+from messaging_cluster import Cluster
 
-from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.message_scenarios import MessagesRun
-from zephyr.chaos.sim.simulator import Simulation
-from zephyr.protocol.events import DropSubscribers
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, CensusRequest, Failure, Outcome, PublishRequest, SubscribeRequest
-from zephyr.protocol.peer import Operation
+from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
 from zephyr.protocol.posts import CHANNEL
 from zephyr.pubsub.deliveries import RECEIVER_WORK
 from zephyr.pubsub.inbox import Inbox
@@ -18,49 +14,6 @@ from zephyr.pubsub.subscribers import Subscribers
 from zephyr.redis.globs import TURN_WORK_MAX
 
 RECEIVE = Inbox.receive
-OPERATIONS = (Operation.POSTS, Operation.STREAMS, Operation.SUBSCRIBERS)
-
-
-class Cluster(Simulation):
-    """Three nodes, whose subscribers all append to `heard`."""
-
-    def __init__(self, version_max=CLUSTER_VERSION_MAX):
-        super().__init__(1, settings=replace(SETTINGS, memory=1 << 24))
-        self.version_max, self.heard, self.calls = version_max, [], 0
-        self.tell_subscribers = lambda effect: self.heard.append(
-            effect.reason if isinstance(effect, DropSubscribers) else effect.text
-        )
-        self.tick_etcd(0.5, 100)
-        for node_id in ("n1", "n2", "n3"):
-            self.start(node_id)
-        self.wait(4)
-
-    def _send(self, caller, effect):
-        self.calls += effect.operation in OPERATIONS
-        super()._send(caller, effect)
-
-    def wait(self, duration_s):
-        self.run_until(self.now_s + duration_s)
-
-    def ask(self, node_id, request):
-        result = self.submit(node_id, request)
-        while not isinstance(result, Outcome):
-            self.wait(0.001)
-            result = self.outcomes.get(result, result)
-        return result
-
-    def subscribe(self, node_id):
-        while not (outcome := self.ask(node_id, SubscribeRequest(1, CHANNEL, (b"news",)))).existed:
-            if outcome.failure is not None:
-                return outcome.failure
-        return None
-
-    def publish(self, node_id, text):
-        outcome = self.ask(node_id, PublishRequest([(CHANNEL, b"news", text)]))
-        return outcome.failure or outcome.replies[0]
-
-    def cut(self, one, *others):
-        self.cuts.update({way: True for other in others for way in ((one, other), (other, one))})
 
 
 @pytest.fixture

@@ -13,6 +13,7 @@
 
 Only a node with a state folder decides. The ring record has the last word: as soon as its absence names this process,
 the first three phases give way to FINISHING. A node that could not give up its place, as without etcd, saves too.
+Before a node broadcasts its leave, it delivers the messages that it owes (`zephyr.pubsub.farewell`).
 """
 
 from __future__ import annotations
@@ -41,6 +42,7 @@ from zephyr.protocol.model import (
     Instant,
     MemberState,
 )
+from zephyr.pubsub.farewell import Parting
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
@@ -82,9 +84,11 @@ class Phase(enum.Enum):
 class Shutdown:
     """Takes a node through the phases of leaving."""
 
-    def __init__(self, settings: Settings, control: ControlPlane) -> None:
+    def __init__(self, settings: Settings, control: ControlPlane, parting: Parting) -> None:
         self._settings = settings
         self._control = control
+        self._parting = parting
+        self._served_until_s = -inf
         self._phase = Phase.RUNNING
         self._due_s = inf
         self._signal_s = inf
@@ -128,7 +132,8 @@ class Shutdown:
 
     def begin(self, event: LeaveRequested, now: Instant) -> list[Effect]:
         """Announce the stop. Unless this node may keep its place, the other members then remove it from the ring."""
-        self._signal_s = min(self._signal_s, now.monotonic_s)
+        if self._signal_s == inf:
+            self._signal_s, self._served_until_s = now.monotonic_s, now.monotonic_s + event.serve_s
         effects: list[Effect] = []
         if self._phase is Phase.RUNNING:
             self._due_s, self._order = inf, None
@@ -162,10 +167,12 @@ class Shutdown:
         control, effects = self._control, self._poll_serving(view, ring, now)
         etcd = control.etcd
         if self._phase is Phase.FINISHING and now.monotonic_s >= self._due_s:
-            self._phase, self._due_s = Phase.HOLDING, inf
-            effects += [] if self._is_held() else self._deregister(now)
-            effects += self._retire(self._stopped_by, now)
-        if self._phase is Phase.HOLDING and not self._is_held():
+            self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
+            # A script needs this node as an owner to end well. In a full stop, no owner is left for it anyway.
+            if self.is_finishing_writes or self._has_parted(now):
+                self._phase, self._due_s = Phase.HOLDING, inf
+                effects += self._retire(self._stopped_by, now)
+        if self._phase is Phase.HOLDING and not self._is_held() and self._has_parted(now):
             effects += self._deregister(now)
         if self._phase is Phase.DEREGISTERING and (etcd is None or etcd.left):
             self._phase, self._due_s = Phase.LINGERING, now.monotonic_s + LEAVE_LINGER_S
@@ -193,6 +200,8 @@ class Shutdown:
         if phase is Phase.DECIDING:
             return self._decide(view, ring, now)
         if now.monotonic_s < self._hand_over_until_s and self._is_being_copied(view):
+            return []
+        if not self._has_parted(now):
             return []
         effects, record = self._deregister(now), cluster.record
         if self._settings.state_dir and not lasting_obstacle(record, self._settings.id):
@@ -262,6 +271,11 @@ class Shutdown:
         self._control.cluster.progress.unwatch("stop")
         detail = f"this node cannot keep its place: {obstacle}"
         return [note(now, "handing-off", self._settings.id, detail), *self._announce("leaving", now)]
+
+    def _has_parted(self, now: Instant) -> bool:
+        """Have the hub say farewell. Return whether it is done, or has run out of time."""
+        exit_s = min(self._signal_s, now.monotonic_s) + self._settings.drain_timeout
+        return self._parting.finish(self._served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
 
     def _deregister(self, now: Instant) -> list[Effect]:
         self._phase, self._due_s = Phase.DEREGISTERING, inf

@@ -3,7 +3,7 @@
 Each process numbers the messages of its clients, and sends them to every peer (`outbox`). A peer takes them once and
 in order (`inbox`), and knows only its own subscriptions (`subscribers`), which it serves in slices (`deliveries`). A
 node with subscribers also asks its peers what they have seen, and disconnects its subscribers if they may have missed
-something (`watch`).
+something (`watch`). A node that stops in good order tells its peers that they have missed nothing (`farewell`).
 
 Without subscribers, no node asks. A publisher then hears from a majority that nobody has asked lately, and drops its
 messages for `QUIET_S`. A first subscription therefore waits until such a node has been asked, or that time is over.
@@ -16,7 +16,7 @@ from math import inf
 from typing import Final
 
 from zephyr.config import Settings
-from zephyr.protocol.calls import Calls, Services
+from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import Effect
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import (
@@ -31,14 +31,15 @@ from zephyr.protocol.model import (
     RingVersion,
     SubscribeRequest,
 )
-from zephyr.protocol.operations import AskStreams, CountSubscribers, PassPosts, Streams
+from zephyr.protocol.operations import AskStreams, CountSubscribers, Done, Farewell, PassPosts, Receivers, Streams
 from zephyr.protocol.posts import VERSION
 from zephyr.protocol.versions import needs_version
 from zephyr.pubsub.census import Census
 from zephyr.pubsub.deliveries import Deliveries
+from zephyr.pubsub.farewell import STOPPING, Parting, Stage
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.outbox import Outbox
-from zephyr.pubsub.peers import QUIET_S, Peers, age_ms
+from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
 
@@ -52,7 +53,7 @@ class Hub:
         self, settings: Settings, member: Member, calls: Calls, *, emit: Callable[[Effect], None],
         wake_by: Callable[[float], None], now: Instant,
     ) -> None:  # fmt: skip
-        stream = f"{member.id}/{member.epoch}"
+        stream = stream_of(member.id, member.epoch)
         self._timeout_s = settings.request_timeout
         self._peers = Peers(member.id, calls, emit, wake_by)
         self.subscribers = Subscribers(memory_shares(settings).bodies, self._peers)
@@ -61,22 +62,34 @@ class Hub:
         self._outbox = Outbox(settings, self._peers, self.subscribers, deliveries, stream=stream, now_s=now.monotonic_s)
         self._watch = Watch(self._peers, self.subscribers, deliveries, self._inbox, stream)
         self._census = Census(self._peers, self.subscribers, settings.request_timeout)
+        self.parting = Parting(self._peers, self.subscribers, self._outbox, self._inbox)
 
     def offer(self, services: Services) -> None:
         """Serve the peers."""
-        services.add(PassPosts, lambda request, _version, now: self._inbox.receive(request, now.monotonic_s))
+        services.add(PassPosts, self._serve_posts)
+        services.add(Farewell, self._serve_farewell)
         services.add(AskStreams, self._serve_streams)
         services.add(CountSubscribers, lambda request, _version, now: self._census.serve(request, now.monotonic_s))
+
+    def _serve_posts(self, request: PassPosts, _version: RingVersion, now: Instant) -> Receivers | Later[int]:
+        if self.parting.is_silent:  # It would count as a witness, and take its knowledge with it.
+            return Receivers((), is_quiet=False)
+        return self._inbox.receive(request, now.monotonic_s)
+
+    def _serve_farewell(self, request: Farewell, _version: RingVersion, now: Instant) -> Done:
+        self._watch.take_farewell(request, now.monotonic_s)
+        return Done()
 
     def _serve_streams(self, _request: AskStreams, _version: RingVersion, now: Instant) -> Streams:
         inbox, outbox, now_s = self._inbox, self._outbox, now.monotonic_s
         inbox.want(now_s)
-        own = outbox.stream, outbox.head, age_ms(outbox.head_s, now_s)
-        return Streams((own, *inbox.recent_heads(now_s)), tuple(inbox.promised(now_s)))
+        return Streams((outbox.own_head(now_s), *inbox.recent_heads(now_s)), tuple(inbox.promised(now_s)))
 
     def follow(self, view: ClusterView, living: Iterable[NodeId], now: Instant) -> None:
         """Use a new view."""
-        gone = self._peers.follow(view, living)
+        voters, gone = self._peers.voters, self._peers.follow(view, living)
+        if self._peers.voters - voters:  # Subscribers may still rely on a majority without the new members.
+            self._inbox.want(now.monotonic_s)
         self._outbox.follow(gone)
         self._watch.follow(gone, now.monotonic_s)
         self._poll(now.monotonic_s)
@@ -96,6 +109,7 @@ class Hub:
         self._outbox.poll(now_s)
         self._watch.poll(now_s)
         self._census.poll(now_s)
+        self.parting.poll(now_s)
 
     # --- clients --------------------------------------------------------------------------------------
 
@@ -105,11 +119,26 @@ class Hub:
         is_older = self._peers.has_ring and not self._peers.calls.supports(PassPosts)
         return needs_version(VERSION, "publish/subscribe") if is_older else ""
 
+    def owe(self) -> str:
+        """Note a write that may be followed by messages, until `settle`. Return the error if it must not begin."""
+        if self.parting.stage is not Stage.OPEN:
+            return STOPPING
+        self.parting.has_publishers = True
+        self.parting.debts += 1
+        return ""
+
+    def settle(self) -> None:
+        """Note that such a write has ended, and has published what it had to."""
+        self.parting.debts -= 1
+
     def publish(self, request: PublishRequest, now: Instant) -> Outcome | int:
         """Return the outcome, whose `replies` count the receivers of each message, or the id of the request."""
         peers, outbox, posts, now_s = self._peers, self._outbox, request.posts, now.monotonic_s
         if objection := self.version_objection if peers.has_ring else NO_RING:
             return Outcome(Failure.UNAVAILABLE, objection)
+        self.parting.has_publishers = True
+        if self.parting.is_silent or (self.parting.stage is Stage.SETTLING and not request.is_owed):
+            return Outcome(Failure.UNAVAILABLE, STOPPING)
         if now_s < outbox.quiet_until_s and not self._inbox.is_wanted(now_s):
             return Outcome(replies=[0] * len(posts))
         if not request.is_owed and not peers.is_majority(peers.epochs):
@@ -126,6 +155,8 @@ class Hub:
         subscribers, now_s = self.subscribers, now.monotonic_s
         if not self._peers.has_ring:
             return Outcome(Failure.UNAVAILABLE, NO_RING)
+        if self.parting.is_silent:
+            return Outcome(Failure.UNAVAILABLE, STOPPING)
         if objection := subscribers.objection(request.subscriber, request.kind, request.names):
             return Outcome(Failure.TOO_LARGE, objection)
         self._watch.start(now_s)

@@ -8,7 +8,7 @@ from typing import Final
 
 from zephyr.protocol.calls import Later
 from zephyr.protocol.model import NodeId
-from zephyr.protocol.operations import PassPosts, Receivers
+from zephyr.protocol.operations import Head, PassPosts, Receivers
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import QUIET_S, REPORTED_S, SILENCE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
@@ -37,8 +37,8 @@ class Inbox:
         """Return the number of the last message of a stream that has arrived."""
         return self._heads[stream][0] if stream in self._heads else 0
 
-    def recent_heads(self, now_s: float) -> list[tuple[str, int, int]]:
-        """Return (stream, number, age in ms) for the streams that have moved lately."""
+    def recent_heads(self, now_s: float) -> list[Head]:
+        """Return the heads of the streams that have moved lately."""
         since_s = now_s - REPORTED_S
         return [(stream, head, age_ms(at_s, now_s)) for stream, (head, at_s) in self._heads.items() if at_s > since_s]
 
@@ -60,6 +60,11 @@ class Inbox:
             counts.append(result)
         return self._take(request, counts, now_s)
 
+    @property
+    def is_delivering(self) -> bool:
+        """Whether a peer waits for an answer that will acknowledge a message."""
+        return len(self._delivering) > 0
+
     def _on_delivered(self, request: PassPosts, counts: list[int], ticket: int, count: int, now_s: float) -> None:
         self._delivering.remove(request.stream)
         self._peers.answer(ticket, self._take(request, [*counts, count], now_s))
@@ -72,7 +77,7 @@ class Inbox:
             self._heads[request.stream] = last, now_s
             if len(self._heads) > STREAMS_MAX:
                 del self._heads[next(iter(self._heads))]
-        is_quiet = not self.is_wanted(now_s) and request.node_id in self._peers.epochs
+        is_quiet = not self.is_wanted(now_s) and self._peers.has_ring and request.node_id in self._peers.epochs
         if is_quiet:
             self._promised_s = {node_id: at_s for node_id, at_s in self._promised_s.items() if now_s < at_s + QUIET_S}
             self._promised_s[request.node_id] = now_s

@@ -7,7 +7,7 @@ until the peer answers. A request ends when a majority has its messages, and all
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from functools import partial
 from math import inf
 from typing import Final
@@ -16,7 +16,7 @@ from zephyr.config import Settings
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, memory_shares, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
-from zephyr.protocol.operations import PassPosts, Receivers, reply_of
+from zephyr.protocol.operations import Head, PassPosts, Receivers, reply_of
 from zephyr.protocol.posts import Post
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
@@ -50,6 +50,8 @@ class _Reader:
         self.repeat_s = inf
         """When its call is repeated. Infinite without one."""
         self.is_late = False
+        self.has_failed = False
+        """Whether the last call that has ended was a failure."""
         self.quiet_until_s = -inf
 
 
@@ -97,7 +99,21 @@ class Outbox:
         """Return whether these messages would displace none whose request is still open."""
         return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max
 
-    def follow(self, gone: list[NodeId]) -> None:
+    def own_head(self, now_s: float) -> Head:
+        """Return what this node reports of its own stream."""
+        return self.stream, self.head, age_ms(self.head_s, now_s)
+
+    @property
+    def has_open_requests(self) -> bool:
+        """Whether a PUBLISH waits for its outcome."""
+        return len(self._requests) > 0
+
+    def is_sending_to(self, node_id: NodeId) -> bool:
+        """Return whether a peer lacks messages, and may still take them."""
+        reader = self._readers[node_id]
+        return reader.repeat_s < inf and not reader.has_failed
+
+    def follow(self, gone: Container[NodeId]) -> None:
         """Serve the current peers. A `poll` must follow."""
         known = {node_id: reader for node_id, reader in self._readers.items() if node_id not in gone}
         self._readers = {node_id: known.get(node_id) or _Reader(node_id) for node_id in self._peers.epochs}
@@ -205,7 +221,7 @@ class Outbox:
             last = first + len(reply.counts) - 1
             if last <= reader.acknowledged:
                 return  # An earlier call with the same messages has been answered.
-            reader.acknowledged, reader.repeat_s = last, inf
+            reader.acknowledged, reader.repeat_s, reader.has_failed = last, inf, False
             reader.is_late = last < self.head and now_s > sent_s + PATIENCE_S
             self._add_counts(first, reply.counts)
             if reply.is_quiet:
@@ -214,7 +230,7 @@ class Outbox:
             self._forget(now_s)
             self._send(reader, now_s)
         else:
-            reader.repeat_s, reader.is_late = now_s + RETRY_S, True
+            reader.repeat_s, reader.is_late, reader.has_failed = now_s + RETRY_S, True, True
             self._peers.wake_by(reader.repeat_s)
         self._end_requests(now_s)
 

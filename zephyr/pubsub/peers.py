@@ -35,7 +35,7 @@ assert 2 * SILENCE_S < REPORTED_S, "a node that keeps its subscribers hears each
 
 
 class Peers:
-    """All living members, also those that own nothing. Only the members of the ring count towards a majority."""
+    """All processes that run, also those that own nothing. Only the members of the ring count towards a majority."""
 
     def __init__(
         self, own_id: NodeId, calls: Calls, emit: Callable[[Effect], None], wake_by: Callable[[float], None]
@@ -46,24 +46,37 @@ class Peers:
         self.epochs: dict[NodeId, int] = {}
         self.due_s = inf
         """No part has work before this monotonic second."""
-        self._voters: frozenset[NodeId] = frozenset()
+        self.voters: frozenset[NodeId] = frozenset()
         self._wake_by = wake_by
 
-    def follow(self, view: ClusterView, living: Iterable[NodeId]) -> list[NodeId]:
-        """Use a new view. Return the peers whose process is gone."""
-        before, others = self.epochs, {*living} - {self.own_id}
+    def follow(self, view: ClusterView, living: Iterable[NodeId]) -> dict[NodeId, int]:
+        """Use a new view. Return the peers whose process is gone, with its epoch."""
+        # A process that has stopped for a restart owns no keys, but has clients until it leaves.
+        heard = [row.member.id for row in view.members if row.gossip in ("alive", "suspect")]
+        before, others = self.epochs, {*living, *heard} - {self.own_id}
         self.epochs = {row.member.id: row.member.epoch for row in view.members if row.member.id in others}
-        self._voters = frozenset(view.owners)
-        return [node_id for node_id, epoch in before.items() if self.epochs.get(node_id) != epoch]
+        self.voters = frozenset(view.owners)
+        return {node_id: epoch for node_id, epoch in before.items() if self.epochs.get(node_id) != epoch}
 
     @property
     def has_ring(self) -> bool:
         """Without one, a node knows neither the members nor the cluster's version."""
-        return bool(self._voters)
+        return bool(self.voters)
 
     def is_majority(self, others: Iterable[NodeId]) -> bool:
         """Return whether these peers and this node are more than half of the ring."""
-        return 2 * len(self._voters.intersection([self.own_id, *others])) > len(self._voters)
+        return 2 * len(self.voters.intersection([self.own_id, *others])) > len(self.voters)
+
+    def majority_until_s(self, until_s: dict[NodeId, float]) -> float:
+        """Return until when this node and some peers are a majority, if each of them counts until its given time."""
+        counted: list[NodeId] = []
+        last_s = inf
+        for node_id in sorted(until_s, key=lambda item: -until_s[item]):
+            if self.is_majority(counted):
+                break
+            counted.append(node_id)
+            last_s = until_s[node_id]
+        return last_s if self.is_majority(counted) else -inf
 
     def call(self, node_id: NodeId, request: Message, deadline_s: float, on_answered: OnAnswered) -> None:
         """Send a request."""
@@ -83,6 +96,11 @@ class Peers:
         if at_s < self.due_s:
             self.due_s = at_s
             self._wake_by(at_s)
+
+
+def stream_of(node_id: NodeId, epoch: int) -> str:
+    """Return the name of a process's stream of messages."""
+    return f"{node_id}/{epoch}"
 
 
 def age_ms(then_s: float, now_s: float) -> int:

@@ -7,7 +7,7 @@ The subscribers are disconnected if
 
     a reported message has not arrived after `GRACE_S`
     a majority has not answered for `SILENCE_S`
-    a peer falls silent, or its process ends      it may have written, and owe the message
+    a peer falls silent, or its process ends, without a `farewell`: it may have written, and owe the message
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ from typing import Final
 
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
-from zephyr.protocol.operations import AskStreams, Streams, reply_of
+from zephyr.protocol.operations import AskStreams, Farewell, Head, Streams, reply_of
 from zephyr.pubsub.deliveries import Deliveries
 from zephyr.pubsub.inbox import STREAMS_MAX, Inbox
-from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, SPARE_S, Peers
+from zephyr.pubsub.peers import ASK_EVERY_S, GRACE_S, QUIET_S, SILENCE_S, SPARE_S, Peers, stream_of
 from zephyr.pubsub.subscribers import Subscribers
 
 NO_MAJORITY: Final = "this node reaches too few of the others"
@@ -62,7 +62,12 @@ class Watch:
         self._inbox = inbox
         self._own_stream = own_stream
         self._witnesses: dict[NodeId, _Witness] = {}
-        self._awaited: dict[str, _Awaited] = {}
+        self._awaited: dict[str, list[_Awaited]] = {}
+        """Stream -> the first report that is open, and the latest if that goes further. It may never be repeated."""
+        self._parted: dict[NodeId, str] = {}
+        """Node -> the stream of its last process that has said farewell. The most recent comes last."""
+        self._vouched_until_s = -inf
+        """Until then, the answers of a majority count, even if the ring has changed since."""
         self._sleepers: dict[NodeId, float] = {}
         """Node that may be dropping its messages, because it believes that nobody subscribes -> until when."""
         self._requests: dict[int, float] = {}
@@ -70,12 +75,24 @@ class Watch:
         self._runs_until_s = -inf
         """It runs for a moment without subscribers, so that they can begin. -inf while it rests."""
 
-    def follow(self, gone: list[NodeId], now_s: float) -> None:
+    def follow(self, gone: dict[NodeId, int], now_s: float) -> None:
         """Watch the current peers. A `poll` must follow."""
         known = {node_id: item for node_id, item in self._witnesses.items() if node_id not in gone}
         self._witnesses = {node_id: known.get(node_id) or _Witness(node_id) for node_id in self._peers.epochs}
-        if gone and self._peers.calls.supports(AskStreams):
-            self._subscribers.missed(now_s, f"{gone[0]} has stopped, or is out of reach")
+        for node_id, epoch in gone.items():
+            if self._peers.calls.supports(AskStreams) and not self._has_parted(node_id, epoch):
+                self._subscribers.missed(now_s, f"{node_id} has stopped, or is out of reach")
+
+    def take_farewell(self, farewell: Farewell, now_s: float) -> None:
+        """Await the last messages that a process has published or witnessed. After that, its end is no loss."""
+        self._expect(farewell.heads, now_s)
+        self._parted.pop(farewell.node_id, None)
+        self._parted[farewell.node_id] = farewell.stream
+        if len(self._parted) > STREAMS_MAX:
+            del self._parted[next(iter(self._parted))]
+
+    def _has_parted(self, node_id: NodeId, epoch: int) -> bool:
+        return self._parted.get(node_id) == stream_of(node_id, epoch)
 
     def start(self, now_s: float) -> None:
         """Run, because a client wants to subscribe."""
@@ -87,7 +104,7 @@ class Watch:
         """Return whether each message from now on arrives here, or is known to be missed."""
         if not self._peers.calls.supports(AskStreams):
             return True  # Nobody can publish.
-        if not self._has_majority(now_s):
+        if now_s >= self._majority_until_s():
             return False
         return all(now_s >= until_s or self._is_heard(node_id, now_s) for node_id, until_s in self._sleepers.items())
 
@@ -95,10 +112,8 @@ class Watch:
         witness = self._witnesses.get(node_id)
         return node_id == self._peers.own_id or (witness is not None and now_s < witness.heard_until_s)
 
-    def _has_majority(self, now_s: float) -> bool:
-        return self._peers.is_majority(
-            [item.node_id for item in self._witnesses.values() if now_s < item.heard_until_s]
-        )
+    def _majority_until_s(self) -> float:
+        return self._peers.majority_until_s({node_id: item.heard_until_s for node_id, item in self._witnesses.items()})
 
     def wait(self, deadline_s: float, now_s: float) -> int:
         """Return the id of a request that ends when this node is covered."""
@@ -126,7 +141,7 @@ class Watch:
 
     def _rest(self) -> None:
         if self._runs_until_s > -inf:
-            self._runs_until_s = -inf
+            self._runs_until_s = self._vouched_until_s = -inf
             self._awaited.clear()
             self._sleepers.clear()
             for node_id, witness in self._witnesses.items():
@@ -134,22 +149,36 @@ class Watch:
                 self._witnesses[node_id].is_silent = witness.is_silent
 
     def _check(self, now_s: float) -> None:
-        if not self._has_majority(now_s):
+        self._note_majority(now_s)
+        if now_s >= self._vouched_until_s:
             self._subscribers.missed(now_s, NO_MAJORITY)
+        else:
+            self._peers.wake_by(self._vouched_until_s)
         for witness in self._witnesses.values():
             if now_s >= witness.silent_s:
                 witness.silent_s, witness.is_silent = inf, True
-                self._subscribers.missed(now_s, f"{witness.node_id} does not answer")
-        for stream, awaited in [*self._awaited.items()]:
-            if self._inbox.head(stream) >= awaited.number:
+                if not self._has_parted(witness.node_id, self._peers.epochs[witness.node_id]):
+                    self._subscribers.missed(now_s, f"{witness.node_id} does not answer")
+        for stream, reports in [*self._awaited.items()]:
+            while reports and not self._is_open(stream, reports[0], now_s):
+                del reports[0]
+            if not reports:
                 del self._awaited[stream]
-            elif now_s >= awaited.due_s:
-                del self._awaited[stream]
-                self._subscribers.missed(awaited.published_s, f"a message of {stream} has not arrived")
-            else:
-                if now_s >= awaited.due_s - SPARE_S:  # A busy node polls in each turn.
-                    self._deliveries.hurry(now_s)
-                self._peers.wake_by(awaited.due_s)
+
+    def _note_majority(self, now_s: float) -> None:
+        self._vouched_until_s = max(self._vouched_until_s, min(self._majority_until_s(), now_s + SILENCE_S))
+
+    def _is_open(self, stream: str, awaited: _Awaited, now_s: float) -> bool:
+        """Return whether a message may yet arrive in time. If it is overdue, disconnect the subscribers."""
+        if self._inbox.head(stream) >= awaited.number:
+            return False
+        if now_s >= awaited.due_s:
+            self._subscribers.missed(awaited.published_s, f"a message of {stream} has not arrived")
+            return False
+        if now_s >= awaited.due_s - SPARE_S:  # A busy node polls in each turn.
+            self._deliveries.hurry(now_s)
+        self._peers.wake_by(awaited.due_s)
+        return True
 
     def _ask(self, witness: _Witness, now_s: float) -> None:
         witness.ask_s = now_s + ASK_EVERY_S
@@ -161,20 +190,24 @@ class Watch:
         reply, now_s = reply_of(event, Streams), now.monotonic_s
         if not isinstance(reply, Streams) or self._witnesses.get(witness.node_id) is not witness:
             return
-        if now_s >= witness.heard_until_s:
+        if now_s >= min(witness.heard_until_s, self._vouched_until_s):
             self._check(now_s)  # The answer must not hide a lapse that the timer has yet to find.
         if asked_s + SILENCE_S > max(now_s, witness.heard_until_s):
             witness.heard_until_s = witness.silent_s = asked_s + SILENCE_S
             witness.is_silent = False
-        for stream, number, age_ms in reply.heads:
-            self._expect(stream, number, now_s - age_ms / 1000, now_s)
+            self._note_majority(now_s)
+        self._expect(reply.heads, now_s)
         self._note_sleepers(list(reply.promised), now_s)
         self._end_requests(now_s)
 
-    def _expect(self, stream: str, number: int, published_s: float, now_s: float) -> None:
-        is_relevant = stream != self._own_stream and published_s >= self._subscribers.since_s
-        if is_relevant and number > self._inbox.head(stream) and len(self._awaited) < STREAMS_MAX:
-            self._awaited.setdefault(stream, _Awaited(number, published_s, now_s + GRACE_S))
+    def _expect(self, heads: tuple[Head, ...], now_s: float) -> None:
+        for stream, number, age_ms in heads:
+            published_s = now_s - age_ms / 1000
+            is_relevant = stream != self._own_stream and published_s >= self._subscribers.since_s
+            if is_relevant and number > self._inbox.head(stream) and len(self._awaited) < STREAMS_MAX:
+                reports = self._awaited.setdefault(stream, [])
+                if not reports or number > reports[-1].number:
+                    reports[1:] = [_Awaited(number, published_s, now_s + GRACE_S)]
 
     def _note_sleepers(self, node_ids: list[NodeId], now_s: float) -> None:
         if node_ids:

@@ -7,6 +7,7 @@ import secrets
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from zephyr.api import errors
 from zephyr.api.admission import Caller
 from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
@@ -24,7 +25,7 @@ from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares
-from zephyr.protocol.model import Address
+from zephyr.protocol.model import Address, Failure
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
 from zephyr.telemetry.troubles import Sender
@@ -110,7 +111,7 @@ class Session:
         """Fields of CLIENT INFO."""
         self.has_quit = False
         self.owes_messages = False
-        """Whether the current barrier writes and then publishes. It must finish even if its connection ends."""
+        """See `owe_messages`."""
         self.is_cluster_port = False
         self.informed_s = self.opened_s
         """The client's slot map is at least this new, as far as this node can tell."""
@@ -166,6 +167,21 @@ class Session:
     def port(self) -> int:
         """The node's own port for this kind of client."""
         return parse_address(self.api.cluster_address if self.is_cluster_port else self.api.bound_address)[1]
+
+    def owe_messages(self) -> None:
+        """Note that the current barrier is about to write and then publish. Raises `RefusedError` if it must not.
+
+        It then finishes even if its connection ends, and a node that stops waits for it.
+        """
+        if objection := self.commands.served_node().hub.owe():
+            raise RefusedError(errors.FAILURES[Failure.UNAVAILABLE], objection)
+        self.owes_messages = True
+
+    def settle_messages(self) -> None:
+        """Note that the current barrier has ended."""
+        if self.owes_messages:
+            self.owes_messages = False
+            self.commands.served_node().hub.settle()
 
     def unsubscribe(self, kind: int, name: bytes) -> None:
         """End a subscription, if it exists."""

@@ -66,10 +66,11 @@ class Execution:
 
 async def run_alone(session: Session, spec: Spec, planned: object) -> object:
     """Return the reply to one command. Its failure is returned or raised."""
+    if type(planned) is OnKeys and planned.may_publish:
+        session.owe_messages()
     execution = Execution(session)
     replies = [await execution.add(spec, planned, is_alone=True)]
     if spec.kind is Kind.KEYS and spec.may_write and execution.blocks.key_count > 1:
         session.api.splits[spec.name] += 1
-    session.owes_messages |= execution.announcement.is_expected
     await execution.finish(replies)
     return replies.pop()

@@ -304,7 +304,8 @@ class Pipeline:
         self._task = self._session.spawn(work, partial(self._on_task_done, spec))
 
     def _on_task_done(self, spec: Spec, task: asyncio.Task[Any]) -> None:
-        self._task, self._session.owes_messages = None, False
+        self._task = None
+        self._session.settle_messages()
         if self._session.has_quit:  # A command in a transaction has ended the connection.
             self._queue.clear()
         try:

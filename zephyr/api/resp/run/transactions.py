@@ -118,7 +118,8 @@ async def exec_(session: Session) -> object:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
     run = _Run(session, transaction.commands, Stage.NEW)
-    session.owes_messages = announces
+    if announces:
+        session.owe_messages()
     if watched is None:
         await run.add_all()
     elif not await run.passes(watched):

@@ -1,0 +1,139 @@
+"""Subscribers of real nodes stay through planned restarts, and the manual's example notices a crash."""
+
+import contextlib
+import itertools
+import os
+import re
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import lone_process
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+from waiting import WAIT_MAX_S, block_until
+
+from zephyr.chaos.drivers.processes import on_loopback
+from zephyr.local.etcd import free_port
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
+
+pytestmark = pytest.mark.thorough
+PAUSE_S = 1 / 50
+SCRIPT = "redis.call('incr', KEYS[1]); redis.call('publish', 'news', ARGV[1])"
+READY = ("zephyr_ring_members 3", "zephyr_ready 1", f"zephyr_cluster_version {CLUSTER_VERSION_MAX}")
+
+
+class Nodes(list):
+    """Three nodes without etcd."""
+
+    def __init__(self, folder, saves):
+        super().__init__(on_loopback(number, folder) for number in range(3))
+        self._flags = ["--etcd", "none", "--join", ",".join(node.gossip for node in self)]
+        self._flags += ["--cluster", f"subscribers-{os.getpid()}", "--drain-timeout", "30s"]
+        self._flags += ["--state-dir", str(folder)] if saves else []
+        for node in self:
+            node.redis = f"127.0.0.1:{free_port()}"
+
+    def start(self, *nodes):
+        for node in nodes:
+            node.start(*self._flags)
+        for node, line in itertools.product(self, READY):
+            block_until(lambda node=node, line=line: f"\n{line}" in lone_process.get(node.http, "/metrics")[1], line)
+
+
+@contextlib.contextmanager
+def running(folder, *, saves=False):
+    nodes = Nodes(folder, saves)
+    try:
+        nodes.start(*nodes)
+        yield nodes
+    finally:
+        for node in nodes:
+            node.kill()
+
+
+def client_of(node, retries=0):
+    return redis.from_url(f"redis://{node.redis}", retry=Retry(NoBackoff(), retries), socket_timeout=WAIT_MAX_S)
+
+
+def publish(node, confirmed, is_over):
+    """Send 50 messages a second, every fifth by a script. Return the errors, other than those of the connection."""
+    errors = []
+    with client_of(node) as client:
+        for number in itertools.takewhile(lambda _: not is_over.wait(PAUSE_S), itertools.count()):
+            text = f"{node.id} {number}".encode()
+            try:
+                client.publish("news", text) if number % 5 else client.eval(SCRIPT, 1, text, text)
+                confirmed.append(text)
+            except redis.ConnectionError:
+                pass
+            except redis.ResponseError as error:
+                errors.append(str(error))
+    return errors
+
+
+@pytest.mark.parametrize("saves", [False, True], ids=["handing off", "saving"])
+def test_a_subscriber_gets_every_confirmed_message_through_a_rolling_restart_of_the_other_nodes(tmp_path, saves):
+    with running(tmp_path, saves=saves) as nodes, client_of(nodes[0]).pubsub() as pubsub, ThreadPoolExecutor() as pool:
+        pubsub.subscribe("news")
+        assert pubsub.get_message(timeout=WAIT_MAX_S)["type"] == "subscribe"
+        confirmed, is_over = {node.id: [] for node in nodes}, threading.Event()
+        publishers = [pool.submit(publish, node, confirmed[node.id], is_over) for node in nodes]
+
+        def wait_for_messages(node):
+            count = len(confirmed[node.id]) + 25
+            block_until(lambda: len(confirmed[node.id]) >= count, f"messages of {node.id}")
+
+        try:
+            for node in nodes[1:]:
+                wait_for_messages(node)
+                assert node.terminate() == 0
+                nodes.start(node)
+                wait_for_messages(node)
+        finally:
+            is_over.set()
+        assert publishers[0].result() == []
+        assert all(("state-saved" in node.log.read_text()) == saves for node in nodes[1:])
+        for publisher in publishers:
+            publisher.result()
+        assert client_of(nodes[0]).publish("news", "end") == 1
+        received = [*iter(lambda: pubsub.get_message(timeout=WAIT_MAX_S)["data"], b"end")]
+    for texts in confirmed.values():
+        assert [text for text in received if text in texts] == texts
+
+
+class FinishedError(Exception):
+    """Ends the example's loop."""
+
+
+class LocalCache(dict):
+    def pop(self, key, default):
+        if key == b"end":
+            raise FinishedError
+        return super().pop(key, default)
+
+
+def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_again_without_an_error(tmp_path):
+    manual = (Path(__file__).parents[2] / "docs/redis.md").read_text()
+    pauses, cache = [], LocalCache({b"before": 1})
+    example = {"redis": redis, "time": type("Time", (), {"sleep": pauses.append})}
+    exec(re.search(r"```python\n(def keep_fresh.*?)```", manual, re.DOTALL)[1], example)  # noqa: S102
+
+    def follow(client):
+        with contextlib.suppress(FinishedError):
+            example["keep_fresh"](client, cache)
+
+    with running(tmp_path) as nodes, client_of(nodes[0], retries=10) as client, client_of(nodes[1]) as publisher:
+        thread = threading.Thread(target=follow, args=[client], daemon=True)
+        thread.start()
+        block_until(lambda: not cache)
+        cache.update({b"changed": 1, b"kept": 1})
+        assert publisher.publish("changed", "changed") == 1
+        block_until(lambda: cache == {b"kept": 1})
+        nodes[2].kill()
+        block_until(lambda: not cache)
+        assert publisher.publish("changed", "end") == 1
+        thread.join(WAIT_MAX_S)
+    assert (pauses, thread.is_alive()) == ([], False)
