@@ -15,7 +15,8 @@ from typing import Any
 
 from zephyr.api.admin.debug import views_page
 from zephyr.chaos.drivers import REQUEST_MAX_S, Driver, DriverError, Fault
-from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, SimulatedNode, Simulation
+from zephyr.chaos.sim.network import EPOCH_UNIX_MS
+from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, WriteRequest
 

@@ -155,9 +155,9 @@ class ClaimsRun(RandomFaults):
         simulation.record("plan", ", ".join(self.kinds + ["kill"] * self.kills))
         for number, node_id in enumerate(self.ids):
             simulation.clock_offsets_ms[node_id] = self._skew_ms()
-            simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
+            simulation.at(number * 0.2, lambda node_id=node_id: simulation.start(node_id))
         for number in range(PROCESSES):
-            simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))  # type: ignore[misc]
+            simulation.at(WARM_S + number * 0.01, lambda process=f"c{number}": self._act(process))
         updates = UpdateClient(simulation)
         updates.start(WARM_S, FAULTS_END_S + CALM_S)
         if simulation.seed % 2 == 0:

@@ -59,7 +59,7 @@ class RandomRun(FaultyCluster):
         simulation = self.simulation
         simulation.tick_etcd(0.5, FAULTS_S + HEAL_MAX_S + SETTLE_S + 10)
         for number, node_id in enumerate(self.ids):
-            simulation.at(number * 0.3, lambda node_id=node_id: simulation.start(node_id))  # type: ignore[misc]
+            simulation.at(number * 0.3, lambda node_id=node_id: simulation.start(node_id))
         for at_s in range(5, int(FAULTS_S)):
             if simulation.rng.random() < 0.25:
                 simulation.at(at_s + simulation.rng.random(), self._fault)

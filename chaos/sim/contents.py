@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from zephyr.chaos.checks.calls import Step, split_key
 from zephyr.chaos.checks.key_model import whole_text
-from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, Simulation
+from zephyr.chaos.sim.network import EPOCH_UNIX_MS
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.protocol.keys import Key, in_database
 from zephyr.redis.collection import Members
 from zephyr.redis.draft import Draft

@@ -25,7 +25,8 @@ from dataclasses import asdict, dataclass, field, fields, replace
 from typing import Any
 
 from zephyr.chaos.sim.gossip_world import Death, GossipNode, GossipWorld, LogKind
-from zephyr.chaos.sim.network import CrashKind, Host, Lognormal, Path, Uniform
+from zephyr.chaos.sim.network import Lognormal, Path, Uniform
+from zephyr.chaos.sim.sockets import CrashKind, Host
 from zephyr.config import GOSSIP_PACES
 from zephyr.gossip.suspicion import SUSPICION_MAX_FACTOR, suspicion_min_s
 
@@ -204,7 +205,7 @@ def _run_end(case: Case, log: LogKind, kind: CrashKind) -> Result:
     def heard(death: Death) -> None:
         missing.pop(death.observer, None)
         if not missing:
-            world.scheduler.stop()
+            world.network.halt()
 
     world.on_death = heard
     world.run_until(ended_s + DETECTION_MAX_S)
@@ -265,7 +266,7 @@ def run_partition(case: Case, log: LogKind) -> Result:
     nodes = world.converged_start(case.nodes)
     world.run_until(WARM_S)
     side = world.rng.sample(nodes, world.rng.randint(1, case.nodes // 2))
-    world.network.partition([[node.host for node in side]], refusing=case.refusing)
+    world.network.partition([node.host for node in side], refusing=case.refusing)
     world.run_until(WARM_S + PARTITION_S)
     split_views = len(world.disagreements())
     world.network.heal()
@@ -289,7 +290,7 @@ def run_join(case: Case, log: LogKind) -> Result:
     joined_s = world.now_s
     for number in range(settled + 1, case.nodes + 1):
         node_id = f"n{number}"
-        world.scheduler.at(joined_s + 0.1 * world.rng.random(), world.start, node_id, seeds)
+        world.network.at(joined_s + 0.1 * world.rng.random(), world.start, node_id, seeds)
 
     def is_settled() -> bool:
         return len(world.nodes) == case.nodes and all(node.swim.size == case.nodes for node in world.nodes.values())
@@ -364,10 +365,12 @@ class Plan:
         world = self.world
         world.converged_start(self.case.nodes)
         for node in world.running():
-            node.host.skew_ms = self.rng.choice((0, 0, 0, 500, -500, 3_600_000, -3_600_000))
+            world.network.clock_offsets_ms[node.host.name] = self.rng.choice(
+                (0, 0, 0, 500, -500, 3_600_000, -3_600_000)
+            )
         for at_s in range(3, int(PLAN_FAULTS_S)):
             if self.rng.random() < 0.3:
-                world.scheduler.at(at_s + self.rng.random(), self._fault)
+                world.network.at(at_s + self.rng.random(), self._fault)
         world.run_until(PLAN_FAULTS_S)
         self._heal()
         converged_s = _run_until(world, PLAN_FAULTS_S + CONVERGENCE_MAX_S, self._is_settled) - PLAN_FAULTS_S
@@ -403,7 +406,7 @@ class Plan:
                 return
 
     def _leave(self) -> None:
-        if (node := self._pick()) and node.host.paused_since_s is None:
+        if (node := self._pick()) and not self.world.network.is_paused(node.host):
             self.world.leave(node)
 
     def _pause(self) -> None:
@@ -436,7 +439,7 @@ class Plan:
         side = self.rng.sample(self._hosts(), self.rng.randint(1, len(self.ids) // 2))
         for node in self.world.running():
             self._excuse(node, PLAN_FAULTS_S)
-        self.world.network.partition([side], refusing=self.rng.random() < 0.2)
+        self.world.network.partition(side, refusing=self.rng.random() < 0.2)
 
     def _mend(self) -> None:
         self.world.network.heal()
@@ -448,12 +451,13 @@ class Plan:
         self.quality = replace(
             self.quality, loss=self.rng.choice((0.0, PLAN_LOSS_MAX)), reorder=self.rng.choice((0.0, 0.1))
         )
+        self.world.network.record(f"path {self.quality}")
         self.world.network.set_path(self.quality)
 
     def _refuse_peers(self) -> None:
         """Close or open a node's port. A closed port of a process that is silent too would look like its end."""
         node = self._pick()
-        if node and node.host.paused_since_s is None and node.host.starved_s is None:
+        if node and not self.world.network.is_paused(node.host) and node.host.starved_s is None:
             self.world.network.refuse_peers(node.host, refuses=not node.host.refuses_peers)
 
     def _hosts(self) -> list[Host]:

@@ -1,8 +1,8 @@
 """A simulated cluster of gossip: many real `Swim` machines in one process and in virtual time.
 
 The machines are those of the product, and the real codec seals and opens their packets. Only the clock and the network
-(`network`) are simulated. This module is the shell around each machine. It also records the conclusions of all
-machines.
+(`network`, `sockets`) are simulated. This module is the shell around each machine. It also records the conclusions of
+all machines.
 
 A run records which member declared which other one dead, and whether that process was alive. A *false death* is a live
 process that was declared dead. It counts once for each member, life and incarnation. A paused process is alive.
@@ -20,7 +20,8 @@ from typing import Any, Literal, NamedTuple, TypeAlias
 
 import mmh3
 
-from zephyr.chaos.sim.network import CrashKind, EventLog, Host, Name, Network, Path, Process, Scheduler, Stream
+from zephyr.chaos.sim.network import Name, Path
+from zephyr.chaos.sim.sockets import CrashKind, EventLog, Host, SocketProcess, Sockets, Stream
 from zephyr.config import Settings
 from zephyr.errors import WireError
 from zephyr.gossip.codec import encode_message
@@ -55,8 +56,6 @@ from zephyr.protocol.gossip import Dead, Packet, Ping, Suspect
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.model import Address, Instant, Member, NodeId, TimelineEntry
 
-EPOCH_UNIX_MS = 1_700_000_000_000
-"""Unix time in ms at virtual second 0."""
 RESOLVE_S = 0.02
 """Time that a name needs to resolve."""
 LAG_PERIOD_S = 0.1
@@ -143,10 +142,11 @@ PLAIN_SWIM = Variant(_PlainHealth, _PlainMember, _PlainPings, _PlainRelays, _Pla
 """SWIM without Lifeguard, for comparison: no local health, nacks or confirmations, and no messages to suspects."""
 
 
-class GossipNode(Process):
+class GossipNode(SocketProcess):
     """The shell of one machine, which is one life of one node."""
 
     def __init__(self, world: GossipWorld, host: Host, settings: Settings, member: Member) -> None:
+        super().__init__()
         self.world = world
         self.network = world.network
         self.host = host
@@ -176,8 +176,7 @@ class GossipNode(Process):
 
     def now(self) -> Instant:
         """Read the clocks of this host."""
-        now_s = self.network.scheduler.now_s
-        return Instant(now_s, EPOCH_UNIX_MS + self.host.skew_ms + int(now_s * 1000))
+        return self.network.instant(self.host.name)
 
     def start(self) -> None:
         """Start the machine."""
@@ -236,7 +235,7 @@ class GossipNode(Process):
                     addresses[seed] = None
             self.handle(SeedsResolved(tuple(addresses), tuple(failures)))
 
-        self.network.call_at(self.host, self.network.scheduler.now_s + RESOLVE_S, resolved)
+        self.network.call_at(self.host, self.network.now_s + RESOLVE_S, resolved)
 
     def _note(self, effect: Note) -> None:
         entry = effect.entry
@@ -286,7 +285,7 @@ class GossipNode(Process):
 
     def timer_fired(self) -> None:
         """Fire the timers that are due."""
-        if self.swim.deadline() > self.network.scheduler.now_s:
+        if self.swim.deadline() > self.network.now_s:
             self.network.arm(self.host, self.swim.deadline())
         else:
             self.carry_out(self.swim.poll(self.now()))
@@ -294,9 +293,7 @@ class GossipNode(Process):
     def resumed(self, paused_s: float) -> None:
         """Report the pause of the event loop to the machine, and a little later the end of the lag."""
         self.handle(LoopLagged(paused_s))
-        self.network.call_at(
-            self.host, self.network.scheduler.now_s + LAG_PERIOD_S, lambda: self.handle(LoopLagged(0.0))
-        )
+        self.network.call_at(self.host, self.network.now_s + LAG_PERIOD_S, lambda: self.handle(LoopLagged(0.0)))
 
     def _opened(self, opening: Callable[[bytes], Packet], data: bytes) -> Packet | None:
         try:
@@ -386,7 +383,7 @@ class GossipNode(Process):
             doublings = min(link.failures - len(RECONNECT_DELAYS_S) + 1, 10)
             ceiling_s = min(RECONNECT_DELAYS_S[-1] * 2**doublings, RECONNECT_DELAY_MAX_S)
             delay_s = self._link_rng.uniform(ceiling_s / 2, ceiling_s)
-        at_s = self.network.scheduler.now_s + delay_s
+        at_s = self.network.now_s + delay_s
         self.network.call_at(self.host, at_s, self._dial_after, link, link.serial)
 
     def connected(self, peer: Name) -> None:
@@ -397,7 +394,7 @@ class GossipNode(Process):
             self.network.hang_up(self.host, peer)
             return
         link.is_up = True
-        link.up_since_s = self.network.scheduler.now_s
+        link.up_since_s = self.network.now_s
         link.reason = ""
         link.ended_epoch = 0
         link.member = node.swim.member
@@ -408,7 +405,7 @@ class GossipNode(Process):
         link = self.links.get(peer)
         if link is None:
             return
-        stable = self.network.scheduler.now_s - link.up_since_s >= LINK_STABLE_S
+        stable = self.network.now_s - link.up_since_s >= LINK_STABLE_S
         link.is_up = False
         link.reason = reason
         if goodbye:
@@ -455,9 +452,8 @@ class GossipWorld:
         self.connections = connections
         self.keyring = keyring
         self.settings = replace(settings or Settings(id="unnamed"), gossip_profile=profile)
-        self.scheduler = Scheduler()
-        self.log = None if log == "none" else EventLog(self.scheduler, keep=log == "lines")
-        self.network = Network(self.scheduler, seed, path=path, log=self.log)
+        self.log = None if log == "none" else EventLog(keep=log == "lines")
+        self.network = Sockets(seed, path=path, log=self.log)
         self.rng = random.Random(f"{seed}/world")
         """Random source for scenarios."""
         self.nodes: dict[NodeId, GossipNode] = {}
@@ -480,11 +476,11 @@ class GossipWorld:
     @property
     def now_s(self) -> float:
         """Current virtual second."""
-        return self.scheduler.now_s
+        return self.network.now_s
 
     def run_until(self, end_s: float) -> None:
         """Let virtual time pass."""
-        self.scheduler.run_until(end_s)
+        self.network.run_until(end_s)
 
     # --- nodes ----------------------------------------------------------------------------------------
 
@@ -500,10 +496,10 @@ class GossipWorld:
         known = self.nodes.get(node_id)
         number = len(self.nodes)
         name = known.host.name if known else f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}:7946"
-        host = known.host if known else self.network.hosts.get(name) or self.network.add(name)
+        host = self.network.host(name)
         self._lives += 1
         self._forget_life(node_id)
-        epoch = EPOCH_UNIX_MS + host.skew_ms + int(self.now_s * 1000) + self._lives
+        epoch = self.network.instant(name).unix_ms + self._lives
         address = name.partition(":")[0]
         member = Member(node_id, f"{address}:8080", name, f"{address}:7947", epoch)
         node = GossipNode(self, host, replace(self.settings, id=node_id, join=join), member)
@@ -548,14 +544,14 @@ class GossipWorld:
         node = self.nodes.get(node_id)
         if node is None or node.host.process is not node or node.stopped or node.swim.member.epoch != epoch:
             return "gone"
-        if node.host.paused_since_s is not None:
+        if self.network.is_paused(node.host):
             return "paused"
-        return "running" if self.network.is_open(observer.host, node.host) else "unreachable"
+        return "running" if self.network.is_open(observer.host.name, node.host.name) else "unreachable"
 
     def noted(self, node: GossipNode, entry: TimelineEntry) -> None:
         """Record an event that a machine reports."""
         if self.log is not None:
-            self.log.write(f"{node.id} {entry.kind} {entry.member} {entry.detail}")
+            self.network.record(f"{node.id} {entry.kind} {entry.member} {entry.detail}")
         if entry.kind == "refuted":
             self.refutations[node.id] += 1
         elif entry.kind == "member-dead":

@@ -23,8 +23,9 @@ from dataclasses import dataclass
 from zephyr.chaos.checks.calls import Call, CallOutcome, Step, StepReply
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.sim.contents import body_content, find_body, packed_content, product_key, whole_step
+from zephyr.chaos.sim.network import EPOCH_UNIX_MS
 from zephyr.chaos.sim.recorded import RecordedSimulation
-from zephyr.chaos.sim.simulator import EPOCH_UNIX_MS, SimulatedNode
+from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.model import Failure, Outcome, Request, UpdateRequest
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft

@@ -19,7 +19,7 @@ def test_a_process_that_restarts_with_its_clock_set_back_is_a_member_again(keyri
     node = world.nodes["n4"]
     world.crash(node)
     world.run_until(5.0 + away_s)
-    node.host.skew_ms = -HOUR_MS
+    world.network.clock_offsets_ms[node.host.name] = -HOUR_MS
     world.start("n4", ("10.0.0.0:7946",))
     world.run_until(60.0 + away_s)
     assert world.disagreements() == []

@@ -8,7 +8,6 @@ import pytest
 from zephyr.chaos.report import percentile, tables, wilson
 from zephyr.chaos.sim.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
 from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
-from zephyr.chaos.sim.network import Path, Uniform
 from zephyr.chaos.simulate import PLANS, cases, replay_command
 
 PLAN_SEEDS = (
@@ -88,7 +87,7 @@ def test_a_port_that_refuses_peers_kills_nobody_while_udp_answers():
 
 def test_a_network_that_lets_only_tcp_pass_kills_nobody():
     world = settled(10)
-    world.network.set_path(Path(Uniform(0.0002, 0.005), datagram_loss=1.0))
+    world.network.udp_blocked = dict.fromkeys(world.network.hosts, True)
     world.run_until(60.0)
     assert world.deaths == []
 
@@ -114,7 +113,7 @@ def test_all_join_through_seeds_that_are_names():
     world = GossipWorld(1)
     world.names["dns:zephyr:7946"] = ("10.0.0.0:7946", "10.0.0.1:7946")
     for number in range(1, 11):
-        world.scheduler.at(number * 0.01, world.start, f"n{number}", ("dns:zephyr:7946",))
+        world.network.at(number * 0.01, world.start, f"n{number}", ("dns:zephyr:7946",))
     world.run_until(10.0)
     assert len(world.running()) == 10
     assert world.disagreements() == []

@@ -1,38 +1,35 @@
 """The simulated network shows each fault as the real one does, and the same run for the same seed."""
 
-import itertools
 import random
 
 import pytest
 
-from zephyr.chaos.sim.network import (
+from zephyr.chaos.sim.network import Constant, Lognormal, Path, Scheduler, Uniform
+from zephyr.chaos.sim.sockets import (
     CONNECT_TIMEOUT_S,
     HELLO_TIMEOUT_S,
     KEEPALIVE_S,
-    Constant,
+    RECEIVE_BUFFER_BYTES,
     EventLog,
     Host,
-    Lognormal,
-    Network,
-    Path,
-    Process,
-    Scheduler,
-    Uniform,
+    SocketProcess,
+    Sockets,
 )
 
 LATENCY_S = 0.001
 
 
-class Recorder(Process):
+class Recorder(SocketProcess):
     """Records its events, with the time; answers pings and streams."""
 
-    def __init__(self, network: Network, host: Host) -> None:
+    def __init__(self, network: Sockets, host: Host) -> None:
+        super().__init__()
         self.network = network
         self.host = host
         self.told: list[tuple] = []
 
     def note(self, *what):
-        self.told.append((round(self.network.scheduler.now_s, 6), *what))
+        self.told.append((round(self.network.now_s, 6), *what))
 
     def datagram_received(self, source, data):
         self.note("datagram", source, data)
@@ -73,10 +70,9 @@ class World:
     """Two or more hosts with recorders, and one latency."""
 
     def __init__(self, count: int = 2, path: Path | None = None, seed: int = 1) -> None:
-        self.scheduler = Scheduler()
-        self.log = EventLog(self.scheduler, keep=True)
-        self.network = Network(self.scheduler, seed, path=path or Path(Constant(LATENCY_S)), log=self.log)
-        self.hosts = [self.network.add(f"h{number}") for number in range(count)]
+        self.log = EventLog(keep=True)
+        self.network = Sockets(seed, path=path or Path(Constant(LATENCY_S)), log=self.log)
+        self.hosts = [self.network.host(f"h{number}") for number in range(count)]
         self.processes = [self.start(host) for host in self.hosts]
 
     def start(self, host: Host) -> Recorder:
@@ -85,7 +81,7 @@ class World:
         return process
 
     def run(self, for_s: float) -> None:
-        self.scheduler.run_until(self.scheduler.now_s + for_s)
+        self.network.run_until(self.network.now_s + for_s)
 
     def told(self, number: int = 0) -> list[tuple]:
         """Return the events of a process since the last call, without the times."""
@@ -122,9 +118,9 @@ def test_events_of_one_instant_happen_in_the_order_of_their_scheduling():
     assert scheduler.now_s == 2.0
 
 
-def test_a_run_that_is_stopped_stays_at_the_present_time():
+def test_a_run_that_is_halted_stays_at_the_present_time():
     scheduler = Scheduler()
-    scheduler.at(1.0, scheduler.stop)
+    scheduler.at(1.0, scheduler.halt)
     scheduler.run_until(5.0)
     assert scheduler.now_s == 1.0
 
@@ -152,16 +148,17 @@ def count_received(path: Path, count: int = 10_000) -> World:
 ])  # fmt: skip
 def test_loss_and_duplication_hit_their_share(path, low, high):
     world = count_received(path)
-    assert low <= world.hosts[1].packets_received <= high
+    assert low <= len(world.told(1)) <= high
     assert world.hosts[0].packets_sent == 10_000
 
 
 def test_reordered_packets_are_overtaken_and_others_are_not():
     world = count_received(Path(Constant(LATENCY_S), reorder=0.1), 1000)
     order = [int(item[3]) for item in world.processes[1].told]
-    late = [number for number, after in itertools.pairwise(order) if number > after]
+    punctual = [int(item[3]) for item in world.processes[1].told if item[0] == LATENCY_S]
     assert sorted(order) == list(range(1000))
-    assert 50 <= len(late) <= 150
+    assert order[: len(punctual)] == sorted(punctual)
+    assert 50 <= 1000 - len(punctual) <= 150
 
 
 @pytest.mark.parametrize(("latency", "median_s", "p99_s"), [
@@ -175,15 +172,6 @@ def test_latencies_follow_their_distribution(latency, median_s, p99_s):
     assert drawn[19_800] == pytest.approx(p99_s, rel=0.1)
 
 
-def test_a_pair_may_have_a_path_of_its_own_and_one_way_only():
-    world = World()
-    world.network.set_path(Path(Constant(0.5)), world.hosts[0], world.hosts[1])
-    world.network.send(world.hosts[0], "h1", b"ping")
-    world.run(1)
-    assert world.processes[1].told == [(0.5, "datagram", "h0", b"ping")]
-    assert world.processes[0].told == [(0.501, "datagram", "h1", b"ack")]
-
-
 def test_a_one_way_block_lets_the_other_way_pass(world):
     world.network.block(world.hosts[0], world.hosts[1])
     world.network.send(world.hosts[0], "h1", b"unheard")
@@ -191,16 +179,16 @@ def test_a_one_way_block_lets_the_other_way_pass(world):
     world.run(1)
     assert world.told(1) == []
     assert world.told(0) == [("datagram", "h1", b"heard")]
-    world.network.unblock(world.hosts[0], world.hosts[1])
+    world.network.heal()
     world.network.send(world.hosts[0], "h1", b"heard again")
     world.run(1)
     assert world.told(1) == [("datagram", "h0", b"heard again")]
 
 
-def test_a_partition_cuts_named_groups_from_each_other_and_from_the_rest():
+def test_a_partition_cuts_a_side_from_the_rest_and_replaces_the_last_one_but_no_block():
     world = World(5)
     hosts = world.hosts
-    world.network.partition([hosts[0:2], hosts[2:3]])
+    world.network.partition(hosts[:2])
 
     def reached() -> list[str]:
         for source in hosts:
@@ -209,7 +197,10 @@ def test_a_partition_cuts_named_groups_from_each_other_and_from_the_rest():
         world.run(1)
         return ["".join(item[1][1] for item in world.told(number)) for number in range(5)]
 
-    assert reached() == ["01", "01", "2", "34", "34"]
+    assert reached() == ["01", "01", "234", "234", "234"]
+    world.network.block(hosts[0], hosts[1])
+    world.network.partition(hosts[:3])
+    assert reached() == ["012", "12", "012", "34", "34"]
     world.network.heal()
     assert reached() == ["01234"] * 5
 
@@ -220,7 +211,7 @@ def test_a_partition_cuts_named_groups_from_each_other_and_from_the_rest():
 def test_a_starved_process_reads_late_and_in_order_while_its_timers_are_on_time(world):
     world.network.starve(world.hosts[1])
     for number in range(20):
-        world.scheduler.at(number * 0.1, world.network.send, world.hosts[0], "h1", b"%d" % number)
+        world.network.at(number * 0.1, world.network.send, world.hosts[0], "h1", b"%d" % number)
     world.network.arm(world.hosts[1], 0.25)
     world.run(10)
     told = world.processes[1].told
@@ -245,14 +236,14 @@ def test_a_resumed_process_reads_what_waits_before_its_timers_fire(world):
     world.network.arm(world.hosts[1], 0.5)
     world.network.arm(world.hosts[1], 0.4)
     world.network.open_stream(world.hosts[1], "nobody", 7, b"?", 1.0)
-    world.scheduler.at(1.0, world.network.send, world.hosts[0], "h1", b"first")
-    world.scheduler.at(2.0, world.network.send, world.hosts[0], "h1", b"second")
+    world.network.at(1.0, world.network.send, world.hosts[0], "h1", b"first")
+    world.network.at(2.0, world.network.send, world.hosts[0], "h1", b"second")
     world.run(2.9)
     assert world.told(1) == []
     world.run(1)
     assert world.told(1) == [
         ("datagram", "h0", b"first"), ("datagram", "h0", b"second"), ("resumed", 3.0),
-        ("no answer", 7, "timed out"), ("timer",),
+        ("timer",), ("no answer", 7, "timed out"),
     ]  # fmt: skip
 
 
@@ -261,8 +252,8 @@ def test_a_process_that_does_not_read_loses_what_its_receive_buffer_does_not_hol
     for _ in range(1000):
         world.network.send(world.hosts[0], "h1", b"x" * 100)
     world.run(4)
-    assert world.hosts[1].packets_received == world.network.receive_buffer_bytes // 868
-    assert world.hosts[1].dropped_full == 1000 - world.hosts[1].packets_received
+    assert world.told(1) == [("datagram", "h0", b"x" * 100)] * (RECEIVE_BUFFER_BYTES // 868) + [("resumed", 3.0)]
+    assert world.hosts[1].dropped_full == 1000 - RECEIVE_BUFFER_BYTES // 868
 
 
 def test_unread_packets_are_lost_with_their_process(world):
@@ -323,7 +314,7 @@ def test_loss_makes_a_stream_late_and_not_fail():
 
 
 def test_a_cut_network_lets_a_stream_hang_and_go_on_when_it_heals(world):
-    world.network.partition([world.hosts[:1]])
+    world.network.partition(world.hosts[:1])
     world.network.open_stream(world.hosts[0], "h1", 1, b"x", 10.0)
     world.run(2.5)
     assert world.told() == []
@@ -414,7 +405,7 @@ def test_frames_that_wait_for_a_cut_network_are_lost_with_the_kernel_and_not_the
     for kind, arrives in (("process", True), ("container", False), ("silent", False)):
         world = World()
         world.network.connect_at_once(*world.hosts)
-        world.network.partition([world.hosts[:1]])
+        world.network.partition(world.hosts[:1])
         world.network.send_frame(world.hosts[0], "h1", b"stale")
         world.network.hang_up(world.hosts[0], "h1")
         world.network.crash(world.hosts[0], kind)
@@ -437,7 +428,7 @@ def test_a_paused_process_closes_nothing_and_its_kernel_accepts(connected):
 
 
 def test_a_cut_network_ends_no_connection_before_the_kernel_gives_up(connected):
-    connected.network.partition([connected.hosts[:1]])
+    connected.network.partition(connected.hosts[:1])
     connected.network.send_frame(connected.hosts[0], "h1", b"x")
     connected.run(KEEPALIVE_S - 0.1)
     assert connected.told() == []
@@ -449,7 +440,7 @@ def test_a_cut_network_ends_no_connection_before_the_kernel_gives_up(connected):
 
 
 def test_a_cut_that_heals_in_time_costs_a_connection_nothing_but_time(connected):
-    connected.network.partition([connected.hosts[:1]])
+    connected.network.partition(connected.hosts[:1])
     connected.network.send_frame(connected.hosts[0], "h1", b"x")
     connected.run(3)
     connected.network.heal()
@@ -459,7 +450,7 @@ def test_a_cut_that_heals_in_time_costs_a_connection_nothing_but_time(connected)
 
 
 def test_a_refusing_partition_ends_connections_and_refuses_connects_and_streams(connected):
-    connected.network.partition([connected.hosts[:1]], refusing=True)
+    connected.network.partition(connected.hosts[:1], refusing=True)
     connected.run(1)
     assert connected.told() == [("disconnected", "h1", False, "ended")]
     connected.network.connect(connected.hosts[0], "h1")
@@ -476,7 +467,7 @@ def test_a_refusing_partition_ends_connections_and_refuses_connects_and_streams(
 def everything(seed: int) -> World:
     """A run in which every kind of fault has its turn."""
     world = World(8, Path(Lognormal(0.002, 0.7), loss=0.05, duplicate=0.05, reorder=0.05), seed)
-    network, scheduler, hosts = world.network, world.scheduler, world.hosts
+    network, hosts = world.network, world.hosts
     for source in hosts:
         for target in hosts:
             if source is not target:
@@ -489,18 +480,18 @@ def everything(seed: int) -> World:
                     network.send(source, target.name, b"ping")
                     network.send_frame(source, target.name, b"news")
             if source.running:
-                network.open_stream(source, "h3", source.number, b"state", 0.5)
-        scheduler.at(scheduler.now_s + 0.3, talk)
+                network.open_stream(source, "h3", hosts.index(source), b"state", 0.5)
+        network.at(network.now_s + 0.3, talk)
 
-    scheduler.at(0.5, talk)
-    scheduler.at(2.0, network.starve, hosts[1])
-    scheduler.at(3.0, network.pause, hosts[2], 1.5)
-    scheduler.at(4.0, network.crash, hosts[3], "container")
-    scheduler.at(5.0, network.partition, [hosts[:3]])
-    scheduler.at(6.0, network.block, hosts[4], hosts[5])
-    scheduler.at(7.0, world.start, hosts[3])
-    scheduler.at(8.0, network.heal)
-    scheduler.at(9.0, network.crash, hosts[6])
+    network.at(0.5, talk)
+    network.at(2.0, network.starve, hosts[1])
+    network.at(3.0, network.pause, hosts[2], 1.5)
+    network.at(4.0, network.crash, hosts[3], "container")
+    network.at(5.0, network.partition, hosts[:3])
+    network.at(6.0, network.block, hosts[4], hosts[5])
+    network.at(7.0, world.start, hosts[3])
+    network.at(8.0, network.heal)
+    network.at(9.0, network.crash, hosts[6])
     world.run(15)
     return world
 
@@ -514,10 +505,9 @@ def test_the_same_seed_gives_the_same_log_to_the_byte_and_another_seed_another()
 
 
 def test_the_running_hash_is_that_of_the_kept_lines():
-    scheduler = Scheduler()
-    kept, hashed = EventLog(scheduler, keep=True), EventLog(scheduler, keep=False)
+    kept, hashed = EventLog(keep=True), EventLog(keep=False)
     for log in (kept, hashed):
-        log.write("one")
-        log.write("two")
+        log.write(0.0, "one")
+        log.write(0.0, "two")
     assert kept.digest == hashed.digest
     assert hashed.lines is None
