@@ -8,8 +8,8 @@ from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
 from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull, ReadRecord
 from zephyr.protocol.peer import Operation
+from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.slot_pages import pack_slots
-from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
 

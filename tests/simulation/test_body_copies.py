@@ -9,7 +9,7 @@ from zephyr.protocol.model import Failure, ReadRequest
 from zephyr.protocol.operations import OK, RepairRecord, WriteRecord
 from zephyr.protocol.peer import Operation, Status
 from zephyr.redis.dumps import reference_to
-from zephyr.replication.large.catch_up import STALLED_MAX_S
+from zephyr.replication.large.fetcher import STALLED_MAX_S
 from zephyr.replication.repair.range_pages import RangePager
 from zephyr.replication.replica import Replica
 from zephyr.replication.updates.dispatch import Update

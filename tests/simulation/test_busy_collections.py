@@ -126,16 +126,16 @@ def test_a_snapshot_continues_at_another_source(monkeypatch):
     scene = Large()
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
     scene.change(1)
-    scene.until(lambda: scene.catch_up(scene.third).pages_taken == 10)
+    scene.until(lambda: scene.fetcher(scene.third).pages_taken == 10)
     scene.drop(Operation.PULL_SNAPSHOT, Operation.PULL_BODY, to=[scene.first])
-    scene.until(lambda: scene.catch_up(scene.third).snapshots_taken)
-    resumed = scene.catch_up(scene.third).pages_taken
+    scene.until(lambda: scene.fetcher(scene.third).snapshots_taken)
+    resumed = scene.fetcher(scene.third).pages_taken
     scene.assert_replicated()
     scene.drop()
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
     scene.change(1)
-    scene.until(lambda: scene.catch_up(scene.third).snapshots_taken == 2)
-    assert resumed <= scene.catch_up(scene.third).pages_taken - resumed + 1
+    scene.until(lambda: scene.fetcher(scene.third).snapshots_taken == 2)
+    assert resumed <= scene.fetcher(scene.third).pages_taken - resumed + 1
 
 
 @pytest.mark.thorough
@@ -156,7 +156,7 @@ def test_writers_slow_down_for_a_replica_that_misses_more_than_the_log_keeps():
     scene.until_caught_up(scene.third)
     scene.drop()
     scene.assert_alike()
-    assert scene.catch_up(scene.third).snapshots_taken <= 4
+    assert scene.fetcher(scene.third).snapshots_taken <= 4
 
 
 @pytest.mark.thorough
@@ -235,7 +235,7 @@ def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(com
     assert scene.run(scene.first, [command, key, *words], quorum="all") == [2000]
     assert held(scene.node(scene.third), key) == held(scene.node(scene.first), key)
     assert 0 < longest[0] <= 2
-    assert scene.catch_up(scene.third).snapshots_taken == 0
+    assert scene.fetcher(scene.third).snapshots_taken == 0
 
 
 def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):

@@ -20,7 +20,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.redis.dumps import reference_to
 from zephyr.redis.replies import Error
 from zephyr.redis.requests import replies_for, request_for
-from zephyr.replication.large.catch_up import STALLED_MAX_S
+from zephyr.replication.large.fetcher import STALLED_MAX_S
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.ring.slots import key_slot
@@ -79,8 +79,8 @@ class Large(Scene):
             self.fields[field] = b"value"
             assert self.run(by or self.first, [b"hset", KEY, field, b"value"]) == [1]
 
-    def catch_up(self, node_id):
-        return self.node(node_id).coordinator.catch_up
+    def fetcher(self, node_id):
+        return self.node(node_id).coordinator.body_fetcher
 
     def assert_replicated(self, key=KEY):
         for node_id in self.node(next(iter(self.simulation.nodes))).ring.owners(key_slot(key)):
@@ -141,7 +141,7 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
         assert (len(read.best) < 1000) == is_brief
         scene.drop(Operation.WRITE, to=[scene.third])
         scene.run(scene.first, hset(more))
-    assert scene.catch_up(scene.third).steps_taken == 0
+    assert scene.fetcher(scene.third).steps_taken == 0
 
 
 def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
@@ -170,7 +170,7 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
     scene.change(1)
     scene.wait(0.2)
     scene.assert_replicated()
-    assert (scene.catch_up(scene.third).steps_taken, scene.catch_up(scene.third).snapshots_taken) == (1, 0)
+    assert (scene.fetcher(scene.third).steps_taken, scene.fetcher(scene.third).snapshots_taken) == (1, 0)
 
 
 def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, monkeypatch):
@@ -188,7 +188,7 @@ def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, m
     scene.drop()
     scene.wait(2)
     scene.assert_replicated()
-    assert scene.catch_up(scene.third).snapshots_taken == 1
+    assert scene.fetcher(scene.third).snapshots_taken == 1
 
 
 def acknowledges_only_with_a_quorum_of_bodies(scene):
@@ -245,7 +245,7 @@ def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(scene):
     scene.run(scene.third, [b"hlen", KEY])
     scene.wait(0.1)
     scene.assert_replicated()
-    assert scene.catch_up(scene.third).snapshots_taken == 0
+    assert scene.fetcher(scene.third).snapshots_taken == 0
 
 
 def test_a_head_whose_body_nobody_has_is_an_eviction(scene):
@@ -266,9 +266,9 @@ def test_so_is_one_whose_body_stays_out_of_reach(scene):
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
     scene.change(1)
     scene.wait(STALLED_MAX_S - 1)
-    assert scene.catch_up(scene.third).lost == 0
+    assert scene.fetcher(scene.third).lost == 0
     scene.wait(4)
-    assert scene.catch_up(scene.third).lost == 1
+    assert scene.fetcher(scene.third).lost == 1
     assert scene.run(scene.third, [b"hlen", KEY]) == [2001]
 
 
@@ -428,7 +428,7 @@ def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_
         results.append(scene.begin(scene.outsider, block([b"hset", KEY, b"load-%d" % number, b"1"])))
         scene.wait(0.001)
     assert scene.node(victim).readiness() == ()
-    assert scene.catch_up(victim).snapshots_taken == 1
+    assert scene.fetcher(victim).snapshots_taken == 1
     scene.wait(0.5)
     fields = held(scene.node(victim))
     acknowledged = {b"load-%d" % at for at, result in enumerate(results) if scene.ended(result).failure is None}
@@ -447,7 +447,7 @@ def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
     cluster.start(*stopped)
     for node in map(cluster.node, stopped):
         assert held(node) == dict([*FIELDS.items()][1:])
-        assert node.coordinator.catch_up.snapshots_taken == node.store.memory.restored_bytes == 0
+        assert node.coordinator.body_fetcher.snapshots_taken == node.store.memory.restored_bytes == 0
         assert node.store.bodies.offered == {}
 
 

@@ -89,7 +89,7 @@ class Readiness:
             return False
         copying = self._copying(view)
         reported = [self._cluster.progress.report(node_id).copied for node_id in copying]
-        copied = self._rebalancing.transfers.progress + self._coordinator.catch_up.pages_taken
+        copied = self._rebalancing.transfers.progress + self._coordinator.body_fetcher.pages_taken
         progress = (copied, self._rebalancing.unsent, *reported)
         if progress != self._progress:
             self._progress, self._progress_s = progress, now.monotonic_s

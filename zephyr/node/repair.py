@@ -18,8 +18,8 @@ from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.transfer import TransferContext
-from zephyr.replication.repair.use_reports import UseReports
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing

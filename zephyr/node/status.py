@@ -85,7 +85,7 @@ class RequestsStatus(NamedTuple):
 
 def of_requests(coordinator: Coordinator) -> RequestsStatus:
     """Take a snapshot of the request path's counts."""
-    catch_up = coordinator.catch_up
+    fetcher = coordinator.body_fetcher
     return RequestsStatus(
         in_flight=coordinator.requests.unanswered_count,
         hedged_reads=coordinator.routes.latencies.hedged_reads,
@@ -93,7 +93,7 @@ def of_requests(coordinator: Coordinator) -> RequestsStatus:
         update_rounds=coordinator.updates.rounds.round_count,
         update_retries=coordinator.updates.rounds.retry_count,
         unfit_owners=len(coordinator.updates.fitness.unfit),
-        catch_ups={"log": catch_up.steps_taken, "snapshot": catch_up.snapshots_taken, "lost": catch_up.lost},
+        catch_ups={"log": fetcher.steps_taken, "snapshot": fetcher.snapshots_taken, "lost": fetcher.lost},
         read_repairs=coordinator.context.repaired_count,
         unconfirmed=coordinator.replica.unconfirmed_count,
         other_ring=coordinator.replica.other_ring_count,

@@ -1,7 +1,7 @@
 """Surplus copies: the entries of this node that another owner has too, and keeps.
 
-`zephyr.replication.repair.holders` finds them, while a nearly full node heals. Any other entry may be the last copy of
-its key. The list makes no entry larger: it takes 16 bytes for each surplus copy, and shrinks as they go.
+`zephyr.replication.repair.retention.holders` finds them, while a nearly full node heals. Any other entry may be the
+last copy of its key. The list makes no entry larger: it takes 16 bytes for each surplus copy, and shrinks as they go.
 
 Unused copies go before used ones. Of either kind, the *third* copies of cold keys go first, so that a small shortage
 leaves each key two copies. The others follow, the coldest first. A third copy is one with two or more owners before it.

@@ -37,7 +37,7 @@ FETCHED_S: Final = 0.5
 FETCHED_KEYS_MAX: Final = 256
 
 
-class _Pace:
+class _Throttle:
     """A key whose snapshot is being fetched."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class BodySource:
     def __init__(self, replica: Replica) -> None:
         self._replica = replica
         self._bodies = replica.store.bodies
-        self._paces: dict[Key, _Pace] = {}
+        self._throttles: dict[Key, _Throttle] = {}
 
     def offer(self, services: Services) -> None:
         """Register the operations that copy bodies."""
@@ -62,20 +62,20 @@ class BodySource:
 
     def round_due_s(self, key: Key, now: Instant) -> float:
         """Return the monotonic second at which the next round of a key may begin. If that has come, it must."""
-        pace = self._pace_of(key, now) if self._paces else None
-        if pace is None:
+        throttle = self._throttle_of(key, now) if self._throttles else None
+        if throttle is None:
             return -inf
-        due_s = pace.round_s + pace.pause_s
+        due_s = throttle.round_s + throttle.pause_s
         if due_s <= now.monotonic_s:
-            pace.round_s = now.monotonic_s
+            throttle.round_s = now.monotonic_s
         return due_s
 
-    def _pace_of(self, key: Key, now: Instant) -> _Pace | None:
-        pace = self._paces.get(key)
-        if pace is not None and now.monotonic_s >= pace.until_s:
-            del self._paces[key]
+    def _throttle_of(self, key: Key, now: Instant) -> _Throttle | None:
+        throttle = self._throttles.get(key)
+        if throttle is not None and now.monotonic_s >= throttle.until_s:
+            del self._throttles[key]
             return None
-        return pace
+        return throttle
 
     def _serve_pull(self, request: PullBody, _version: RingVersion, now: Instant) -> BodyNews | Refusal:
         key, head, bodies, replica = request.key, request.head, self._bodies, self._replica
@@ -94,8 +94,8 @@ class BodySource:
         step = bodies.bridge(key, state, starts) if key in bodies.holdings else b""
         if len(step) + len(own) > PAYLOAD_BYTES_MAX:
             step = b""
-        if not step and starts - {NO_STATE} and state not in starts and (pace := self._pace_of(key, now)):
-            pace.pause_s = min(max(2 * pace.pause_s, PAUSE_FIRST_S), PAUSE_MAX_S)
+        if not step and starts - {NO_STATE} and state not in starts and (throttle := self._throttle_of(key, now)):
+            throttle.pause_s = min(max(2 * throttle.pause_s, PAUSE_FIRST_S), PAUSE_MAX_S)
         if not step or NO_STATE not in starts:  # The caller needs a snapshot, or is in the middle of one.
             bodies.pin(state)
             self._note_fetch(key, now)
@@ -113,8 +113,8 @@ class BodySource:
         return SnapshotPage(leaves, following)
 
     def _note_fetch(self, key: Key, now: Instant) -> None:
-        pace = self._pace_of(key, now) or _Pace()
-        self._paces.pop(key, None)
-        self._paces[key], pace.until_s = pace, now.monotonic_s + FETCHED_S
-        if len(self._paces) > FETCHED_KEYS_MAX:
-            del self._paces[next(iter(self._paces))]
+        throttle = self._throttle_of(key, now) or _Throttle()
+        self._throttles.pop(key, None)
+        self._throttles[key], throttle.until_s = throttle, now.monotonic_s + FETCHED_S
+        if len(self._throttles) > FETCHED_KEYS_MAX:
+            del self._throttles[next(iter(self._throttles))]

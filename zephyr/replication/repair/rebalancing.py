@@ -28,7 +28,7 @@ If slots get fewer owners than before, the remaining owners fetch them from all 
 a write that only one of those has would be lost with it. During this *hand-over* the slots stay in sync, and only the
 change of the ring waits. It does not wait for a member that is dead or out of reach.
 
-A node that runs short of memory pauses for a census (`zephyr.replication.repair.census`).
+A node that runs short of memory pauses for a census (`zephyr.replication.repair.retention.census`).
 
 A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
 member is removed from the ring.
@@ -49,9 +49,9 @@ from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage, Refusal
 from zephyr.protocol.pages import unpack_page
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.census import Census
-from zephyr.replication.repair.holders import Holders
 from zephyr.replication.repair.range_pages import serve_ranges
+from zephyr.replication.repair.retention.census import Census
+from zephyr.replication.repair.retention.holders import Holders
 from zephyr.replication.repair.sources import Source, Sources
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.ring.ring import Ring

@@ -4,7 +4,7 @@ Every other owner of a slot must send it, but only one at a time, so that no rec
 spread over all sources. The order is:
 
 1. owners that stay, because only their entries show which records of a departing owner are last copies
-   (`zephyr.replication.repair.holders`)
+   (`zephyr.replication.repair.retention.holders`)
 2. departing owners
 3. members that do not reply, and then those that gossip calls dead, so that they delay no copy from the others
 
@@ -24,7 +24,7 @@ from zephyr.config import SLOTS
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.holders import Holders
+from zephyr.replication.repair.retention.holders import Holders
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 BLOCK_SLOTS: Final = 128

@@ -2,7 +2,7 @@
 
 A holding is *complete* if it has the body in the state that its head names. A new head usually brings the step from the
 state before, and completes it at once. Otherwise the key is *lacking*: until a long step has had its slices, or until
-`zephyr.replication.large.catch_up` has found the missing steps or a snapshot. A body is replaced as a whole, so no
+`zephyr.replication.large.fetcher` has found the missing steps or a snapshot. A body is replaced as a whole, so no
 replica ever holds half a change.
 
 The head counts its body. All else counts here, by its real bytes:

@@ -1,4 +1,4 @@
-"""Catching up: however a head has arrived without its body, this node fetches the body in the background.
+"""Fetching bodies: however a head has arrived without its body, this node fetches the body in the background.
 
 1. It takes the steps that it has, as far as they lead. Those of the heads that arrive meanwhile wait in a backlog.
 2. It shows its head to the writer, which need not be an owner, and then to the other owners. One that has the base of
@@ -93,7 +93,7 @@ class _Task:
         self.denials = 0
 
 
-class CatchUp:
+class BodyFetcher:
     """The searches of one node."""
 
     def __init__(self, context: Context) -> None:
@@ -381,3 +381,7 @@ class CatchUp:
 
 def _path(holding: Holding, snapshot: Snapshot, goal: bytes) -> list[bytes]:
     return holding.path(goal, lambda state: state == snapshot.state)
+
+
+CatchUp = BodyFetcher
+"""The name in earlier releases."""

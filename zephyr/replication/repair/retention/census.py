@@ -1,7 +1,7 @@
 """Census: before a nearly full node makes room for copies, it finds out which of its own copies are surplus.
 
-It asks the owners before it (`zephyr.replication.repair.holders`) for the versions in each slot that it has entries of.
-That is the first half of a transfer, so members of every release answer, and no value travels.
+It asks the owners before it (`zephyr.replication.repair.retention.holders`) for the versions in each slot that it has
+entries of. That is the first half of a transfer, so members of every release answer, and no value travels.
 
 A member that is dead or does not answer is left out. The copies that only it could vouch for then count as last ones.
 """
@@ -18,7 +18,7 @@ from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
-from zephyr.replication.repair.holders import Holders, Stage
+from zephyr.replication.repair.retention.holders import Holders, Stage
 from zephyr.replication.repair.transfer import Transfer, TransferContext
 
 SCAN_SLOTS: Final = 2048

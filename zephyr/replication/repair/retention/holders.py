@@ -1,20 +1,20 @@
 """Holders: which copies are the last ones of their keys, as far as this node knows, and which are surplus.
 
 All owners of a key rank it alike, so they would all evict it to make room for the copies that healing brings. One rule
-prevents that: **a copy is surplus only if an owner before this node in the slot's *line* was seen to hold it.** The
+prevents that: **a copy is surplus only if an owner before this node in the slot's order was seen to hold it.** The
 first holder of a key has nobody before it, so it keeps its copy, whatever the others evict and whatever they had lost
 earlier. Only owners by the current ring count, and only what they have said since they know that ring.
 
-All owners compute the same line. The earlier owners come first and take turns from slot to slot, so that each keeps the
-same share of its entries. New owners come last, so that what they fetch is surplus from the start.
+All owners compute the same order. The earlier owners come first and take turns from slot to slot, so that each keeps
+the same share of its entries. New owners come last, so that what they fetch is surplus from the start.
 
 Likewise, a fetched copy is an *extra* one, unless it comes from a departing owner, and no staying owner was seen to
-hold it. One new owner, the slot's *heir*, then takes it as the last copy. `zephyr.store.memory` decides what either
-kind may displace.
+hold it. One new owner then takes it over as the last copy. `zephyr.store.memory` decides what either kind may
+displace.
 
     stage       meaning                                                       next
     ROOMY       copies take free memory, and nothing is noted                 COUNTING, when a page nearly fills it
-    COUNTING    copies wait for `zephyr.replication.repair.census`            KNOWN, when the census is complete
+    COUNTING    copies wait for the census                                    KNOWN, when the census is complete
     KNOWN       the store has its surplus copies, and each page adds to them  see `doubt` and `rest`
 """
 
@@ -117,7 +117,7 @@ class Holders:
             slot, versions = part.slot, {key: found[:VERSION_BYTES] for key, found in part.entries.items()}
             if source in self.owners_ahead(slot):
                 self._surplus.add(slot, versions, is_third=self.is_third(slot))
-            if self.stays(source, slot) and self._is_heir(slot):
+            if self.stays(source, slot) and self._takes_over(slot):
                 for item in versions.items():
                     bucket, code = _hashed(item)
                     if code not in self._elsewhere.setdefault(bucket, b""):
@@ -125,7 +125,7 @@ class Holders:
 
     def is_extra(self, source: NodeId, slot: int, key: Key, found: bytes) -> bool:
         """Return whether a key keeps this record or version without a copy here."""
-        if self.stays(source, slot) or not self._is_heir(slot):
+        if self.stays(source, slot) or not self._takes_over(slot):
             return True
         bucket, code = _hashed((key, found[:VERSION_BYTES]))
         return code in self._elsewhere.get(bucket, b"")
@@ -139,15 +139,15 @@ class Holders:
         return node_id in self._ring.owners(slot)
 
     def owners_ahead(self, slot: int) -> list[NodeId]:
-        """Return the owners before this node in the line of a slot; none if this node is no owner."""
+        """Return the owners before this node in the order of a slot; none if this node is no owner."""
         owners = self._ring.owners(slot)
         former = owners if self._before is None else self._before.owners(slot)
         earlier = [owner for owner in owners if owner in former]
         first = slot % len(earlier) if earlier else 0
-        line = earlier[first:] + earlier[:first] + [owner for owner in owners if owner not in former]
-        return line[: line.index(self._id)] if self._id in line else []
+        order = earlier[first:] + earlier[:first] + [owner for owner in owners if owner not in former]
+        return order[: order.index(self._id)] if self._id in order else []
 
-    def _is_heir(self, slot: int) -> bool:
+    def _takes_over(self, slot: int) -> bool:
         """Return whether an owner departs from a slot, and this node is its first new owner, or else its first one."""
         owners, former = self._ring.owners(slot), () if self._before is None else self._before.owners(slot)
         if all(owner in owners for owner in former):
