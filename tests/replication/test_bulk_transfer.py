@@ -142,7 +142,7 @@ def test_a_page_obeys_all_that_the_receiver_knows_of_its_keys():
 def test_only_the_latest_copies_count_as_accepted_writes():
     source, receiver, noted = holding(KEYS[:100]), side("n2"), []
     source.put(KEYS[0], b"just now", second=8.9)
-    receiver.transfers.note_copy = lambda key, _record, _now: noted.append(key)
+    receiver.transfers.history.note_copy = lambda key, _record, _now: noted.append(key)
     fetch(receiver, source)
     assert noted == [KEYS[0]]
 

@@ -13,7 +13,6 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.replica import Replica
 from zephyr.replication.updates import lineage, rounds
 from zephyr.ring.ring import build_ring
 from zephyr.ring.slots import key_slot
@@ -316,7 +315,7 @@ MUTANTS = {
         reads, "ATTEMPTS_MAX", 0, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a use report copies a new write": (
-        Replica, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
+        History, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY)),
     "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY)),

@@ -8,8 +8,17 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS, record_origin, version_after, version_is_of_update, version_unix_ms
+from zephyr.replication.promises import Promises
+from zephyr.store.record import (
+    CLOCK_DRIFT_MAX_MS,
+    VERSION_BYTES,
+    record_origin,
+    version_after,
+    version_is_of_update,
+    version_unix_ms,
+)
 
 GENERATION_VERSIONS_MAX: Final = 8192
 """A table holds between one and two generations. Both tables together take at most 4 MB."""
@@ -71,11 +80,12 @@ class AcceptedVersions:
 
 
 class History:
-    """The plain writes that one replica has accepted, and those that rounds have built on."""
+    """The plain writes that one replica has accepted, those that rounds have built on, and its promises to rounds."""
 
     def __init__(self) -> None:
         self.accepted = AcceptedVersions()
         self.origins = RecentVersions()
+        self.promises = Promises()
         self._began: Version = b""
 
     @property
@@ -86,6 +96,20 @@ class History:
     def begin(self, unix_ms: int) -> None:
         """Note that the owners have changed. Earlier rounds have versions from clocks that may be ahead."""
         self._began = version_after(unix_ms + CLOCK_DRIFT_MAX_MS)
+
+    def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:
+        """Return whether a record is a new plain write that a promise keeps out.
+
+        Reads would find a copy of it at a majority, although it may be repeated (`zephyr.replication.plain_writes`).
+        """
+        version = record[:VERSION_BYTES]
+        return may_be_contested(version, unix_ms) and self.promises.of(key) > version
+
+    def note_copy(self, key: Key, record: bytes, unix_ms: int) -> None:
+        """Count the stored copy of a new plain write as accepted, if the write itself would have been."""
+        version = record[:VERSION_BYTES]
+        if may_be_contested(version, unix_ms) and not self.is_kept_out(key, record, unix_ms):
+            self.accepted.add(version)
 
     def note_use(self, record: bytes) -> None:
         """Note that a round has found a record, or has made it."""

@@ -81,7 +81,7 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
         if replies and question.is_counting and question.rank and answered_slot > question.first:
             return ScanPage(cursor=request.cursor)
         replica = context.replica
-        detail = "too few replicas of some keys answered" if replica.ring.members else replica.no_ring_detail()
+        detail = "too few replicas of some keys answered" if replica.ring.members else context.no_ring_detail()
         return ScanPage(Failure.UNAVAILABLE, detail)
     places = [place for place in _live_places(question, replies) if start < place <= end]
     counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}

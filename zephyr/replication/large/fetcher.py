@@ -96,15 +96,13 @@ class _Task:
 class BodyFetcher:
     """The searches of one node."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, is_healing: Callable[[], bool]) -> None:
+        """`is_healing` returns whether this node is copying slots, so that many bodies may be missing."""
         self.steps_taken = self.snapshots_taken = self.pages_taken = self.lost = 0
-        self.is_healing: Callable[[], bool] = lambda: False
-        """Returns whether this node is copying slots, so that many bodies may be missing. The node sets it."""
+        self._is_healing = is_healing
         self._context = context
         self._store = context.replica.store
         self._bodies = self._store.bodies
-        self._bodies.on_lacking = self.hurry
-        self._bodies.on_work = lambda: context.requests.wake_by(-inf)
         self._tasks: dict[Key, _Task] = {}
         self._news: dict[Key, None] = {}
         self._queue: list[tuple[float, int, _Task]] = []
@@ -116,6 +114,14 @@ class BodyFetcher:
         self._rested_s = -inf
         """Monotonic second at which the rest ends. Infinite until a later clock reading shows when it began."""
 
+    def follow_store(self) -> None:
+        """Take the news of the store's bodies, and ask for a `poll` if they need one."""
+        bodies = self._bodies
+        changed, bodies.changed, bodies.has_news = bodies.changed, {}, False
+        for key in changed:
+            self.hurry(key)
+        self._context.requests.wake_by(-inf)
+
     def hurry(self, key: Key) -> None:
         """Begin the search for a body. If it has begun, the key is in use, and goes before those that are not."""
         task = self._tasks.get(key)
@@ -124,16 +130,17 @@ class BodyFetcher:
             self._context.requests.wake_by(-inf)
 
     def is_near(self, key: Key, now: Instant) -> bool:
-        """Hurry the search for a body. Return whether it will probably end soon."""
+        """Hurry the search for a body. Return whether it will probably end soon, so that updates should wait for it."""
         self.hurry(key)
         task = self._tasks.get(key)
-        return not self.is_healing() and (task is None or now.monotonic_s < task.ask_first_s + NEAR_S)
+        return not self._is_healing() and (task is None or now.monotonic_s < task.ask_first_s + NEAR_S)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
         if self._rested_s == inf:
             return -inf
-        if self._news or self._bodies.has_work() or (self._parked and len(self._fetching) < FETCHES_MAX):
+        has_room = len(self._fetching) < FETCHES_MAX
+        if self._news or self._bodies.changed or self._bodies.has_work() or (self._parked and has_room):
             return self._rested_s
         due_s = self._queue[0][0] if self._queue else inf
         for task in self._fetching:
@@ -166,6 +173,7 @@ class BodyFetcher:
             self._rested_s = inf
 
     def _take_news(self, now_s: float) -> None:
+        self.follow_store()
         news, self._news = self._news, {}
         for key in news:
             task, lack = self._tasks.get(key), self._bodies.lacking.get(key)
@@ -286,7 +294,7 @@ class BodyFetcher:
         task.failed, task.denied_state, task.ask_s = {}, state_of(head), now.monotonic_s + pacing.BODIES.retry_s
         task.lack.is_fetching = task.lack.snapshot is not None
         self._fetching.pop(task, None)
-        is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self.is_healing()
+        is_stalled = now.monotonic_s >= task.progress_s + STALLED_MAX_S and not self._is_healing()
         if task.denials < DENIALS_MAX and not is_stalled:
             self._schedule(task, task.ask_s)
             return

@@ -16,7 +16,7 @@ The head counts its body. All else counts here, by its real bytes:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
+from collections.abc import Container
 from typing import Final
 
 from zephyr.protocol.keys import Key
@@ -71,10 +71,10 @@ class Bodies:
         """Memory for which the store may make room in slices: it is not in use yet, or only for a short time."""
         self.offered: dict[bytes, Body] = {}
         """State -> a body whose head may arrive soon: from a round of this node, or from its state file."""
-        self.on_lacking: Callable[[Key], None] = lambda _key: None
-        """Hears of each key that begins or ends to be lacking, or may have got nearer to its body."""
-        self.on_work: Callable[[], None] = lambda: None
-        """Hears that `work_slice` or `end_turn` should be called."""
+        self.changed: dict[Key, None] = {}
+        """The keys that have begun or ceased to be lacking, or may have got nearer to their bodies."""
+        self.has_news = False
+        """Whether there are such keys, or new work for `work_slice` or `end_turn`. The fetcher resets both."""
         self.turn_work = 0
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = Unfreed(self._note_work)
@@ -165,7 +165,7 @@ class Bodies:
                 lack = holding.lack = self.lacking[key] = Lack(without_change(replaced) if is_head(replaced) else b"")
                 lack.head = head
             self._owe(holding)
-            self.on_lacking(key)
+            self._note_change(key)
         self._count()
 
     def overhear(self, key: Key, head: bytes) -> None:
@@ -174,7 +174,7 @@ class Bodies:
             self._log.add(self.holdings[key], record_value(head))
             self._put_off(key, lack, head)
             self._count()
-            self.on_lacking(key)
+            self._note_change(key)
 
     def detach(self, key: Key) -> None:
         """Forget a key whose head is gone."""
@@ -208,7 +208,7 @@ class Bodies:
         self.turn_work = 0
 
     def is_building(self, key: Key) -> bool:
-        """Return whether a long step of a key has begun. `on_lacking` hears of its end."""
+        """Return whether a long step of a key has begun. Its end puts the key into `changed`."""
         return key in self._builds
 
     def has_work(self) -> bool:
@@ -221,7 +221,7 @@ class Bodies:
         if self._builds:
             key = next(iter(self._builds))
             if self._advances(key, self._builds[key]):
-                self.on_lacking(key)
+                self._note_change(key)
             self._count()
 
     def next_step(self, key: Key, goal: bytes) -> bytes:
@@ -251,7 +251,7 @@ class Bodies:
         if not self._advances(key, build):
             build = self._builds[key] = _Build(step, base, snapshot) if self._builds else build
             self._weigh(build)
-            self.on_work()
+            self._note_work()
         self._count()
 
     def _advances(self, key: Key, build: _Build) -> bool:
@@ -269,7 +269,7 @@ class Bodies:
         finally:
             self.turn_work += build.meter.work - work_before
             if self.turn_work > slices.SLICE_WORK // 4:
-                self.on_work()
+                self._note_work()
         if not is_done:
             if key in self._builds:
                 self._weigh(build)
@@ -382,7 +382,7 @@ class Bodies:
             self.awaited.pop(key, None)
             del self.lacking[key]
             holding.lack = None
-            self.on_lacking(key)
+            self._note_change(key)
 
     def _end_chain(self, holding: Holding) -> None:
         if holding.latest is not None:
@@ -396,7 +396,10 @@ class Bodies:
         self._log.expire(now_ms)
 
     def _note_work(self) -> None:
-        self.on_work()
+        self.has_news = True
+
+    def _note_change(self, key: Key) -> None:
+        self.changed[key], self.has_news = None, True
 
     def _count(self) -> None:
         passing_bytes = self._states.pinned_bytes + self._backlogs.bytes_used + self._new_bytes + self.loans.bytes_used
