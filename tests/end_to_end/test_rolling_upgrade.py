@@ -126,8 +126,11 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
         assert not await heavy.prune(first, "long", 10_000)
         assert "needs cluster version 4" in heavy.refusals[-1]
 
-        for program in (old, NEW):
-            await upgrade.roll(program, *(cluster.nodes if is_long else [first]))
+        await upgrade.roll(old, first)
+        assert f"{first.id} may lack room: its release cannot reserve room" in await upgrade.restart_all(old)
+        assert "reserves no room" in await upgrade.restart_all(NEW)
+        for program in (old, NEW) * is_long:
+            await upgrade.roll(program)
         await upgrade.finish()
         assert await identities(cluster) == {(4, cluster_id)}
         assert await heavy.prune(second, "long", 10_000)
@@ -145,7 +148,8 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
     figure("commands refused", len(heavy.refusals), "; ".join(heavy.refusals))
     assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
     for node in cluster.nodes:
-        assert node.log.read_text().count("state-loaded ") >= (3 if is_long else 1)
+        assert node.log.read_text().count("state-loaded ") >= (5 if is_long else 3)
+        assert "state-loaded-in-part" not in node.log.read_text()
         assert "Traceback" not in node.log.read_text()
 
 

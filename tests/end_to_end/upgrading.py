@@ -231,7 +231,7 @@ class Upgrade:
         for part in self.parts:
             await part.write(self.cluster.nodes[0])
         await self._tasks.__aenter__()
-        self._tasks.create_task(self.traffic.run())
+        self._load = self._tasks.create_task(self.traffic.run())
         return self
 
     async def __aexit__(self, kind, error, traceback):
@@ -291,6 +291,25 @@ class Upgrade:
         for node in nodes or self.cluster.nodes:
             await self.stop(node)
             await self.start(node, program)
+
+    async def restart_all(self, program):
+        """Run `zephyr stop`, start all nodes, and return what it printed. Their data can only come from the files."""
+        nodes = self.cluster.nodes
+        self.traffic.is_stopped = True
+        await self._load
+        done = await asyncio.to_thread(run_zephyr, "stop", "--timeout", "1m", "--url", f"http://{nodes[-1].http}")
+        assert done.returncode == 0, done.stderr
+        await until(lambda: all(node.ended for node in nodes), "all nodes have exited")
+        for node in nodes:
+            assert node.process.returncode == 0
+            node.program = program
+            self.cluster.start(node)
+        await self.cluster.wait_ready()
+        await self.wait_healthy()
+        await self.check(nodes[0])
+        self.traffic.is_stopped = False
+        self._load = self._tasks.create_task(self.traffic.run())
+        return done.stderr
 
     async def command(self, *words):
         """Run `zephyr upgrade ...` against an upgraded node."""
