@@ -84,6 +84,23 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="ZephyrTooFewNodes",instance="bad"}', value: 1}]
 
+  - name: ZephyrMemberAway
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_ring_absent_members{cluster="bad",instance="a"}', values: 0x4 1x60}
+      - {series: 'zephyr_ring_number{cluster="bad",instance="a"}', values: 7x4 8x60}
+      - {series: 'zephyr_ring_absent_members{cluster="bad",instance="b"}', values: 0x4 1x60}
+      - {series: 'zephyr_ring_number{cluster="bad",instance="b"}', values: 7x4 8x60}
+      - {series: 'zephyr_ring_absent_members{cluster="good"}', values: 0x12 1x4 0x60}
+      - {series: 'zephyr_ring_number{cluster="good"}', values: 7x12 8x4 9x60}
+      - {series: 'zephyr_ring_absent_members{cluster="rolling"}', values: 1x60}
+      - {series: 'zephyr_ring_number{cluster="rolling"}', values: 7+2x60}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 17m
+        exp_samples: [{labels: '{alertname="ZephyrMemberAway",cluster="bad"}', value: 1}]
+
   - name: ZephyrMemoryFarTooSmall
     interval: 1m
     input_series:

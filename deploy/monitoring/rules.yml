@@ -137,6 +137,17 @@ groups:
           description: >-
             The ring of {{ $labels.instance }} has {{ $value }} members. Each key has fewer copies than it should.
           runbook_url: docs/runbook.md#zephyrtoofewnodes
+      # In a long rolling restart, each scrape may find some member away, but the ring record keeps changing.
+      - alert: ZephyrMemberAway
+        expr: max by (cluster) (zephyr_ring_absent_members > 0 and changes(zephyr_ring_number[5m]) == 0)
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: A stopped member has not come back
+          description: >-
+            {{ $value }} members keep their places, and nobody copies their data. Another failure makes keys
+            unavailable.
+          runbook_url: docs/runbook.md#zephyrmemberaway
       - alert: ZephyrMemoryFarTooSmall
         expr: |
           zephyr_store_items / (rate(zephyr_evictions_total[10m]) > 0) < 300

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import structs
 from msgspec.structs import replace
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse
@@ -192,6 +193,15 @@ def test_evictions_are_counted():
     found = samples(metrics)
     assert found["zephyr_evictions_total"] == 40 - found["zephyr_store_items"] > 0
     assert found["zephyr_store_bytes"] <= found["zephyr_store_bytes_max"]
+
+
+def test_members_that_keep_their_places_are_counted():
+    metrics, node = Metrics(), a_node()
+    metrics.node, metrics.now = node, lambda: NOW
+    assert samples(metrics)["zephyr_ring_absent_members"] == 0
+    [row] = node.view.members
+    node._rings.view = structs.replace(node.view, members=(row, structs.replace(row, verdict="restarting")))
+    assert samples(metrics)["zephyr_ring_absent_members"] == 1
 
 
 def test_the_ring_and_the_one_authority_are_shown():

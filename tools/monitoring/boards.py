@@ -66,6 +66,8 @@ MEMBERSHIP = Board(
         Panel("Members on which gossip and etcd disagree",
               "A few seconds after a death or a start are normal. If a line stays, open /debug.", "none",
               {"{{instance}}": "zephyr_views_disagreeing_members"}),
+        Panel("Members that are away", "Members that have stopped for a restart. Their keys lack a replica meanwhile.",
+              "none", {"members": "max(zephyr_ring_absent_members)"}),
         Panel("Source of the ring",
               "Nodes by the witnesses that confirm their ring. `both` is healthy. With `none`, a node is no owner.",
               "none", {"{{mode}}": "sum by (mode) (zephyr_authority)"}, "areas"),

@@ -163,6 +163,7 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_node_info": _gauge("This node's id, cluster and zone.", "id", "cluster_name", "zone"),
         "zephyr_ready": _gauge("1 while this node is ready for clients, else 0."),
         "zephyr_ring_members": _gauge("Members that own data."),
+        "zephyr_ring_absent_members": _gauge("Members that have stopped, and keep their places until they are back."),
         "zephyr_ring_replicas": _gauge("Replication factor of the ring in use. It may differ from `--replicas`."),
         "zephyr_ring_number": _gauge("Version of the ring record."),
         "zephyr_cluster_version": _gauge("The cluster version, which `zephyr upgrade finish` raises."),
@@ -433,6 +434,7 @@ def _membership(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_node_info", {(settings.id, settings.cluster, settings.zone): 1}
     yield "zephyr_ready", int(node.is_ready)
     yield "zephyr_ring_members", len(view.owners)
+    yield "zephyr_ring_absent_members", sum(row.is_restarting for row in view.members)
     yield "zephyr_ring_replicas", node.ring.replicas
     yield "zephyr_ring_number", view.number
     yield "zephyr_cluster_version", node.upgrade.cluster_version
