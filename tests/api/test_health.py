@@ -190,3 +190,9 @@ def test_what_a_state_file_lost_is_a_notice_and_what_needs_help_is_a_problem():
     ]
     stuck = page(state_file={"waiting_values": 5, "waiting_for": ["n1"], "problems": ["it cannot remove it"]})
     assert stuck["problems"] == ["n3: it cannot remove it", "n3 cannot serve 5 saved values without n1"]
+
+
+def test_a_drain_is_named_with_the_command_that_ends_it():
+    document = health_page("n1", [said(name, drained=["n4"]) for name in NAMES], [])
+    assert document["healthy"]
+    assert [notice.endswith("zephyr drain n4 --undo") for notice in document["notices"]] == [True]

@@ -125,6 +125,8 @@ def _notices(own: Said) -> Iterable[str]:
     upgrade = own["views"]["upgrade"]
     if upgrade["state"] not in ("finished", None) and own["views"]["ring"]["owners"]:
         yield upgrade["summary"]
+    for name in own["views"]["ring"]["drained"]:  # The order outlasts the member, whose id may be used again.
+        yield f"{name} is drained, and owns nothing even after a restart; to end that, run zephyr drain {name} --undo"
 
 
 def _of_keyrings(answered: Iterable[Said]) -> Iterable[str]:
