@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import pty
+import shlex
 import signal
 import socket
 import subprocess
 import sys
 import sysconfig
 import time
+import urllib.request
 import venv
 from pathlib import Path
 
@@ -170,6 +173,31 @@ def test_once_plays_the_tour_and_exits_on_a_terminal(start_demo, base_port):
         _, err = process.communicate(timeout=DEMO_MAX_S)
         assert process.returncode == 0, err
         assert any(b"keys_lost_before_the_kill" in line for line in shown)
+
+
+@pytest.mark.thorough
+def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_data(start_demo, tmp_path, base_port):
+    def ask(path, body=None):
+        request = urllib.request.Request(f"http://127.0.0.1:{base_port}{path}", body, method="PUT" if body else "GET")
+        with contextlib.suppress(OSError), urllib.request.urlopen(request) as response:  # noqa: S310
+            return response.read()
+
+    screen, terminal = pty.openpty()
+    with os.fdopen(screen, "rb", buffering=0), os.fdopen(terminal, "wb") as stdout:
+        flags = ["--base-port", str(base_port), "-n", "1", "--no-etcd", "--state-dir", str(tmp_path / "a folder")]
+        process = start_demo(*flags, stdout=stdout)
+        assert any(line.startswith("Running until Ctrl-C") for line in process.stderr)
+        ask("/kv/greeting", b"hello")
+        os.kill(json.loads(ask("/info"))["pid"], signal.SIGTERM)
+        assert next(process.stderr).startswith("n1 has exited with code 0")
+        with subprocess.Popen(shlex.split(next(process.stderr))) as node:
+            try:
+                block_until(lambda: ask("/readyz"), "the node is back")
+                assert ask("/kv/greeting") == b"hello"
+            finally:
+                node.kill()
+        process.send_signal(signal.SIGINT)
+        assert process.wait(DEMO_MAX_S) == 0
 
 
 async def test_every_failure_of_concurrent_requests_is_counted():

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from functools import partial
+from pathlib import Path
 
 import click
 
@@ -24,6 +25,12 @@ from zephyr.config import CLUSTER_DEFAULT, parse_setting
 )
 @click.option("--cluster", default=CLUSTER_DEFAULT, show_default=True, help="Name of the cluster.")
 @click.option("--no-etcd", is_flag=True, help="Run the cluster on gossip alone, as on a machine that has no etcd.")
+@click.option(
+    "--state-dir",
+    default="",
+    metavar="FOLDER",
+    help="Let the nodes save their data here when they stop, and load it when they start. Default: none.",
+)
 @click.option("--once", is_flag=True, help="Play a tour that kills a node, then exit. This is the default in a pipe.")
 @click.option(
     "--run-for",
@@ -45,6 +52,7 @@ def demo(
     base_port: int,
     cluster: str,
     no_etcd: bool,
+    state_dir: str,
     once: bool,
     run_for_s: float | None,
     seed: int | None,
@@ -53,9 +61,11 @@ def demo(
     """Run a cluster on this machine until Ctrl-C. With --once or in a pipe, play a tour that kills a node."""
     from zephyr.local import demo as demonstration  # noqa: PLC0415  # slow: it imports aiohttp
 
+    folder = state_dir and parse_setting("state_dir", state_dir)
     plan = demonstration.Plan(
         nodes=nodes, base_port=base_port, cluster=parse_setting("cluster", cluster), with_etcd=not no_etcd,
         run_for_s=run_for_s, seed=seed, tour=once or not sys.stdout.isatty(),
+        state_dir=folder and str(Path(folder).expanduser().absolute()),
     )  # fmt: skip
     show = (lambda *_table: None) if output == "json" else print_table
     report = demonstration.run(plan, show, partial(click.echo, err=True))

@@ -13,6 +13,7 @@ import json
 import math
 import random
 import secrets
+import shlex
 import shutil
 import signal
 import socket
@@ -41,9 +42,12 @@ HEAL_MAX_S = 30.0
 """Longest wait until a killed node has left every ring: 10 s for its lease, and the rest for a busy machine."""
 STOP_MAX_S = 5.0
 """Longest wait for nodes to leave after SIGTERM. The others are then killed."""
+SAVE_MAX_S = 60.0
+"""The same with state folders. It exceeds their `--drain-timeout`."""
 TOUR_MAX_S = 180.0
 """Longest tour. A longer one has failed."""
 POLL_S = 0.05
+WATCH_S = 0.2
 KEYS = 1000
 VALUE_BYTES_MAX = 1024
 IN_FLIGHT_MAX = 32
@@ -72,6 +76,8 @@ class Plan:
     run_for_s: float | None
     seed: int | None
     tour: bool
+    state_dir: str = ""
+    """Absolute, because the command that restarts a node may run in any folder."""
 
 
 @dataclass(slots=True)
@@ -234,8 +240,8 @@ class Demo:
         else:
             seeds = ",".join(node.gossip for node in self.nodes)
             self.arguments = ["--etcd", "none", "--join", seeds]
-        # No load balancer uses these nodes, so their shutdown needs no delay.
-        self.arguments += ["--cluster", plan.cluster, "--shutdown-delay", "0s", "--allowed-hosts", "localhost"]
+        self.arguments += ["--cluster", plan.cluster, "--allowed-hosts", "localhost"]
+        self.arguments += ["--state-dir", plan.state_dir] if plan.state_dir else []
         stack.push_async_callback(self._stop)
         self.say(f"Starting {plan.nodes} nodes ...")
         for node in self.nodes:
@@ -268,7 +274,7 @@ class Demo:
         for node in running:
             assert node.process is not None
             node.process.terminate()
-        deadline_s = time.monotonic() + STOP_MAX_S
+        deadline_s = time.monotonic() + (SAVE_MAX_S if self.plan.state_dir else STOP_MAX_S)
         for node in running:
             assert node.process is not None
             with contextlib.suppress(subprocess.TimeoutExpired):
@@ -282,7 +288,18 @@ class Demo:
                 return
             self.say("Running until Ctrl-C. Kill a node and watch the others, or use --once for a tour that does it.")
         with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(interrupted.wait(), self.plan.run_for_s)
+            await asyncio.wait_for(self._until(interrupted, self._report_exits()), self.plan.run_for_s)
+
+    async def _report_exits(self) -> None:
+        """Name each node that ends, with the command that starts it again."""
+        while True:
+            for node in self.nodes:
+                if node.process is not None and node.ended:
+                    code, node.process = node.process.returncode, None
+                    how = f"was killed by signal {-code}" if code < 0 else f"has exited with code {code}"
+                    self.say(f"{node.id} {how}. To start it again, run this in another terminal:")
+                    self.say(f"  {shlex.join(node.command(*self.arguments))}")
+            await asyncio.sleep(WATCH_S)
 
     # --- the tour -----------------------------------------------------------------------------------------
 

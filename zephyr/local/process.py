@@ -46,16 +46,20 @@ class NodeProcess:
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
 
-    def start(self, *arguments: str) -> None:
-        """Start the process. A second start uses the same addresses."""
+    def command(self, *arguments: str) -> list[str]:
+        """Return the command line that starts the node."""
         command = [*self.program, "node", "--id", self.id, "--http", self.http, "--peer", self.peer]
         # No load balancer uses this node, so its shutdown needs no delay.
         command += ["--gossip", self.gossip, "--shutdown-delay", "0s"]
         command += ["--redis-cluster-port", self.redis_cluster] if self.redis_cluster else []
         command += ["--redis", self.redis, *arguments] if self.redis else arguments
+        return command
+
+    def start(self, *arguments: str) -> None:
+        """Start the process. A second start uses the same addresses."""
         # The shell's ZEPHYR_ variables are left out, because they may belong to another cluster.
         environment = {name: value for name, value in os.environ.items() if not name.startswith("ZEPHYR_")}
-        self.process = self.launch(command, environment, self.log)
+        self.process = self.launch(self.command(*arguments), environment, self.log)
 
     @property
     def ended(self) -> bool:
