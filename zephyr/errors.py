@@ -43,3 +43,7 @@ class RequestError(ZephyrError):
     """A client's request is malformed or exceeds a limit. Nothing was applied."""
 
     __slots__ = ()
+
+
+class NoAnswerError(ZephyrError):
+    """A member gave no usable answer. The text is the reason in a few words."""

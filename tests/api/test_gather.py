@@ -500,6 +500,6 @@ async def test_an_accuser_that_is_no_member_is_not_asked_and_no_death_is_404():
         client = await served.connect()
         document = strict((await client.ask("GET", "/debug/cluster/certificate/n3")).body)
         assert document["accuser"] == "n2"
-        assert served.api.pages.gatherer._session is None, "the address in the stub is not verified"
+        assert served.api.pages.gatherer._http._session is None, "the address in the stub is not verified"
         assert (await client.ask("GET", "/debug/cluster/certificate/n4")).problem == "no-certificate"
         assert (await client.ask("GET", "/debug/cluster/certificate/%00")).problem == "unknown-member"

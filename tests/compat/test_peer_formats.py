@@ -20,7 +20,7 @@ from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
 from zephyr.redis.replies import Error, pack_reply
-from zephyr.replication.clock_probe import clock_in, clock_questions
+from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.updates.deciding import TAKES_LONG
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.entry import Entry

@@ -6,13 +6,13 @@ import pytest
 from msgspec import ValidationError
 from sides import Side, at, ring
 
+from zephyr.compat.wire.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.operations import Compare, CompareTree, Refusal
 from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.repair.anti_entropy import ROUND_S, SPARE_ENTRIES, AntiEntropy
 from zephyr.replication.repair.merkle import DIVIDED_MAX, FULL_PAGE_PAUSE_S, ROOT
-from zephyr.replication.repair.slot_digests import LARGE_KEYS, PAUSE_MAX_S, STRETCH_SLOTS
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_version
 from zephyr.store.tree import LEAF_ENTRIES_MAX

@@ -3,13 +3,13 @@
 import pytest
 from sides import RING_ONE, Side, at, build, key_owned_by, ring, sends
 
+from zephyr.compat.wire.slot_pages import pack_slots
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.model import UpdateRequest
 from zephyr.protocol.operations import OK, Fetch, MissingKeys, Pull, ReadRecord
 from zephyr.protocol.peer import Operation
 from zephyr.replication.repair.retention.use_reports import UseReports
-from zephyr.replication.repair.slot_pages import pack_slots
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, ValueType, pack_record, type_extension
 

@@ -4,11 +4,11 @@ import pytest
 from msgspec import ValidationError
 from sides import UNIX_MS, Side, at
 
+from zephyr.compat.wire.slot_pages import LISTS_MAX
 from zephyr.protocol.events import PeerAnswered, SendPeer
 from zephyr.protocol.limits import PULL_PAGE_KEYS_MAX
 from zephyr.protocol.operations import Fetch, call_of
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.repair.slot_pages import LISTS_MAX
 from zephyr.replication.repair.transfer import Transfer
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import hash_key, just_below
@@ -117,7 +117,7 @@ def test_a_large_slot_is_listed_once_and_loses_nothing_when_the_list_is_forgotte
         nonlocal forgotten
         if arguments.cursor and not forgotten:
             forgotten = True
-            source.transfers.pairs._lists.clear()
+            source.rebalancing._slot_source._lists.clear()
         return serve(arguments)
 
     source.store.keys = counted
@@ -135,7 +135,7 @@ def test_lists_are_bounded():
     for _ in range(LISTS_MAX + 10):
         status, payload = source.serve_pull((SLOT.to_bytes(2, "big"), b"\0", b""))
         assert (status, payload[1]) == (Status.OK, 0)
-    assert len(source.transfers.pairs._lists) == LISTS_MAX
+    assert len(source.rebalancing._slot_source._lists) == LISTS_MAX
 
 
 @pytest.mark.parametrize(

@@ -1,1 +1,1 @@
-"""Names of earlier releases that still work."""
+"""What only earlier releases need: their names, and what nodes send to them."""

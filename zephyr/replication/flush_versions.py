@@ -10,16 +10,18 @@ ahead, the flush waits `CLOCK_DRIFT_MAX_MS` and adds as much to its version: no 
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final
 
+from zephyr.compat.wire.clock_probe import clock_probes, probed_clock
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant, NodeId, Outcome
-from zephyr.replication.clock_probe import clock_in, clock_questions
+from zephyr.protocol.operations import ClockReading, Message, ReadClock, reply_of
 from zephyr.replication.replica import Replica
+from zephyr.ring.transition import AnyRing
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
 
 WAIT_MAX_S: Final = CLOCK_DRIFT_MAX_MS / 1000
@@ -111,3 +113,14 @@ class FlushVersions:
             item.calls[call.call_id] = node_id
             effects.append(call)
         return effects
+
+
+def clock_questions(calls: Calls, node_ids: Collection[NodeId], rings: Collection[AnyRing]) -> dict[NodeId, Message]:
+    """Return the request for each member's clock."""
+    return dict.fromkeys(node_ids, ReadClock()) if calls.supports(ReadClock) else clock_probes(node_ids, rings)
+
+
+def clock_in(event: PeerAnswered) -> int | None:
+    """Return the clock in the answer to such a request, in unix ms."""
+    reply = reply_of(event, ClockReading)
+    return reply.unix_ms if isinstance(reply, ClockReading) else probed_clock(reply)

@@ -21,21 +21,18 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 import re
 from collections.abc import Callable, Coroutine
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
-
-import aiohttp
-from yarl import URL
 
 from zephyr.api.admin.copies import LACKING, LACKING_PATH, Copies
 from zephyr.api.admin.debug import without_key_names
 from zephyr.api.admin.health import doubts
 from zephyr.api.admin.peer_pages import PeerPages
 from zephyr.api.http.openapi import CERTIFICATE, HISTORY, INFO, VIEWS
-from zephyr.config import format_address, parse_address
+from zephyr.compat.http_pages import HttpPages
+from zephyr.errors import NoAnswerError
 from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
 from zephyr.system.clock import monotonic_s
@@ -104,7 +101,7 @@ class Gatherer:
     def __init__(self, node_id: NodeId) -> None:
         self.links: PeerPages | None = None
         self._node_id = node_id
-        self._session: aiohttp.ClientSession | None = None
+        self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._states = _Rounds[Gathered]()
         self._histories = _Rounds[bytes]()
 
@@ -136,7 +133,7 @@ class Gatherer:
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
                 document = await self._get(member, f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
-        except (_NoAnswerError, TimeoutError):
+        except (NoAnswerError, TimeoutError):
             return None
         # Only the report of the accuser itself has a cause.
         is_told = document["member"] == node_id and document["accuser"] == accuser and document["cause"] is not None
@@ -146,8 +143,7 @@ class Gatherer:
         """Cancel open requests, and close the session."""
         await self._states.close()
         await self._histories.close()
-        if self._session is not None:
-            await self._session.close()
+        await self._http.close()
 
     async def _ask_all(
         self,
@@ -182,7 +178,7 @@ class Gatherer:
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
                 return json.dumps({**await self._get(member, "/debug/history", HISTORY), "id": member.id})
-        except (_NoAnswerError, TimeoutError):
+        except (NoAnswerError, TimeoutError):
             return ""
 
     def _is_linked(self, member: Member) -> bool:
@@ -199,12 +195,12 @@ class Gatherer:
             async with asyncio.timeout(ANSWER_MAX_S):
                 views = await self._get(member, "/debug/views", VIEWS)
                 if views["node"] != member.id:
-                    raise _NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
+                    raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
                 said |= {"answered": True, "views": views}
                 said["info"] = await self._get(member, "/info", INFO)
                 if said["info"]["slots_pending"] and self._is_linked(member):
                     lacking = await self._get(member, LACKING_PATH, LACKING)
-        except (TimeoutError, _NoAnswerError) as error:
+        except (TimeoutError, NoAnswerError) as error:
             if not said["answered"]:
                 said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
         said["took_ms"] = _ms_since(began_s)
@@ -216,53 +212,18 @@ class Gatherer:
         return said, *texts
 
     async def _get(self, member: Member, path: str, schema: Document) -> Document:
-        """Return the parts of a page that match this schema. Raises `_NoAnswerError` or TimeoutError."""
+        """Return the parts of a page that match this schema. Raises `NoAnswerError` or TimeoutError."""
         if self.links is not None and self.links.reaches(member):
             body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
         else:
-            body = await self._get_by_http(member.http, path)
+            body = await self._http.read(member.http, path)
         try:
             document = json.loads(body)
         except (ValueError, RecursionError):
             document = None
         if not isinstance(document, dict):
-            raise _NoAnswerError("its answer cannot be read")
+            raise NoAnswerError("its answer cannot be read")
         return _taken(document, schema)  # type: ignore[no-any-return]  # an object's schema gives an object
-
-    async def _get_by_http(self, address: Address, path: str) -> bytes:
-        try:
-            host, port = parse_address(address)
-            url = URL(f"http://{format_address(host, port)}{path}", encoded=True)
-        except ValueError:
-            raise _NoAnswerError("its address is not known") from None
-        try:
-            async with self._opened().get(url, allow_redirects=False) as response:
-                if response.status != 200:
-                    raise _NoAnswerError(f"answers {response.status}")
-                body = bytearray()
-                async for piece in response.content.iter_any():
-                    body += piece
-                    if len(body) > ANSWER_BYTES_MAX:
-                        raise _NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
-        except aiohttp.ClientError as error:
-            raise _NoAnswerError(_told(error)) from None
-        return bytes(body)
-
-    def _opened(self) -> aiohttp.ClientSession:
-        """Return the session. It is created at the first use, inside the running loop."""
-        if self._session is None:
-            self._session = aiohttp.ClientSession(
-                connector=aiohttp.TCPConnector(limit=PEERS_MAX),
-                cookie_jar=aiohttp.DummyCookieJar(),
-                headers={"Accept-Encoding": "identity"},
-                auto_decompress=False,  # A few bytes can decompress to gigabytes.
-                timeout=aiohttp.ClientTimeout(total=None),  # The caller sets the deadline.
-            )
-        return self._session
-
-
-class _NoAnswerError(Exception):
-    """A member gave no usable answer. The text is the reason in a few words."""
 
 
 def _texts(said: Document) -> tuple[str, str]:
@@ -272,9 +233,9 @@ def _texts(said: Document) -> tuple[str, str]:
 
 def _body_of(page: PageText | Refusal) -> bytes:
     if isinstance(page, Refusal):
-        raise _NoAnswerError((page.detail(str) or "its answer cannot be read")[:TEXT_CHARACTERS_MAX])
+        raise NoAnswerError((page.detail(str) or "its answer cannot be read")[:TEXT_CHARACTERS_MAX])
     if len(page.json) > ANSWER_BYTES_MAX:
-        raise _NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
+        raise NoAnswerError(f"its answer has more than {ANSWER_BYTES_MAX} bytes")
     return page.json
 
 
@@ -299,19 +260,6 @@ def _silence(node_id: NodeId, http: Address) -> Document:
 
 def _http_of(view: ClusterView, node_id: NodeId) -> Address:
     return next((row.member.http for row in view.members if row.member.id == node_id), "")
-
-
-def _told(error: aiohttp.ClientError) -> str:
-    """Return the reason for a failed request in a few words."""
-    match error:
-        case aiohttp.ClientConnectorDNSError():
-            return "its name cannot be resolved"
-        case aiohttp.ClientConnectorError(os_error=OSError() as reason):
-            return os.strerror(reason.errno).lower() if reason.errno else "cannot be reached"
-        case aiohttp.ClientConnectionError() | aiohttp.ClientPayloadError():
-            return "the connection ended"
-        case _:
-            return "its answer cannot be read"
 
 
 def _ms_since(began_s: float) -> float:

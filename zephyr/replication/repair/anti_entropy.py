@@ -2,7 +2,7 @@
 
 Replicas can differ in spite of hints: the coordinator of a write may have stopped, or its hints were dropped or
 expired. Each node therefore compares its slots regularly with those of every other owner. Digests show the ranges that
-differ: `zephyr.replication.repair.merkle`, or `zephyr.replication.repair.slot_digests` before cluster version 3. For
+differ: `zephyr.replication.repair.merkle`, or `zephyr.compat.wire.slot_digests` before cluster version 3. For
 those, `zephyr.replication.repair.transfer` lists the versions and fetches the newer records. A node fetches only
 records that it lacks itself, because the other owner runs the same comparison.
 
@@ -17,6 +17,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.compat.wire.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusal, TreeDigests
@@ -26,7 +27,6 @@ from zephyr.replication.pacing import PacedCaller
 from zephyr.replication.repair.comparison import Comparison
 from zephyr.replication.repair.merkle import Examined, SharedTree, TreeWalk
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
 from zephyr.replication.repair.transfer import Transfer
 
 ROUND_S: Final = 60.0

@@ -42,6 +42,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.compat.wire.slot_pages import SlotSource
 from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
@@ -91,6 +92,7 @@ class Rebalancing:
         self.pending_first = 0
         """Number of pending slots when all slots had been examined."""
         self.holders = Holders(node_id, transfers.store, ring)
+        self._slot_source = SlotSource(transfers.pairs)
         self.census = Census(transfers, self.holders)
         self._sources = Sources(self._new_source, transfers.calls.cluster_version)
         self._hand_over = Sources(self._new_source, transfers.calls.cluster_version)
@@ -309,8 +311,8 @@ class Rebalancing:
     # --- replies to peers -----------------------------------------------------------------------------
 
     def serve(self, request: Pull) -> PullPage:
-        """Answer a peer's request for a page."""
-        return self.transfers.pairs.serve_pull(request, self.version, self.owns)
+        """Answer a peer's request for a page of cluster versions 1 and 2."""
+        return self._slot_source.serve(request, self.version, self.owns)
 
     def serve_ranges(self, request: PullRanges) -> RangePage | Refusal:
         """Answer a peer's request for a packed page.

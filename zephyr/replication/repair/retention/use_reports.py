@@ -24,8 +24,8 @@ from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, MissingKeys, ReportUses, RestoreCopies, reply_of
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
+from zephyr.replication.repair.pairs import Page
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.slot_pages import Page
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_is_valid
 from zephyr.store.uses import UNREPORTED_MAX

@@ -1,4 +1,4 @@
-"""Pages of pairs: `Pull`, by which slots travel at cluster versions 1 and 2, and `Fetch`, for single records.
+"""Both ends of `Pull`, by which slots travel at cluster versions 1 and 2.
 
 If the caller of `Pull` has no entries in a slot, the source sends the records. Otherwise it sends the versions. Ghosts
 follow the pairs of their slot, and complete it.
@@ -20,16 +20,15 @@ from typing import Final
 from msgspec import ValidationError
 
 from zephyr.config import SLOTS
-from zephyr.protocol.calls import Calls
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX, PULL_PAGE_SLOTS_MAX
+from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_SLOTS_MAX
 from zephyr.protocol.model import RingVersion
-from zephyr.protocol.operations import Fetch, FetchPage, Pull, PullPage, ReportUses
+from zephyr.protocol.operations import Pull, PullPage
 from zephyr.protocol.pages import GHOST, SlotPart
-from zephyr.ring.slots import key_slot
+from zephyr.replication.repair.pairs import Page, PairSource, parts_of
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.ranges import range_slot
-from zephyr.store.record import VERSION_BYTES, entry_cluster_version, record_to_send, record_version
+from zephyr.store.record import VERSION_BYTES, record_version
 from zephyr.store.store import Store
 
 LOOKED_MAX: Final = 1000
@@ -58,17 +57,17 @@ def unpack_slots(packed: bytes) -> tuple[int, ...]:
     return slots
 
 
-class PairSource:
-    """Answers `Pull` and `Fetch`."""
+class SlotSource:
+    """Answers `Pull`."""
 
-    def __init__(self, store: Store, calls: Calls) -> None:
-        self.store = store
-        self.calls = calls
+    def __init__(self, pairs: PairSource) -> None:
+        self._pairs = pairs
+        self._store = pairs.store
         self._lists: OrderedDict[int, tuple[int, list[Key]]] = OrderedDict()
         """Number of the list -> (slot, its keys when the first page was filled)."""
         self._numbers = count(1)
 
-    def serve_pull(self, request: Pull, version: RingVersion, has_ghosts: Callable[[int], bool]) -> PullPage:
+    def serve(self, request: Pull, version: RingVersion, has_ghosts: Callable[[int], bool]) -> PullPage:
         """Answer a peer with a page. Raises ValidationError.
 
         `version` is the version of this node's ring. `has_ghosts` returns whether the ghosts of a slot count, even if
@@ -79,12 +78,7 @@ class PairSource:
             raise ValidationError("slots, whether they are empty, and a mark")
         page = Page()
         done, next_mark = self._fill(page, slots, held, mark, has_ghosts)
-        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._use_times(page))
-
-    def _use_times(self, page: Page) -> tuple[int, ...]:
-        if not self.calls.supports(ReportUses):
-            return ()
-        return tuple([self.store.uses.last_ms(key) for key, _ in page.pairs])
+        return PullPage(tuple(page.pairs), done, next_mark, version, bytes(page.ghosts), self._pairs.use_times(page))
 
     def _fill(
         self, page: Page, slots: tuple[int, ...], held: bytes, mark: bytes, has_ghosts: Callable[[int], bool]
@@ -92,35 +86,24 @@ class PairSource:
         """Fill a page. Return the number of complete slots, and the mark for the next page."""
         number, first = _MARK.unpack(mark) if mark else (0, 0)
         looked = 0
-        is_blank = self.store.is_blank
+        is_blank = self._store.is_blank
         for done, slot in enumerate(slots):
             if done and is_blank(slot):
                 continue
             listed = self._lists.pop(number, None) if done == 0 else None
-            keys, first = (listed[1], first) if listed and listed[0] == slot else (self.store.keys(slot), 0)
+            keys, first = (listed[1], first) if listed and listed[0] == slot else (self._store.keys(slot), 0)
             for index in range(first, len(keys)):
-                record = self._sendable(slot, keys[index])
+                record = self._pairs.sendable(slot, keys[index])
                 looked += 1
                 is_taken = not record or page.takes(keys[index], record_version(record) if held[done] else record)
                 if looked > LOOKED_MAX or not is_taken:
                     return done, self._remember(slot, keys, index + is_taken)
-            ghosts = self.store.slot_ghosts(slot)
+            ghosts = self._store.slot_ghosts(slot)
             if ghosts and (keys or has_ghosts(slot)):
                 if not page.has_room(len(ghosts) * _GHOST.size):
                     return done, self._remember(slot, keys, len(keys))
                 page.ghosts += b"".join([_GHOST.pack(slot, *ghost) for ghost in ghosts.items()])
         return len(slots), b""
-
-    def _sendable(self, slot: int, key: Key) -> bytes | None:
-        """Return the entry of a key, or discard it if this node has brought it into a cluster of a lower version.
-
-        An older release would reject the whole page. If the entry stayed here, the slot would differ for ever.
-        """
-        record = self.store.stored(slot, key)
-        if record and entry_cluster_version(key, record) > self.calls.cluster_version():
-            self.store.discard(slot, key, record_version(record))
-            return None
-        return record_to_send(record, self.calls.cluster_version()) if record else None
 
     def _remember(self, slot: int, keys: list[Key], index: int) -> bytes:
         """Keep the list of a slot that needs another page, and return the mark for that page."""
@@ -129,39 +112,6 @@ class PairSource:
         if len(self._lists) > LISTS_MAX:
             self._lists.popitem(last=False)
         return _MARK.pack(number, index)
-
-    def serve_fetch(self, request: Fetch) -> FetchPage:
-        """Answer a peer with the records of some keys."""
-        page, done = Page(), 0
-        for key in request.keys:
-            record = self._sendable(key_slot(key), key)
-            if record and not page.takes(key, record):
-                break
-            done += 1
-        return FetchPage(tuple(page.pairs), done, self._use_times(page))
-
-
-class Page:
-    """A page that is being filled. It accepts items up to its limits, and a first item of any size."""
-
-    def __init__(self) -> None:
-        self.pairs: list[tuple[Key, bytes]] = []
-        self.ghosts = bytearray()
-        self._size_bytes = 0
-
-    def takes(self, key: Key, found: bytes) -> bool:
-        """Add a pair if it fits, and return whether it did."""
-        if len(self.pairs) >= PULL_PAGE_KEYS_MAX or not self.has_room(len(key) + len(found)):
-            return False
-        self.pairs.append((key, found))
-        return True
-
-    def has_room(self, size_bytes: int) -> bool:
-        """Return whether an item fits, and count it if it does."""
-        if self._size_bytes and self._size_bytes + size_bytes > PULL_PAGE_BYTES_MAX:
-            return False
-        self._size_bytes += size_bytes
-        return True
 
 
 class SlotPager:
@@ -201,18 +151,9 @@ class SlotPager:
         self._begun = _NOTHING_BEGUN
 
 
-def parts_of(page: PullPage | FetchPage) -> list[SlotPart]:
-    """Return the pairs and ghosts of a page in the form that packed pages have. Raises ValidationError."""
-    if len(page.used_ms) not in (0, len(page.pairs)):
-        raise ValidationError("times of use")
-    parts: list[SlotPart] = []
-    for at, (key, found) in enumerate(page.pairs):
-        slot = key_slot(key)
-        if not parts or parts[-1].slot != slot or key in parts[-1].entries:
-            parts.append(SlotPart(slot, {}, []))
-        parts[-1].entries[key] = found
-        parts[-1].used_ms += page.used_ms[at : at + 1]
-    packed = page.ghosts if isinstance(page, PullPage) else b""
-    for slot, ghosts in groupby(_GHOST.iter_unpack(packed), itemgetter(0)):
+def pulled_parts(page: PullPage) -> list[SlotPart]:
+    """Return the pairs and ghosts of a checked page in the form that packed pages have. Raises ValidationError."""
+    parts = parts_of(page)
+    for slot, ghosts in groupby(_GHOST.iter_unpack(page.ghosts), itemgetter(0)):
         parts.append(SlotPart(slot, {}, [], b"".join([GHOST.pack(*ghost[1:]) for ghost in ghosts])))
     return parts

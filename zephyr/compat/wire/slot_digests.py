@@ -12,11 +12,11 @@ from typing import Final
 
 from msgspec import ValidationError
 
+from zephyr.compat.wire.slot_pages import pack_slots, unpack_slots
 from zephyr.config import SLOTS
 from zephyr.protocol.model import NodeId
 from zephyr.protocol.operations import Compare, Differences, Fields
 from zephyr.replication.repair.comparison import Comparison
-from zephyr.replication.repair.slot_pages import pack_slots, unpack_slots
 from zephyr.store.store import Store
 
 STRETCH_SLOTS: Final = 2048

@@ -1,0 +1,8 @@
+"""What nodes send only to older releases, or at older cluster versions. Like the core, it is pure and compiled.
+
+module         needed for                   replaced by
+clock_probe    cluster version 1            `ReadClock`
+slot_digests   cluster versions 1 and 2     `zephyr.replication.repair.merkle`
+slot_pages     cluster versions 1 and 2     `zephyr.replication.repair.range_pages`
+short_frames   peers before release 0.3     frames of any length that a value may have
+"""
