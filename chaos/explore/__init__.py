@@ -1,0 +1,13 @@
+"""The explorer: it takes the real replication code through every order of messages for a few operations on one key.
+
+    cases      what is explored: the operations, their coordinators, the clocks, and what the owners hold at first
+    nodes      the real code of one node, and a memo of its reactions
+    world      the nodes with the messages between them, and the steps that can follow
+    verdict    the final reads, and the judgement by the model of a key
+    search     the walk through all steps, within bounds
+    parts      the cases and the bounds of a complete run
+    scripts    a run as text, and its replay
+    run        the command
+
+It uses only the entry points of `Coordinator` and its messages, so it covers any protocol that keeps those.
+"""

@@ -1,0 +1,156 @@
+"""Cases: a few operations on one key, their coordinators, and the state in which they find the three owners."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from zephyr.chaos.checks.calls import Call, Step, StepReply
+from zephyr.chaos.checks.key_model import OK
+from zephyr.chaos.explore.nodes import BEGIN_S, KEY, NOTHING, OWNERS, SETTINGS, Content, Setup, instant
+from zephyr.protocol.model import Condition, Failure, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
+from zephyr.redis.requests import request_for
+from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_value
+
+CLOCK_STEP_MS = 20
+"""The difference between the clocks of two coordinators. It outlasts the first pause of a round."""
+NAMES = ("set", "delete", "incr", "cas", "get", "getdel")
+"""The operations. `cas` is a write with `If-Match` for the first value, or with `If-None-Match: *` without one."""
+FIRST_VALUE = "10"
+TAG_CALL = 99
+"""The number of the read that has given `cas` its ETag."""
+
+_OLD_VERSION = HybridLogicalClock("n0").stamp(instant(BEGIN_S - 4).unix_ms)
+_VERSION = HybridLogicalClock("n0").stamp(instant(BEGIN_S - 2).unix_ms)
+_OLD = Content(pack_record(_OLD_VERSION, b"20"), VERSION_ZERO)
+_VALUE = Content(pack_record(_VERSION, FIRST_VALUE.encode()), VERSION_ZERO)
+_TOMBSTONE = Content(pack_record(_VERSION, b"", tombstone=True), VERSION_ZERO)
+_GHOST = Content(None, _VERSION)
+
+STARTS = {
+    "absent": (NOTHING, NOTHING, NOTHING),
+    "present": (_VALUE, _VALUE, _VALUE),
+    "n1 behind": (_OLD, _VALUE, _VALUE),
+    "n2 behind": (_VALUE, _OLD, _VALUE),
+    "n2 missed a deletion": (_TOMBSTONE, _OLD, _TOMBSTONE),
+    "last copy at n3": (_GHOST, _GHOST, _VALUE),
+    "just updated": (_VALUE, _VALUE, _VALUE),
+}
+"""What the owners hold. In the last start, an `incr` at n1 has just ended, and has left its promises."""
+
+
+class Operation(NamedTuple):
+    """A client's request. Its number makes its value unique, and so is any sum."""
+
+    number: int
+    node_id: NodeId
+    name: str
+    has_tag: bool
+    """Whether the key had a value at first."""
+
+    @property
+    def step(self) -> Step:
+        """The operation for the model of a key."""
+        if self.name in ("set", "cas"):
+            return "set", str(100 * self.number)
+        return ("incr", str(1 << self.number - 1)) if self.name == "incr" else (self.name,)
+
+    def request(self) -> Request:
+        """Return the operation for a coordinator."""
+        argument = self.step[-1]
+        match self.name:
+            case "set":
+                return WriteRequest(KEY, argument.encode())
+            case "delete":
+                return WriteRequest(KEY, None)
+            case "incr":
+                return UpdateRequest(KEY, "increment", step=int(argument))
+            case "cas":
+                condition = Condition(self.has_tag, (_VERSION,) if self.has_tag else ())
+                return UpdateRequest(KEY, "put", (condition,), argument.encode())
+            case "getdel":
+                return request_for(KEY, [[b"getdel", b"key"]], SETTINGS.value_max)
+            case _:
+                return ReadRequest(KEY)
+
+    def call(self, outcome: Outcome) -> Call:
+        """Return the operation with its answer, and without its times."""
+        call = Call(self.number, "http", self.node_id, "key", (self.step,))
+        if self.name == "cas":
+            call = call._replace(condition="if-same" if self.has_tag else "if-absent", tag=TAG_CALL * self.has_tag)
+        if outcome.failure is None:
+            return call._replace(replies=(self._reply(outcome),))
+        if outcome.failure is Failure.PRECONDITION:
+            return call._replace(outcome="unmet")
+        return call._replace(outcome="info" if outcome.failure is Failure.UNKNOWN else "fail", detail=outcome.detail)
+
+    def _reply(self, outcome: Outcome) -> StepReply:
+        if self.name not in ("get", "incr", "getdel"):
+            return OK
+        value = outcome.replies[0] if self.name == "getdel" else outcome.record and record_value(outcome.record)
+        return None if value is None else int(value) if self.name == "incr" else value.decode()
+
+
+class Case(NamedTuple):
+    """The owners are n1, n2 and n3, in this order. Any other node only coordinates."""
+
+    operations: tuple[tuple[str, NodeId], ...]
+    """(name, coordinator). Each may begin at any moment."""
+    start: str = "present"
+    clocks: tuple[NodeId, ...] = ()
+    """Nodes from the slowest clock to the fastest. The others have the time of the middle of these."""
+    doubters: tuple[NodeId, ...] = ()
+    """Nodes that take n1 for unfit, so that two owners run rounds."""
+    idle: tuple[NodeId, ...] = ()
+    """Nodes that have not heard a peer's clock lately, and so write to their own replica last."""
+    cluster_version: int = 4
+
+    @property
+    def has_value(self) -> bool:
+        """Whether the key has a value at first."""
+        return _VALUE in STARTS[self.start]
+
+    def numbered(self) -> list[Operation]:
+        """Return the operations."""
+        return [Operation(at, node_id, name, self.has_value) for at, (name, node_id) in enumerate(self.operations, 1)]
+
+    def prologue(self) -> list[Operation]:
+        """Return the operations that end before any other begins."""
+        return [Operation(len(self.operations) + 1, "n1", "incr", self.has_value)] * (self.start == "just updated")
+
+    def setups(self) -> list[Setup]:
+        """Return the nodes, the owners first."""
+        contents = dict(zip(OWNERS, STARTS[self.start], strict=True))
+        offsets_ms = {
+            node_id: (2 * at + 1 - len(self.clocks)) * CLOCK_STEP_MS // 2 for at, node_id in enumerate(self.clocks)
+        }
+        return [
+            Setup(
+                node_id,
+                contents.get(node_id, NOTHING),
+                offsets_ms.get(node_id, 0),
+                unfit="n1" if node_id in self.doubters else "",
+                is_idle=node_id in self.idle,
+                cluster_version=self.cluster_version,
+            )
+            for node_id in sorted({*OWNERS, *(node_id for _, node_id in self.operations)})
+        ]
+
+    def text(self) -> str:
+        """Return the case as one line, which `parse_case` reads."""
+        parts = [", ".join(f"{name} at {node_id}" for name, node_id in self.operations), self.start]
+        parts += [f"{name} {' '.join(nodes)}" for name in _LISTS if (nodes := getattr(self, name))]
+        return "; ".join([*parts, f"version {self.cluster_version}"])
+
+
+_LISTS = ("clocks", "doubters", "idle")
+
+
+def parse_case(text: str) -> Case:
+    """Return the case in a line. Raises ValueError."""
+    listed, start, *rest = [part.strip() for part in text.split(";")]
+    operations = tuple((name, node_id) for name, _, node_id in map(str.split, listed.split(",")))
+    more = {name: tuple(words) for name, *words in map(str.split, rest)}
+    if unknown := {name for name, _ in operations} - {*NAMES} | {start} - {*STARTS} | {*more} - {*_LISTS, "version"}:
+        raise ValueError(f"unknown in a case: {', '.join(sorted(unknown))}")
+    [version] = more.get("version", ("4",))
+    return Case(operations, start, more.get("clocks", ()), more.get("doubters", ()), more.get("idle", ()), int(version))

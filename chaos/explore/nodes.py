@@ -1,0 +1,305 @@
+"""One node of the explorer: the real replication code, and a memo of its reactions.
+
+The code cannot be copied, least of all compiled. A state of a node is therefore a sequence of inputs, which a new node
+replays when a reaction is not in the memo yet.
+
+Two sequences count as one state if they consist of the same inputs, have caused the same outputs, and leave the same
+entry and the same timer. That is an assumption about the code, and saves most of the work: two acknowledgements in
+either order are one state. `is_exact` does without it, and the tests compare the results.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field, replace
+from functools import cache
+from itertools import count
+from math import inf
+from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
+
+from zephyr.chaos.checks.calls import Call
+from zephyr.config import Settings
+from zephyr.protocol.calls import Calls, Later, Services
+from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect, PeerAnswered, SendPeer
+from zephyr.protocol.model import UNSENT, Instant, NodeId, Outcome, Request, Version
+from zephyr.protocol.peer import Operation, Status
+from zephyr.replication.coordinator import Coordinator
+from zephyr.replication.replica import Replica
+from zephyr.ring.ring import RingMember, build_ring
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record
+from zephyr.store.store import Store
+from zephyr.updates.updater import Updater
+
+OWNERS = ("n1", "n2", "n3")
+SETTINGS = Settings(id="n1", virtual_nodes=8)
+RING = build_ring(tuple(map(RingMember, OWNERS)), len(OWNERS), SETTINGS.virtual_nodes)
+RING_VERSION = bytes([1] * 16)
+KEY = next(key for number in count() if RING.owners(key_slot(key := b"key-%d" % number)) == OWNERS)
+SLOT = key_slot(KEY)
+BEGIN_S = 10.0
+"""The monotonic second at which a case begins. The ring has been stable since second 0."""
+_NEWER_RING = int(Status.OTHER_RING), (bytes([2] * 16),)
+POLLS_MAX = 100
+"""Limit of timers that are due at one moment."""
+
+
+def instant(now_s: float, offset_ms: int = 0) -> Instant:
+    """Return the reading of a node's clocks."""
+    return Instant(now_s, 1_700_000_000_000 + int(now_s * 1000) + offset_ms)
+
+
+class Content(NamedTuple):
+    """What a store has for the key."""
+
+    record: bytes | None
+    ghost: Version
+
+
+NOTHING = Content(None, VERSION_ZERO)
+
+
+class Setup(NamedTuple):
+    """A node before its first input."""
+
+    node_id: NodeId
+    content: Content = NOTHING
+    clock_offset_ms: int = 0
+    unfit: NodeId = ""
+    """An owner that it reads last, and passes over for updates."""
+    is_idle: bool = False
+    cluster_version: int = 4
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Message:
+    """A call or an answer. Equal messages are one object (`Memo.message`)."""
+
+    sender: NodeId
+    receiver: NodeId
+    call_id: int
+    is_answer: bool
+    code: int
+    """The operation of a call, or the status of an answer."""
+    fields: tuple[Any, ...]
+    stream: str
+    """Messages with the same stream share a direction of a TCP connection."""
+
+
+class ClientRequest(Protocol):
+    """An operation, as far as a node knows it."""
+
+    def request(self) -> Request:
+        """Return a new request."""
+
+    def call(self, outcome: Outcome) -> Call:
+        """Return the operation with its answer."""
+
+
+Input: TypeAlias = Message | ClientRequest | Literal["timer", "eviction"]
+
+
+@cache
+def _settings(node_id: NodeId) -> Settings:
+    return replace(SETTINGS, id=node_id)
+
+
+def build_coordinator(setup: Setup) -> Coordinator:
+    """Put the parts of a node together, as `Node` does."""
+    settings, calls, now = _settings(setup.node_id), Calls(lambda: setup.cluster_version), instant(0)
+    store = Store(
+        memory_bytes_max=1 << 20,
+        tombstone_bytes_max=1 << 16,
+        tombstone_grace_ms=3_600_000,
+        ghosts_max=10,
+        eviction=settings.eviction,
+        slot_of=key_slot,
+    )
+    replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: True, calls=calls)
+    coordinator = Coordinator(settings, replica, calls, Updater(settings, store.is_too_large, calls.cluster_version))
+    coordinator.use(RING, RING_VERSION)
+    coordinator.restart(now)
+    if setup.content != NOTHING:
+        store.apply(SLOT, KEY, setup.content.record or pack_record(setup.content.ghost, b""), now.unix_ms)
+        if setup.content.record is None:
+            store.lose(SLOT, KEY)
+    if setup.unfit:
+        coordinator.routes.unfit.add(setup.unfit)
+    if not setup.is_idle:
+        begin = instant(BEGIN_S, setup.clock_offset_ms)
+        coordinator.skew.heard("n0", begin.unix_ms, begin)
+    return coordinator
+
+
+class Shell:
+    """Feeds inputs to the real code of one node, and collects its outputs."""
+
+    def __init__(self, setup: Setup, memo: Memo) -> None:
+        self.sent: list[Message] = []
+        self.ended: list[Call] = []
+        """The outputs of the last input."""
+        self.owed: dict[int, Message] = {}
+        """Ticket -> a call that the node answers later."""
+        self._setup = setup
+        self._memo = memo
+        self._coordinator = build_coordinator(setup)
+        self._services = Services()
+        self._coordinator.offer(self._services)
+        self._clients: dict[int, ClientRequest] = {}
+
+    def deadline(self) -> float:
+        """Return the monotonic second of the next timer."""
+        return min(self._coordinator.deadline(), self._coordinator.replica.hints.deadline())
+
+    def checked_content(self, now_s: float) -> Content:
+        """Check the node's invariants, and return its entry."""
+        self._coordinator.check_invariants()
+        return Content(*self._coordinator.replica.store.current(SLOT, KEY, instant(now_s).unix_ms))
+
+    def awaits(self, answer: Message, now_s: float) -> bool:
+        """Return whether a request depends on an answer: then a refusal in its place makes the node ask for a ring."""
+        refusal = self._memo.message(answer.sender, answer.receiver, answer.call_id, True, *_NEWER_RING)
+        self._receive(refusal, instant(now_s, self._setup.clock_offset_ms))
+        return bool(self._coordinator.context.newer_rings)
+
+    def feed(self, given: Input, now_s: float) -> None:
+        """Run one turn, and the timers that are due after it."""
+        coordinator, now = self._coordinator, instant(now_s, self._setup.clock_offset_ms)
+        self.sent, self.ended = [], []
+        if isinstance(given, Message):
+            self._receive(given, now)
+        elif given == "eviction":
+            coordinator.replica.store.lose(SLOT, KEY)
+        elif not isinstance(given, str):
+            result = coordinator.submit(given.request(), now)
+            if isinstance(result, Outcome):
+                self.ended.append(given.call(result))
+            else:
+                self._clients[result] = given
+        self._execute(coordinator.end_turn(now), now)
+        for _ in range(POLLS_MAX):
+            if self.deadline() > now_s:
+                return
+            self._execute(coordinator.poll(now) + coordinator.replica.hints.poll(RING, OWNERS, now), now)
+        raise AssertionError("a timer is due again and again")
+
+    def _receive(self, message: Message, now: Instant) -> None:
+        if message.is_answer:
+            event = PeerAnswered(message.call_id, message.code, message.fields)
+            self._execute(self._coordinator.context.calls.on_answered(event, now), now)
+            return
+        answer = self._services.serve(message.code, message.fields, RING_VERSION, now)
+        if isinstance(answer, Later):
+            self.owed[answer.ticket] = message
+        else:
+            self.sent.append(self._memo.answer(message, *answer))
+
+    def _execute(self, effects: list[Effect], now: Instant) -> None:
+        for effect in effects:
+            if isinstance(effect, CompleteRequest):
+                self.ended.append(self._clients.pop(effect.request_id).call(effect.outcome))
+            elif isinstance(effect, AnswerPeer):
+                self.sent.append(self._memo.answer(self.owed.pop(effect.ticket), effect.status, effect.payload))
+            elif isinstance(effect, SendPeer):
+                route = self._setup.node_id, effect.node_id, effect.call_id
+                call = self._memo.message(*route, False, int(effect.operation), effect.arguments)
+                if call.code == Operation.UPDATE and call.fields[0] != KEY:
+                    # A probe of an owner's fitness ends without a verdict. `Setup.unfit` stands for a bad one.
+                    self._receive(self._memo.answer(call, UNSENT, ("no probes",)), now)
+                else:
+                    self.sent.append(call)
+
+
+@dataclass(slots=True, eq=False)
+class NodeState:
+    """A node after some inputs. Equal states are one object."""
+
+    setup: Setup
+    content: Content
+    inputs: tuple[tuple[Input, float], ...] = ()
+    """One of the sequences that lead here, with the monotonic second of each input."""
+    seen: frozenset[object] = frozenset()
+    """The inputs and the outputs."""
+    now_s: float = BEGIN_S
+    deadline_s: float = inf
+    owed: tuple[Message, ...] = ()
+    call_count: int = 0
+    """Number of calls that it has sent."""
+    reactions: dict[tuple[Input, float], Reaction] = field(default_factory=dict)
+    idle_answers: dict[Message, bool] = field(default_factory=dict)
+    """The results of `Memo.is_idle`."""
+
+
+class Reaction(NamedTuple):
+    """What follows from an input."""
+
+    state: NodeState
+    sent: tuple[Message, ...]
+    ended: tuple[Call, ...]
+
+
+class Memo:
+    """The states and messages that have occurred so far. Cases can share it."""
+
+    def __init__(self, *, is_exact: bool = False) -> None:
+        self._is_exact = is_exact
+        self._messages: dict[tuple[object, ...], Message] = {}
+        self._states: dict[object, NodeState] = {}
+        self._shells: dict[NodeId, tuple[NodeState, Shell]] = {}
+        """The last real node of each id, which saves the replay if its state is the next to get an input."""
+
+    def message(self, *values: Any) -> Message:
+        """Return the message with these fields."""
+        if values not in self._messages:
+            sender, receiver, call_id, is_answer, code, fields = values
+            stream = f"{is_answer} {sender} {receiver}"
+            self._messages[values] = Message(sender, receiver, call_id, is_answer, code, fields, stream)
+        return self._messages[values]
+
+    def answer(self, call: Message, status: int, payload: tuple[Any, ...]) -> Message:
+        """Return an answer to a call."""
+        return self.message(call.receiver, call.sender, call.call_id, True, int(status), payload)
+
+    def first_state(self, setup: Setup) -> NodeState:
+        """Return a node without any input."""
+        return self._states.setdefault(setup, NodeState(setup, setup.content))
+
+    def react(self, state: NodeState, given: Input, now_s: float) -> Reaction:
+        """Return the reaction to an input at a monotonic second, or at the node's own if that is later."""
+        timed = given, max(state.now_s, now_s)
+        return state.reactions.get(timed) or state.reactions.setdefault(timed, self._run(state, *timed))
+
+    def is_idle(self, state: NodeState, answer: Message) -> bool:
+        """Return whether no request waits for an answer, and it causes no output. Its moment then does not matter."""
+        if answer not in state.idle_answers:
+            following, sent, ended = self.react(state, answer, state.now_s)
+            is_quiet = not (self._is_exact or sent or ended) and following.content == state.content
+            state.idle_answers[answer] = is_quiet and not self._shell(state).awaits(answer, state.now_s)
+        return state.idle_answers[answer]
+
+    def _shell(self, state: NodeState) -> Shell:
+        last, shell = self._shells.pop(state.setup.node_id, (None, None))
+        if shell is None or last is not state:
+            shell = Shell(state.setup, self)
+            for earlier in state.inputs:
+                shell.feed(*earlier)
+        return shell
+
+    def _run(self, state: NodeState, given: Input, now_s: float) -> Reaction:
+        setup, shell = state.setup, self._shell(state)
+        shell.feed(given, now_s)
+        following = NodeState(
+            setup,
+            shell.checked_content(now_s),
+            (*state.inputs, (given, now_s)),
+            state.seen.union(
+                [(given, now_s, state.content) if isinstance(given, str) else given], shell.sent, shell.ended
+            ),
+            now_s,
+            shell.deadline(),
+            tuple(shell.owed.values()),
+            state.call_count + sum(not message.is_answer for message in shell.sent),
+        )
+        past = following.inputs if self._is_exact else following.seen
+        following = self._states.setdefault((setup, past, following.content, now_s, following.deadline_s), following)
+        self._shells[setup.node_id] = following, shell
+        return Reaction(following, tuple(shell.sent), tuple(shell.ended))

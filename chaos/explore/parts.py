@@ -1,0 +1,84 @@
+"""The parts of a complete run: their cases and their bounds.
+
+Each part has every combination of operations. A combination runs in several *variants*, which differ in the
+coordinators, the order of their clocks and the start. There are too many for one run, so each combination takes the
+next ones in turn.
+"""
+
+from __future__ import annotations
+
+from itertools import combinations_with_replacement, permutations
+from typing import NamedTuple
+from zlib import crc32
+
+from zephyr.chaos.explore.cases import NAMES, STARTS, Case
+from zephyr.chaos.explore.search import Bounds
+from zephyr.chaos.explore.world import FAULTS
+from zephyr.protocol.model import NodeId
+
+
+class Cast(NamedTuple):
+    """The coordinators of a case, as in `Case`."""
+
+    coordinators: tuple[NodeId, ...]
+    doubters: tuple[NodeId, ...] = ()
+    idle: tuple[NodeId, ...] = ()
+
+
+class Part(NamedTuple):
+    """Cases with the same bounds."""
+
+    casts: tuple[Cast, ...]
+    variants: int
+    """How many each combination of operations gets."""
+    bounds: Bounds
+    names: tuple[str, ...] = NAMES
+
+    def cases(self, cluster_version: int = 4) -> list[Case]:
+        """Return the cases: the first variant of each combination, then the second, and so on."""
+        orders = [
+            (cast, coordinators, clocks)
+            for cast in self.casts
+            for coordinators in permutations(cast.coordinators)
+            for clocks in permutations(cast.coordinators)
+            if _outsiders(coordinators) == sorted(_outsiders(coordinators))  # They differ only in their names.
+        ]
+        orders.sort(key=lambda order: crc32(repr(order).encode()))  # Any few in a row are then a mixture.
+        combinations = combinations_with_replacement(self.names, len(self.casts[0].coordinators))
+        changing = [names for names in combinations if {*names} != {"get"}]
+        starts, cases = list(STARTS), []
+        for variant in range(min(self.variants, len(orders) * len(starts))):
+            for number, names in enumerate(changing):
+                cast, coordinators, clocks = orders[(variant + 5 * number) % len(orders)]
+                start = starts[(variant % len(orders) + variant // len(orders) + number) % len(starts)]
+                operations = tuple(zip(names, coordinators, strict=True))
+                cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cluster_version))
+        return cases
+
+
+def _outsiders(coordinators: tuple[NodeId, ...]) -> list[NodeId]:
+    return [node_id for node_id in coordinators if node_id > "n3"]
+
+
+_PAIRS = (
+    Cast(("n4", "n5")),
+    Cast(("n1", "n4")),
+    Cast(("n2", "n4")),
+    Cast(("n1", "n2")),
+    Cast(("n2", "n3"), idle=("n2", "n3")),
+)
+_DUELS = (Cast(("n1", "n2"), doubters=("n2",)), Cast(("n2", "n4"), doubters=("n2",)))
+_TRIPLES = (
+    Cast(("n1", "n2", "n3")),
+    Cast(("n1", "n2", "n4")),
+    Cast(("n1", "n4", "n5")),
+    Cast(("n2", "n3", "n4"), idle=("n2",)),
+    Cast(("n1", "n2", "n4"), doubters=("n2",)),
+)
+
+PARTS = {
+    "pairs": Part(_PAIRS, 18, Bounds(calls=20)),
+    "duels": Part(_DUELS, 2, Bounds(calls=12), ("set", "incr", "cas", "getdel")),
+    "faults": Part(_PAIRS + _DUELS, 4, Bounds(1, 30, FAULTS, may_overtake=True)),
+    "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True)),
+}

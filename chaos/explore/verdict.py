@@ -1,0 +1,95 @@
+"""The verdict on a state in which all clients have their answers: final reads, and the checks of the mixed workload.
+
+A read asks each pair of owners, as if no message in flight ever arrived. `zephyr.chaos.checks.values` then judges the
+calls, so the explorer has no excuses of its own. It only reports what has happened: an eviction at its moment, and a
+lost message, a timeout, a crash or an unfit owner as a fault that lasts for the whole run.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from math import inf
+
+from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.checks.history import Fault, History, KeyFact, Run
+from zephyr.chaos.checks.key_model import OK
+from zephyr.chaos.checks.values import check_values
+from zephyr.chaos.explore.cases import FIRST_VALUE, STARTS, TAG_CALL, Operation
+from zephyr.chaos.explore.nodes import OWNERS, SETTINGS, Content, Input, Setup
+from zephyr.chaos.explore.world import END_S, Log, State, World
+from zephyr.protocol.model import UNSENT, NodeId
+from zephyr.store.record import VERSION_ZERO
+
+TICK_S = 0.001
+"""The time between two events of a history. Only their order counts."""
+READS = {owner: Operation(10 + at, f"without-{owner}", "get", has_tag=False) for at, owner in enumerate(OWNERS, 1)}
+"""Owner -> the final read that asks it last."""
+_RUN = Run("explorer", OWNERS, len(OWNERS), 0, 0, SETTINGS.request_timeout, 0, has_key_facts=True)
+
+Contents = tuple[Content | None, ...]
+"""What each owner holds. None after its crash."""
+
+
+class Judge:
+    """Judges the states of one case."""
+
+    def __init__(self, world: World) -> None:
+        self.verdicts: dict[tuple[Log, tuple[Call, ...], bool], str] = {}
+        """(log, final reads, whether there was a fault) -> the violation, if any."""
+        self._world = world
+        self._reads: dict[Contents, tuple[Call, ...]] = {}
+
+    def violation(self, state: State) -> str:
+        """Return what is wrong with a state whose operations have all ended, or an empty string."""
+        contents = tuple([None if node is None else node.content for node in state.nodes[: len(OWNERS)]])
+        if contents not in self._reads:
+            self._reads[contents] = self._read(contents)
+        has_fault = state.fault not in ("", "eviction") or bool(self._world.case.doubters)
+        facts = state.log, self._reads[contents], has_fault
+        if facts not in self.verdicts:
+            self.verdicts[facts] = self._check(state.log, self._reads[contents], has_fault=has_fault)
+        return self.verdicts[facts]
+
+    def _read(self, contents: Contents) -> tuple[Call, ...]:
+        """Read from new nodes with these contents. All reads ask their owners before any of them repairs one."""
+        memo, version = self._world.memo, self._world.case.cluster_version
+        setups = [Setup(owner, content) for owner, content in zip(OWNERS, contents, strict=True) if content]
+        setups += [Setup(read.node_id, unfit=owner) for owner, read in READS.items()]
+        nodes = {setup.node_id: memo.first_state(setup._replace(cluster_version=version)) for setup in setups}
+        inputs: deque[tuple[NodeId, Input]] = deque((read.node_id, read) for read in READS.values())
+        calls: list[Call] = []
+        while inputs:
+            node_id, given = inputs.popleft()
+            nodes[node_id], sent, ended = memo.react(nodes[node_id], given, END_S + 2)
+            calls += ended
+            for message in sent:
+                arriving = message if message.receiver in nodes else memo.answer(message, UNSENT, ("it has crashed",))
+                inputs.append((arriving.receiver, arriving))
+        return tuple(sorted(calls))
+
+    def _check(self, log: Log, reads: tuple[Call, ...], *, has_fault: bool) -> str:
+        if [call.outcome for call in reads] != ["ok"] * len(READS):
+            return "a final read has failed"
+        history = self._history(log, reads)
+        if has_fault:
+            history.add(Fault("explored", (), 0, inf))
+        history.sort()
+        for verdict in check_values(history).red:
+            return "\n".join([verdict.violations[0].text, *(call.text() for call in history.calls)])
+        return ""
+
+    def _history(self, log: Log, reads: tuple[Call, ...]) -> History:
+        case, history = self._world.case, History(_RUN)
+        if case.has_value:
+            history.add(Call(TAG_CALL, "http", "n0", "key", (("set", FIRST_VALUE),), replies=(OK,)))
+        if any(content.ghost != VERSION_ZERO for content in STARTS[case.start]):
+            history.add(KeyFact("evicted", "key", "", TICK_S))
+        begun_s: dict[int, float] = {}
+        for at, event in enumerate((*log.events, *READS.values(), *reads), 2):
+            if isinstance(event, Operation):
+                begun_s[event.number] = at * TICK_S
+            elif isinstance(event, Call):
+                history.add(event._replace(invoked_s=begun_s[event.number], completed_s=at * TICK_S))
+            else:
+                history.add(KeyFact("evicted", "key", event, at * TICK_S))
+        return history

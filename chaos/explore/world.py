@@ -1,0 +1,242 @@
+"""The world: the nodes of a case, the messages between them, and the steps that can follow.
+
+    step        what happens
+    deliver     a message arrives
+    begin       a client sends its operation
+    wake        a node's pause ends
+    wait        time passes until a timer makes a node do something
+
+    fault       what happens
+    loss        a call or its answer is lost, and the caller hears that the connection broke
+    timeout     like `wait`, while the messages between two nodes are in flight; they can stall again from then on
+    eviction    an owner evicts its value
+    crash       a node ends for good, with the messages that it has sent; its callers and its client hear of that
+
+Messages take no time. A pause moves only the clocks of its own node, so that it commutes with the steps of others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from itertools import groupby
+from math import inf
+from operator import attrgetter, itemgetter
+from typing import Any, NamedTuple, TypeAlias
+
+from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.explore.cases import Case, Operation
+from zephyr.chaos.explore.nodes import BEGIN_S, Input, Memo, Message, NodeState
+from zephyr.protocol.model import UNANSWERED, UNSENT, Failure, NodeId, Outcome
+from zephyr.store.record import record_is_tombstone
+
+FAULTS = ("loss", "timeout", "eviction", "crash")
+PAUSE_MAX_S = 0.05
+"""A timer within this time is a pause. One that doubts a peer takes longer, and needs a timeout to beat its answer."""
+END_S = BEGIN_S + 10.0
+"""By then, each client must have its answer."""
+_BY_STREAM, _BY_STREAM_AND_ID = attrgetter("stream"), attrgetter("stream", "call_id")
+
+Step: TypeAlias = tuple[str, Any]
+"""The name of a step or a fault, and its message, operation or node."""
+Event: TypeAlias = Operation | Call | str
+"""The beginning of an operation, its end, or an eviction at a node."""
+
+
+@dataclass(slots=True, eq=False)
+class Log:
+    """What the model of a key needs to know of a run. Equal logs of a case are one object."""
+
+    unbegun: tuple[Operation, ...]
+    running: tuple[Operation, ...] = ()
+    events: tuple[Event, ...] = ()
+    following: dict[Event, Log] = field(default_factory=dict)
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether all operations have ended."""
+        return not self.running and not self.unbegun
+
+
+class State(NamedTuple):
+    """A moment of a run."""
+
+    nodes: tuple[NodeState | None, ...]
+    """In the order of `Case.setups`. None after a crash."""
+    flight: tuple[Message, ...]
+    """The newest first."""
+    log: Log
+    now_s: float = BEGIN_S
+    fault: str = ""
+    stalled: frozenset[NodeId] = frozenset()
+    """The two nodes of a timeout."""
+
+
+class World:
+    """The steps of one case."""
+
+    def __init__(self, case: Case, memo: Memo, *, may_overtake: bool) -> None:
+        """Unless messages `may_overtake`, those of a stream keep their order, as they do until a connection breaks."""
+        self.case = case
+        self.memo = memo
+        self._may_overtake = may_overtake
+        self._setups = case.setups()
+        self._places = {setup.node_id: at for at, setup in enumerate(self._setups)}
+        self._logs: dict[tuple[Event, ...], Log] = {}
+
+    def first_state(self) -> State:
+        """Return the state after the case's prologue."""
+        prologue = self.case.prologue()
+        state = State(tuple(map(self.memo.first_state, self._setups)), (), Log((*prologue, *self.case.numbered())))
+        for operation in prologue:
+            state = self.after(state, ("begin", operation))
+            while state.flight:
+                state = self.after(state, ("deliver", state.flight[-1]))
+        return state
+
+    def steps(self, state: State) -> list[Step]:
+        """Return the steps that can follow. The first one continues what has happened last."""
+        steps: list[Step] = [("deliver", message) for message in self._arriving(state)]
+        if state.log.unbegun:
+            steps += [("begin", operation) for operation in state.log.unbegun]
+        for node in state.nodes:
+            if node is not None and node.deadline_s <= state.now_s + PAUSE_MAX_S:
+                steps.append(("wake", node.setup.node_id))
+        if not state.flight and self._may_wait(state):
+            steps.append(("wait", None))
+        return steps
+
+    def _arriving(self, state: State) -> Iterable[Message]:
+        if self._may_overtake:
+            return state.flight
+        return {message.stream: message for message in state.flight}.values()  # The oldest of each stream stays.
+
+    def idle_answer(self, state: State) -> Message | None:
+        """Return an answer that can arrive, and whose moment does not matter."""
+        for message in self._arriving(state):
+            node = state.nodes[self._places[message.receiver]]
+            if message.is_answer and node is not None and self.memo.is_idle(node, message):
+                return message
+        return None
+
+    def sorted(self, state: State) -> State:
+        """Return a state that does not tell in which order the messages of different streams were sent."""
+        key = _BY_STREAM_AND_ID if self._may_overtake else _BY_STREAM
+        return State(state.nodes, tuple(sorted(state.flight, key=key)), *state[2:])
+
+    def faults(self, state: State, kinds: Collection[str]) -> list[Step]:
+        """Return the faults of these kinds that can follow. A run has only one."""
+        if state.fault:
+            is_stalled = state.fault == "timeout" and _ends(state.flight) == state.stalled
+            return [("timeout", None)] if is_stalled and self._may_wait(state) else []
+        steps: list[Step] = []
+        if "loss" in kinds:
+            steps += [("loss", message) for message in self._arriving(state)]
+        if "timeout" in kinds and len(_ends(state.flight)) == 2 and self._may_wait(state):
+            steps.append(("timeout", None))
+        for node_id, node in zip(self._places, state.nodes, strict=True):
+            assert node is not None
+            if "eviction" in kinds and node.content.record and not record_is_tombstone(node.content.record):
+                steps.append(("eviction", node_id))
+            if "crash" in kinds and all(operation.node_id != node_id for operation in state.log.unbegun):
+                steps.append(("crash", node_id))
+        return steps
+
+    def _may_wait(self, state: State) -> bool:
+        return bool(state.log.running) and state.now_s + PAUSE_MAX_S < _next_timer_s(state) <= END_S
+
+    def after(self, state: State, step: Step) -> State:
+        """Return the state after a step or a fault."""
+        name, subject = step
+        if name == "deliver":
+            return self._feed(state, subject.receiver, subject, _without(state.flight, subject))
+        if name == "begin":
+            begun = state._replace(log=self._logged(state.log, subject))
+            return self._feed(begun, subject.node_id, subject, state.flight)
+        if name == "wake":
+            return self._wake(state, subject)
+        if name == "wait":
+            return self._wait(state)
+        state = state._replace(fault=name)
+        if name == "loss":
+            notice = self._notice(subject, UNANSWERED)
+            return self._feed(state, notice.receiver, notice, _without(state.flight, subject))
+        if name == "timeout":
+            return self._wait(state._replace(stalled=_ends(state.flight)))
+        if name == "eviction":
+            return self._feed(state._replace(log=self._logged(state.log, subject)), subject, "eviction", state.flight)
+        return self._crash(state, subject)
+
+    def _feed(self, state: State, node_id: NodeId, given: Input, flight: tuple[Message, ...], at_s: float = 0) -> State:
+        nodes, _, log, now_s, fault, stalled = state
+        at = self._places[node_id]
+        node = nodes[at]
+        assert node is not None
+        node, sent, ended = self.memo.react(node, given, at_s or now_s)
+        for call in ended:
+            log = self._logged(log, call)
+        if fault == "crash":
+            sent = self._with_the_dead(sent, nodes, UNSENT)
+        return State((*nodes[:at], node, *nodes[at + 1 :]), sent[::-1] + flight, log, now_s, fault, stalled)
+
+    def _wake(self, state: State, node_id: NodeId) -> State:
+        node = state.nodes[self._places[node_id]]
+        assert node is not None
+        return self._feed(state, node_id, "timer", state.flight, max(node.deadline_s, state.now_s))
+
+    def _wait(self, before: State) -> State:
+        state = before
+        while (state.flight, state.log) == (before.flight, before.log) and (now_s := _next_timer_s(state)) <= END_S:
+            node = next(node for node in state.nodes if node is not None and node.deadline_s == now_s)
+            state = self._wake(state._replace(now_s=now_s), node.setup.node_id)
+        return state
+
+    def _crash(self, state: State, node_id: NodeId) -> State:
+        at, log = self._places[node_id], state.log
+        node, nodes = state.nodes[at], (*state.nodes[:at], None, *state.nodes[at + 1 :])
+        assert node is not None
+        for operation in log.running:
+            if operation.node_id == node_id:
+                log = self._logged(log, operation.call(Outcome(Failure.UNKNOWN, "its node has crashed")))
+        flight = self._with_the_dead(node.owed + state.flight, nodes, UNANSWERED)
+        return state._replace(nodes=nodes, flight=flight, log=log)
+
+    def _with_the_dead(
+        self, messages: tuple[Message, ...], nodes: tuple[NodeState | None, ...], status: int
+    ) -> tuple[Message, ...]:
+        """Drop the calls of a crashed node with their answers, and let the calls to it fail."""
+        dead = self._setups[nodes.index(None)].node_id
+        return tuple(
+            self._notice(message, status) if dead in (message.sender, message.receiver) else message
+            for message in messages
+            if dead != (message.receiver if message.is_answer else message.sender)
+        )
+
+    def _notice(self, message: Message, status: int) -> Message:
+        """Return what the caller hears in place of an answer."""
+        ends = (message.sender, message.receiver) if message.is_answer else (message.receiver, message.sender)
+        return self.memo.message(*ends, message.call_id, True, status, ("the connection is closed",))
+
+    def _logged(self, log: Log, event: Event) -> Log:
+        """Add an event. Neither beginnings nor ends have an order among themselves."""
+        if event not in log.following:
+            alike = groupby((*log.events, event), type)
+            events = tuple(item for _, group in alike for item in sorted(group, key=itemgetter(0)))
+            ended = {item.number for item in events if isinstance(item, Call)}
+            running = tuple(item for item in events if isinstance(item, Operation) and item.number not in ended)
+            unbegun = tuple(operation for operation in log.unbegun if operation != event)
+            log.following[event] = self._logs.setdefault(events, Log(unbegun, running, events))
+        return log.following[event]
+
+
+def _without(flight: tuple[Message, ...], message: Message) -> tuple[Message, ...]:
+    at = flight.index(message)
+    return flight[:at] + flight[at + 1 :]
+
+
+def _ends(flight: tuple[Message, ...]) -> frozenset[NodeId]:
+    return frozenset([message.sender for message in flight] + [message.receiver for message in flight])
+
+
+def _next_timer_s(state: State) -> float:
+    return min([node.deadline_s for node in state.nodes if node is not None], default=inf)

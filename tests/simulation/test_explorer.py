@@ -1,0 +1,115 @@
+"""The write protocol keeps its guarantees in every order, and the explorer's shortcuts hide nothing."""
+
+import pytest
+
+from zephyr.chaos.explore.cases import STARTS, parse_case
+from zephyr.chaos.explore.nodes import Memo
+from zephyr.chaos.explore.parts import PARTS
+from zephyr.chaos.explore.run import explore, main
+from zephyr.chaos.explore.scripts import replay
+from zephyr.chaos.explore.search import Bounds, Search
+from zephyr.chaos.explore.world import FAULTS
+from zephyr.replication.promises import Promises
+from zephyr.replication.replica import Replica
+
+EVERY_ORDER = Bounds(calls=20)
+QUICK = {
+    "set at n1, delete at n2; present; clocks n2 n1": EVERY_ORDER,
+    "set at n2, incr at n1; present; clocks n2 n1": EVERY_ORDER,
+    "cas at n4, cas at n2; n2 missed a deletion": EVERY_ORDER,
+    "delete at n2, get at n3; n2 behind; clocks n3 n2; idle n2; version 3": EVERY_ORDER,
+    "getdel at n1, get at n2; last copy at n3": EVERY_ORDER,
+    "incr at n1, incr at n2; just updated; clocks n1 n2; doubters n2": Bounds(2, may_overtake=True),
+    "set at n2, incr at n4; n1 behind; clocks n2 n4": Bounds(0, faults=FAULTS),
+    "set at n4, getdel at n1, set at n2; absent; clocks n4 n1 n2": Bounds(1, may_overtake=True),
+}
+
+
+@pytest.mark.parametrize("case", QUICK)
+def test_no_order_breaks_a_guarantee(case):
+    result = explore(parse_case(case), QUICK[case])
+    assert not result.violation, f"{result.violation}\n\n{result.script}"
+    assert result.order_count > 10
+    assert not result.is_cut
+
+
+def searched(case, bounds, *, is_exact=False):
+    search = Search(parse_case(case), bounds, Memo(is_exact=is_exact))
+    assert search.run() == ""
+    return search
+
+
+def histories(search):
+    """Return what the clients and the final reads have seen in all runs."""
+    return {(log.events, reads) for log, reads, _ in search.judge.verdicts}
+
+
+def test_two_calls_and_their_answers_have_six_orders_of_which_a_bound_leaves_some():
+    counts = [searched("get at n4; present", bounds).order_count for bounds in (Bounds(), Bounds(0), Bounds(1))]
+    assert counts == [6, 1, 3]
+
+
+def test_beyond_the_bound_on_retries_a_run_is_still_judged():
+    search = searched("set at n2, incr at n1; present; clocks n2 n1", Bounds(calls=1))
+    assert search.cut_count > 0
+    assert histories(search)
+
+
+@pytest.mark.parametrize(
+    ("fault", "outcomes", "values"),
+    [("loss", {"ok", "info"}, {"10", "11"}), ("timeout", {"ok", "info"}, {"10", "11"}),
+     ("eviction", {"ok"}, {"11", None}), ("crash", {"ok", "info"}, {"10", "11"})],
+)  # fmt: skip
+def test_each_fault_has_its_effects(fault, outcomes, values):
+    seen = histories(searched("incr at n4; present", Bounds(0, faults=(fault,))))
+    assert {event.outcome for events, _ in seen for event in events if hasattr(event, "outcome")} == outcomes
+    assert {read.replies[0] for _, reads in seen for read in reads} == values
+    assert any("n2" in events for events, _ in seen) == (fault == "eviction")
+
+
+@pytest.mark.parametrize(
+    ("case", "bounds"),
+    [
+        ("set at n1, get at n2; n2 behind", Bounds()),
+        pytest.param("set at n2, incr at n1; present; clocks n2 n1", Bounds(), marks=pytest.mark.thorough),
+        pytest.param("incr at n2; n2 behind", Bounds(faults=FAULTS), marks=pytest.mark.thorough),
+    ],
+)
+def test_merging_the_states_of_a_node_loses_no_history(case, bounds):
+    merged, exact = searched(case, bounds), searched(case, bounds, is_exact=True)
+    assert merged.state_count < exact.state_count
+    assert histories(merged) == histories(exact)
+
+
+def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkeypatch, tmp_path, capsys):
+    path = tmp_path / "script.txt"
+    with monkeypatch.context() as changed:
+        changed.setattr(Promises, "add", lambda *_: None)
+        result = explore(parse_case("incr at n1, incr at n2; present; doubters n2"), Bounds(1))
+        assert "no order of the calls explains" in result.violation
+        assert "n1 calls n2: READ" in result.script or "n1 calls n2: DIGEST" in result.script
+        assert replay(result.script) == (result.script, result.violation)
+        path.write_text(result.script)
+        assert main(["--replay", str(path)]) == 1
+    assert main(["--replay", str(path)]) == 0
+    assert capsys.readouterr().out.endswith("No violation.\n")
+
+
+def test_an_exception_in_a_node_is_a_failure_with_a_script(monkeypatch):
+    monkeypatch.setattr(Replica, "serve_write", lambda *_: 1 // 0)
+    result = explore(parse_case("set at n4; absent"), Bounds())
+    assert "ZeroDivisionError" in result.violation
+    assert result.script.splitlines()[1:] == ["#1 begins at n4: set 100", "n4 calls n1: WRITE record=100@0.0/n4"]
+
+
+def test_the_command_prints_a_row_for_each_part_and_refuses_an_unknown_case(capsys):
+    assert main(["--part", "pairs", "--case", "get at n4; absent", "--jobs", "1"]) == 0
+    assert capsys.readouterr().out.splitlines()[1].split()[:3] == ["pairs", "1", "0"]
+    with pytest.raises(SystemExit):
+        main(["--case", "put at n4; absent"])
+
+
+def test_enough_variants_give_each_case_once_and_its_text_names_it():
+    cases = PARTS["pairs"]._replace(variants=1_000_000).cases()
+    assert len({*cases}) == len(cases) == 20 * 18 * len(STARTS)
+    assert all(parse_case(case.text()) == case for part in PARTS.values() for case in part.cases())
