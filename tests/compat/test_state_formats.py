@@ -51,5 +51,8 @@ def written():
     return b"".join(StateWriter(DEPARTURE, store, lambda _slot: True, range(SLOTS)).pieces())
 
 
-def test_format_1_is_what_this_release_writes():
-    assert written() == bytes.fromhex(GOLDEN.read_text())
+def test_this_release_adds_only_a_block_that_earlier_ones_skip():
+    golden, file = bytes.fromhex(GOLDEN.read_text()), written()
+    at, block_bytes = len(golden) - 17, 17 + 2 + SLOTS // 8
+    assert file[:at] + file[at + block_bytes :] == golden
+    assert (file[at], file[at + 17 : at + block_bytes]) == (5, b"\0\0" + b"\xff" * (SLOTS // 8))

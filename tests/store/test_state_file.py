@@ -13,12 +13,14 @@ from zephyr.protocol.model import FlushMark
 from zephyr.protocol.pages import unpack_page
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.store.state_file import MAGIC, StateReader, StateWriter
+from zephyr.store.state_file import ENTRY_BYTES_MIN, MAGIC, SMALL_PAGE_BYTES, StateReader, StateWriter
 from zephyr.store.store import Store
 
 NOW_MS = 1_700_000_000_000
 DEPARTURE = Departure("n1", "07ca176317c314fe", "stop", b"{}", NOW_MS)
 CLOCK = HybridLogicalClock("n1")
+SMALL_PAGE_KEYS = SMALL_PAGE_BYTES // ENTRY_BYTES_MIN
+HEAD_BYTES = 17
 
 
 def filled(values):
@@ -38,6 +40,10 @@ def pieces_of(store, departure=DEPARTURE):
     return [piece for piece in StateWriter(departure, store, lambda _slot: True, range(SLOTS)).pieces() if piece]
 
 
+def page_bytes(piece):
+    return int.from_bytes(piece[1:5])
+
+
 def read(file, piece_bytes=1 << 20, room_bytes=1 << 30):
     pages = []
     reader = StateReader(
@@ -51,10 +57,10 @@ def read(file, piece_bytes=1 << 20, room_bytes=1 << 30):
 
 @pytest.fixture(scope="module")
 def three_pages():
-    store, records = filled({b"key-%d" % number: b"v" for number in range(2 * PAGE_KEYS_MAX + 1)})
-    header, *pages, end = pieces_of(store)
-    assert len(pages) == 3
-    return header, pages, end, records
+    store, records = filled({b"key-%d" % number: b"v" for number in range(2 * SMALL_PAGE_KEYS + 1)})
+    header, *pages, last = pieces_of(store)
+    assert len(pages) == 2
+    return header, [*pages, last[:-HEAD_BYTES]], last[-HEAD_BYTES:], records
 
 
 @pytest.mark.parametrize("piece_bytes", [1, 17, 1 << 20])
@@ -91,10 +97,10 @@ def test_each_cut_and_each_changed_byte_is_noticed_and_changes_no_entry():
 
 def test_a_damaged_page_costs_only_its_own_entries(three_pages):
     header, (first, second, third), end, records = three_pages
-    loaded, found = read(header + first + second[:-1] + b"?" + third + end)
+    loaded, found = read(header + first + second[:30] + b"?" + second[31:] + third + end)
     assert loaded.problem == f"{len(records) - len(found)} entries are in damaged pages"
     assert found == read(header + first + third + end)[1]
-    assert len(found) > PAGE_KEYS_MAX // 2
+    assert len(found) > SMALL_PAGE_KEYS // 2
 
 
 def test_a_torn_file_keeps_its_whole_pages(three_pages):
@@ -105,7 +111,7 @@ def test_a_torn_file_keeps_its_whole_pages(three_pages):
 
 def test_pages_without_room_are_passed_over(three_pages):
     header, pages, end, records = three_pages
-    loaded, found = read(b"".join([header, *pages, end]), 1000, room_bytes=len(pages[0]) + len(pages[2]))
+    loaded, found = read(b"".join([header, *pages, end]), 1000, room_bytes=page_bytes(pages[0]) + page_bytes(pages[2]))
     assert loaded.problem == f"{len(records) - len(found)} entries do not fit into --memory"
     assert found == read(header + pages[0] + pages[2] + end)[1]
 
@@ -133,3 +139,21 @@ def test_other_files_are_named(start, problem):
     loaded, _ = read(start + bytes(100))
     assert loaded.departure is None
     assert loaded.problem.startswith(problem)
+
+
+def test_a_slot_counts_as_whole_only_if_all_its_entries_were_read():
+    store, records = filled({key: b"v" for number in range(150) for key in (b"%d" % number, b"{tag}%d" % number)} | {
+        b"{tag}large-%d" % number: bytes(150_000) for number in range(6)
+    })  # fmt: skip
+    pieces = pieces_of(store)
+    spoiled = [[*pieces[:at], piece[:30] + b"?" + piece[31:], *pieces[at + 1 :]] for at, piece in enumerate(pieces)]
+    counts = []
+    for file in [pieces, *spoiled, *[pieces[:at] for at in range(len(pieces))]]:
+        pages = []
+        reader = StateReader(lambda *_: True, lambda page, _count: pages.append(page))  # noqa: B023
+        reader.feed(b"".join(file))
+        found = {key for page in pages for part in unpack_page(page) for key in part.entries}
+        assert reader.whole_slots.isdisjoint(map(key_slot, records.keys() - found))
+        counts.append(len(reader.whole_slots))
+    assert counts[0] == SLOTS
+    assert min(counts[2 : len(pieces) + 1]) > SLOTS // 3

@@ -48,7 +48,7 @@ class LeaveRequested(Struct, frozen=True):
     """Seconds for which the node continues to serve, so that load balancers notice."""
 
 
-class Departure(Struct, frozen=True):
+class Departure(Struct, frozen=True, omit_defaults=True):
     """The circumstances in which a node saved its state. They belong in the header of the file."""
 
     node_id: NodeId
@@ -58,6 +58,8 @@ class Departure(Struct, frozen=True):
     record: bytes
     """Text of the last ring record that the node knew."""
     saved_unix_ms: int
+    epoch: int = 0
+    """That of the process that saved. Release 0.3 wrote none."""
 
 
 class StateFound(Struct, frozen=True):

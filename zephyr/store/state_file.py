@@ -2,7 +2,7 @@
 
     8 bytes   `MAGIC`
     2 bytes   the format version
-    blocks    a header, any number of pages and snapshots, and an end mark
+    blocks    a header, any number of pages, snapshots and lists of slots, and an end mark
 
 A block is a *head* of 17 bytes and a body. All numbers are big-endian.
 
@@ -19,8 +19,12 @@ A snapshot is the body of a large collection (`zephyr.store.large`), in blocks t
 state, whether the body is ranked, its start in four bytes, whether it is the last, and a page of the body.
 Only a head with its body is saved. One whose snapshot is lost gets its body from another owner.
 
+A list of slots names those that the pages since the last list have in full, blank ones included: the number of the
+first in two bytes, and then a bit for each slot from there on. Release 0.3 wrote none.
+
 Each page stands alone. A damaged body costs its page, and a damaged head the rest of the file. That is safe, because
-the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`).
+the absence of an entry from a file never counts as evidence (`zephyr.replication.repair.witness`). Snapshots count
+towards the size of their page, so a file that lacks its end has few bodies without a head.
 """
 
 from __future__ import annotations
@@ -33,6 +37,7 @@ from zlib import crc32
 from msgspec import DecodeError
 from msgspec.msgpack import decode, encode
 
+from zephyr.config import SLOTS
 from zephyr.protocol.events import Departure
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX, SHARED_BYTES_MAX
 from zephyr.protocol.pages import SlotPart, pack_page
@@ -46,6 +51,11 @@ FORMAT_VERSION: Final = 1
 GHOST_ROW_BYTES: Final = 24
 SLOTS_AT_ONCE: Final = 512
 """Limit of slots that the writer examines for one piece."""
+PAGES_WANTED: Final = 64
+SMALL_PAGE_BYTES: Final = 16 << 10
+"""A small store is saved in about this many pages of at least this size, so that damage costs only a part of it."""
+ENTRY_BYTES_MIN: Final = 256
+"""Size for which a small entry counts in such a page."""
 
 _START: Final = MAGIC + FORMAT_VERSION.to_bytes(2)
 _HEAD: Final = struct.Struct(">BIII")
@@ -54,7 +64,8 @@ _HEADER: Final = 1
 _PAGE: Final = 2
 _END: Final = 3
 _SNAPSHOT: Final = 4
-_KEPT: Final = (_PAGE, _SNAPSHOT)
+_SLOTS: Final = 5
+_SLOTS_BYTES_MAX: Final = 2 + SLOTS // 8
 _SNAPSHOT_HEAD: Final = struct.Struct(">16s?I?")
 
 
@@ -62,41 +73,80 @@ class StateWriter:
     """Turns some slots of a store into the bytes of a file."""
 
     def __init__(
-        self, departure: Departure, store: Store, is_saved: Callable[[int], bool], slots: Iterable[int]
+        self,
+        departure: Departure,
+        store: Store,
+        is_saved: Callable[[int], bool],
+        slots: Iterable[int],
+        more: Callable[[int], Iterable[SlotPart]] = lambda _slot: (),
     ) -> None:
+        """The file has each of the ascending `slots` in full if it `is_saved`, and in any case what `more` returns."""
         self.entries = 0
         """Number of values and tombstones in the pieces so far."""
         self._departure = departure
         self._store = store
         self._is_saved = is_saved
         self._slots = slots
+        self._more = more
         self._seed = 0
+        self._parts: list[SlotPart] = []
+        """The page that is being filled."""
+        self._count = self._size_bytes = 0
+        self._unlisted: list[int] = []
+        """The slots that were saved in full since the last list."""
+        page_bytes = max(SMALL_PAGE_BYTES, store.bytes_used // PAGES_WANTED)
+        self._bytes_max = min(PAGE_BYTES_MAX, page_bytes)
+        self._count_max = min(PAGE_KEYS_MAX, page_bytes // ENTRY_BYTES_MIN)
 
     def pieces(self) -> Iterator[bytes]:
         """Yield the file. Each piece takes a few ms at most, and may be empty."""
-        header = encode(self._departure)
+        header, store = encode(self._departure), self._store
         yield _START + self._block(_HEADER, header, 0)
         self._seed = crc32(header)
-        page: list[SlotPart] = []
-        count = size_bytes = 0
         for number, slot in enumerate(self._slots):
             if number % SLOTS_AT_ONCE == 0:
                 yield b""
-            if self._store.is_blank(slot) or not self._is_saved(slot):
-                continue
-            for part in slot_parts(self._store, slot):
-                if self._store.bodies.holdings:
-                    part = self._with_bodies(part)  # noqa: PLW2901
-                    yield from self._snapshots(part)
-                part_count, part_bytes = _count(part), _size_bytes(part)
-                if page and (count + part_count > PAGE_KEYS_MAX or size_bytes + part_bytes > PAGE_BYTES_MAX):
-                    yield self._page(page, count)
-                    page, count, size_bytes = [], 0, 0
-                page.append(part)
-                count, size_bytes = count + part_count, size_bytes + part_bytes
-        if page:
-            yield self._page(page, count)
-        yield self._block(_END, b"", 0)
+            is_saved = self._is_saved(slot)
+            if is_saved and not store.is_blank(slot):
+                for part in slot_parts(store, slot):
+                    yield from self._add(part)
+            for other in self._more(slot):
+                yield from self._add(other)
+            if is_saved:
+                self._unlisted.append(slot)
+        yield self._page() + self._list() + self._block(_END, b"", 0)
+
+    def _add(self, part: SlotPart) -> Iterator[bytes]:
+        """Add a part to the page. Each head is a part of its own, which follows its body."""
+        bodies = self._store.bodies
+        if not bodies.holdings and not bodies.offered:
+            return self._add_to_page(part, b"", None)
+        return self._add_with_bodies(self._with_bodies(part))
+
+    def _add_with_bodies(self, part: SlotPart) -> Iterator[bytes]:
+        heads = [(at, key, record) for at, (key, record) in enumerate(part.entries.items()) if is_head(record)]
+        found = [self._store.bodies.find(key, state_of(head)) for _, key, head in heads]
+        yield from self._add_to_page(part.only(part.entries.keys() - {key for _, key, _ in heads}), b"", None)
+        for (at, key, head), body in zip(heads, found, strict=True):
+            alone = SlotPart(part.slot, {key: head}, part.used_ms[at : at + 1])
+            yield from self._add_to_page(alone, state_of(head), body)
+
+    def _add_to_page(self, part: SlotPart, state: bytes, body: Body | None) -> Iterator[bytes]:
+        count, size_bytes = _count(part), _size_bytes(part) + (0 if body is None else body.entries.size_bytes)
+        if not count:
+            yield b""
+            return
+        if self._parts and (self._count + count > self._count_max or self._size_bytes + size_bytes > self._bytes_max):
+            is_between_slots = self._parts[-1].slot != part.slot
+            yield self._page() + (self._list() if is_between_slots else b"")
+        start = 0
+        while body is not None:
+            leaves, following = body.page(start)
+            yield self._block(_SNAPSHOT, _SNAPSHOT_HEAD.pack(state, body.is_ranked, start, not following) + leaves, 0)
+            body, start = body if following else None, following
+        self._parts.append(part)
+        self._count += count
+        self._size_bytes += size_bytes
 
     def _with_bodies(self, part: SlotPart) -> SlotPart:
         """Replace each head that lacks its body by the last one that has had it, or leave it out.
@@ -104,7 +154,8 @@ class StateWriter:
         This node has not acknowledged such a head. Saved, it would outdate the copies in the files of other owners.
         """
         store, bodies = self._store, self._store.bodies
-        for key in [key for key in part.entries if key in bodies.lacking]:
+        lacking = [key for key in part.entries if key in bodies.lacking]
+        for key in [key for key in lacking if store.stored(part.slot, key) == part.entries[key]]:
             head = bodies.lacking[key].last_head
             if head and bodies.find(key, state_of(head)) is not None and store.after_flushes(key, head) == head:
                 part.entries[key] = head
@@ -112,19 +163,20 @@ class StateWriter:
                 part = part.only(part.entries.keys() - {key})
         return part
 
-    def _snapshots(self, part: SlotPart) -> Iterator[bytes]:
-        states = {key: state_of(record) for key, record in part.entries.items() if is_head(record)}
-        for state, found in [(state, self._store.bodies.find(key, state)) for key, state in states.items()]:
-            body, start = found, 0
-            while body is not None:
-                leaves, following = body.page(start)
-                place = _SNAPSHOT_HEAD.pack(state, body.is_ranked, start, not following)
-                yield self._block(_SNAPSHOT, place + leaves, 0)
-                body, start = body if following else None, following
-
-    def _page(self, parts: list[SlotPart], count: int) -> bytes:
+    def _page(self) -> bytes:
+        """End the page, if one is begun."""
+        parts, count = self._parts, self._count
+        self._parts, self._count, self._size_bytes = [], 0, 0
         self.entries += sum([len(part.entries) for part in parts])
-        return self._block(_PAGE, pack_page(parts), count)
+        return self._block(_PAGE, pack_page(parts), count) if parts else b""
+
+    def _list(self) -> bytes:
+        """Return a list of slots. Even an empty one matters, because a lost page spoils only the next list."""
+        slots, self._unlisted = self._unlisted, []
+        first, bits = slots[0] if slots else 0, 0
+        for slot in slots:
+            bits |= 1 << slot - first
+        return self._block(_SLOTS, first.to_bytes(2) + bits.to_bytes((bits.bit_length() + 7) // 8, "little"), 0)
 
     def _block(self, kind: int, body: bytes, count: int) -> bytes:
         head = _HEAD.pack(kind, len(body), count, crc32(body))
@@ -164,6 +216,10 @@ class StateReader:
         """`has_room` gets the size of a page in bytes, and `keep` the page. Both also get its number of entries."""
         self.is_over = False
         """Whether further bytes would be ignored."""
+        self.whole_slots: set[int] = set()
+        """The slots of which the kept pages have all that the node had."""
+        self._has_gap = False
+        """Whether a page was lost since the last list of slots."""
         self._has_room = has_room
         self._keep = keep
         self._on_header = on_header
@@ -180,6 +236,8 @@ class StateReader:
         self.departure: Departure | None = None
         self._entries = self._size_bytes = self._damaged = self._left_out = 0
         self._ending = "the file is cut short"
+        self._other_losses: dict[str, None] = {}
+        """Those that cannot be counted in entries."""
 
     def feed(self, data: bytes) -> None:
         """Read the next bytes. The reader buffers one block at most."""
@@ -205,6 +263,7 @@ class StateReader:
             problems.append(f"{self._damaged} entries are in damaged pages")
         if self._left_out:
             problems.append(f"{self._left_out} entries do not fit into --memory")
+        problems += self._other_losses
         return Loaded(self.departure, self._entries, self._size_bytes, "; ".join(problems))
 
     def _end(self, problem: str) -> None:
@@ -225,13 +284,19 @@ class StateReader:
             self._end("the header is damaged" if is_header else "the rest of the file is damaged")
         elif self._kind == _END:
             self._end("")
-        elif is_header or (
-            self._kind in (_PAGE, _SNAPSHOT) and self._has_room(length + self._snapshot_bytes, self._count)
-        ):
+        elif is_header or self._wants(length):
             self._wanted, self._take = length, self._take_body
         else:
             self._snapshot, self._snapshot_bytes, self._skipped = None, 0, length
             self._left_out += self._count if self._kind == _PAGE else 0
+            self._has_gap = self._has_gap or self._kind == _PAGE
+            if self._kind == _SNAPSHOT:
+                self._other_losses["large collections do not fit into --memory"] = None
+
+    def _wants(self, length: int) -> bool:
+        if self._kind == _SLOTS:
+            return length <= _SLOTS_BYTES_MAX
+        return self._kind in (_PAGE, _SNAPSHOT) and self._has_room(length + self._snapshot_bytes, self._count)
 
     def _take_body(self, body: bytes) -> None:
         self._wanted, self._take = _HEAD_BYTES, self._take_head
@@ -244,18 +309,31 @@ class StateReader:
                 self._on_header(self.departure)
         elif self._kind == _SNAPSHOT:
             self._take_snapshot(body if is_valid else b"")
+        elif self._kind == _SLOTS:
+            self._take_slots(body if is_valid else b"")
         elif is_valid:
             self._keep(body, self._count)
             self._entries += self._count
             self._size_bytes += len(body)
         else:
             self._damaged += self._count
+            self._has_gap = True
+
+    def _take_slots(self, block: bytes) -> None:
+        if not block:
+            self._other_losses["a list of slots is damaged"] = None
+        elif not self._has_gap:
+            first, bits = int.from_bytes(block[:2]), block[2:]
+            slots = range(first, min(first + 8 * len(bits), SLOTS))
+            self.whole_slots.update([slot for slot in slots if bits[slot - first >> 3] >> (slot - first & 7) & 1])
+        self._has_gap = False
 
     def _take_snapshot(self, block: bytes) -> None:
         """Add a block to its snapshot. After a block that is damaged or left out, the rest of it is ignored."""
         snapshot, self._snapshot = self._snapshot, None
         size_bytes, self._snapshot_bytes = self._snapshot_bytes, 0
         if len(block) < _SNAPSHOT_HEAD.size:
+            self._other_losses["large collections are damaged"] = None
             return
         state, is_ranked, start, is_last = _SNAPSHOT_HEAD.unpack_from(block)
         if not start:
