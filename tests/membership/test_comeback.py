@@ -96,11 +96,31 @@ def test_a_file_votes_only_in_the_full_stop_that_it_comes_from():
     assert found(FILE, ring(), STOPPED).outlook.kind == "single"
 
 
-def test_nobody_waits_for_a_member_that_lost_its_place_and_its_own_file_is_void():
-    removed = STOPPED.next("n2", "removed", lost=["n3"])
-    again = removed.advance("n2").advance("n2").next("n2", "joined", put=[Place("n3", 1.0, "", 0)])
-    assert found(FILE, STOPPED, again).outlook.given_up == {"n3"}
-    assert found(FILE, STOPPED, STOPPED.next("n2", "removed", lost=["n1"])).outlook.kind == "refused"
+def test_a_file_is_void_when_its_node_has_lost_its_place():
+    removed = STOPPED.next("n2", "removed", lost=["n1"])
+    again = removed.advance("n2").advance("n2").next("n2", "joined", put=[Place("n1", 1.0, "", 0)])
+    assert found(FILE, STOPPED, STOPPED.next("n2", "removed", lost=["n3"])).outlook.kind == "full"
+    assert found(FILE, STOPPED, removed).outlook.kind == found(FILE, STOPPED, again).outlook.kind == "refused"
+
+
+@pytest.mark.parametrize(("named", "saver", "is_current"), [(7, 7, True), (7, 9, True), (9, 7, False)])
+def test_a_file_is_current_unless_the_record_names_a_later_process(named, saver, is_current):
+    outlook = found(replace(FILE, epoch=saver), stopped(stopped(ring()), named)).outlook
+    assert (outlook.kind, outlook.last is not None) == ("full" if is_current else "single", is_current)
+
+
+def test_the_file_of_an_unrecorded_stop_is_current_while_the_record_is_the_same():
+    file = replace(FILE, stop="", record=ring().text, epoch=7)
+    assert found(file, ring()).outlook.kind == found(file, STOPPED).outlook.kind == "full"
+    assert found(file, STOPPED.with_absence("n1", "back", None)).outlook.last is None
+
+
+def test_a_full_stop_settles_the_ring_that_has_the_data():
+    copying = ring().next("n1", "changed", put=[Place("n4", 1.0, "", 0)], lost=["n3"])
+    for record, ids in (copying, ("n1", "n2")), (copying.advance("n1"), ("n1", "n2", "n4")):
+        stop = record.with_absence("n1", "stop", Absence(tuple(Life(item, 7) for item in record.holder_ids), 60))
+        assert (decode_record(stop.text).ids, stop.step) == (ids, "settled")
+        assert found(replace(FILE, record=stop.text)).newest(record) == stop
 
 
 def test_the_saved_record_replaces_only_an_earlier_one_of_the_same_ring():

@@ -9,6 +9,7 @@ import pytest
 
 from tests.simulation.simulated_cluster import IDS, Cluster, values
 from zephyr.chaos.sim.simulator import Simulation
+from zephyr.membership.comeback import UNRECORDED
 from zephyr.protocol.events import Started, StateFound, StateSaved, StopRequested
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, WriteRequest
 from zephyr.ring.slots import key_slot
@@ -295,7 +296,7 @@ def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
     assert cluster.headers["n3"].stop == ""
     cluster.start("n3")
     cluster.settles(THREE)
-    assert cluster.node("n3").comeback.outlook.kind == "single"
+    assert cluster.node("n3").comeback.outlook.stop == UNRECORDED
     assert cluster.kept_places()
 
 
@@ -392,7 +393,6 @@ def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     cluster.wait(GRACE_S - 2)
     assert cluster.restarting() == ["n3"]
     cluster.settles(["n1", "n2"], 6)
-    assert cluster.node("n1").comeback.outlook.given_up == {"n3"}
     cluster.start("n3")
     cluster.settles(THREE)
     assert cluster.node("n3").comeback.outlook.kind == "single"

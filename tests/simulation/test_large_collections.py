@@ -1,6 +1,7 @@
 """Large collections on whole nodes: what travels, who catches up, and what survives."""
 
 import random
+from dataclasses import replace
 
 import pytest
 from test_restored_entries import Restarts
@@ -463,6 +464,25 @@ def test_a_damaged_snapshot_in_a_file_comes_from_another_owner_or_is_a_miss(monk
             cluster.simulation.files[node_id] = cluster.simulation.files[node_id].replace(b"field-777", b"field-778")
         cluster.start(*cluster.ids)
         assert [len(held(cluster.node(node_id)) or ()) for node_id in cluster.ids] == [length] * 3
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("tag", [b"", b"{one slot}"])
+@pytest.mark.parametrize(("file_share", "memory_mib", "least"), [(0.95, 8, 34), (0.5, 8, 16), (1, 1, 8)])
+def test_a_short_file_or_less_memory_costs_collections_in_proportion(tag, file_share, memory_mib, least):
+    cluster = Restarts(1, redis="6379", memory=8 << 20, packed_max=1024)
+    keys = [b"%shash-%d" % (tag, number) for number in range(40)]
+    for key in keys:
+        cluster.ask(block([b"hset", key, *[word for at in range(40) for word in (b"%d" % at, bytes(1000))]]))
+    assert len(cluster.node("n1").store.bodies.holdings) == 40
+    cluster.stop_all()
+    simulation = cluster.simulation
+    simulation.files["n1"] = simulation.files["n1"][: round(file_share * len(simulation.files["n1"]))]
+    simulation.settings = replace(simulation.settings, memory=memory_mib << 20)
+    cluster.start("n1")
+    node = cluster.node("n1")
+    assert least <= len(node.store.bodies.holdings.keys() - node.store.bodies.lacking.keys()) < 40
+    assert node.status(simulation.instant()).state_file.losses
 
 
 @pytest.mark.thorough

@@ -1,13 +1,16 @@
 """What a state file is worth, judged by the stop that it comes from and by the ring records that this life sees.
 
+A file is *current* if the first record shows that its node has kept its place, and has not run since. Such a file has
+every write that the node has acknowledged.
+
     kind      when                                                     its entries are checked against
     none      there is no file
     unknown   this node knows no ring record yet
     refused   the file is of another node or cluster, or is too old    nothing: they are dropped
-    full      the record shows the full stop that the file is from     the files of their last owners
+    full      the file is current, and all may have stopped with it    the files of their last owners
     single    otherwise                                                owners that stayed up
 
-The record keeps a full stop until every member that is back has seen it. So a node that misses it has come too late,
+The record keeps an absence until every member that is back has seen it. So a node that misses it has come too late,
 and the others have gone on without it.
 """
 
@@ -22,20 +25,20 @@ from zephyr.ring.record import RingRecord, decode_record
 
 AHEAD_MAX_MS: Final = 60_000
 """A file from further in the future has an unknown age."""
+UNRECORDED: Final = "unrecorded"
+"""Stands for the identity of a stop that no record shows."""
 
 
 class Outlook(NamedTuple):
-    """A row of the table above. Only *unknown* changes, and *full*, which is refused if this node loses its place."""
+    """A row of the table above. Only *unknown* changes, and a current file, when this node loses its place."""
 
     kind: Literal["none", "unknown", "refused", "single", "full"]
     reason: str = ""
     """Why the file is refused."""
     stop: str = ""
-    """Identity of the full stop. Only files with the same one vote."""
+    """Identity of the stop. Empty unless the file votes."""
     last: RingRecord | None = None
-    """The record of the full stop. Its ring is settled, and gives the last owners."""
-    given_up: frozenset[NodeId] = frozenset()
-    """Last owners that have lost their place since. Nobody waits for their files."""
+    """The record by which the file is current. It gives the last owners."""
 
 
 class Comeback:
@@ -75,33 +78,58 @@ class Comeback:
         etcd has such a record if it was down at the stop, or if it comes from a backup.
         """
         saved = self.full_stop
-        if saved is None or record.step != "settled" or saved.version < record.version:
+        if saved is None or saved.version < record.version:
             return record
-        is_same = (saved.cluster_id, saved.places, saved.shape) == (record.cluster_id, record.places, record.shape)
+        is_same = saved.cluster_id == record.cluster_id and saved.holders[:2] == record.holders[:2]
         return saved if is_same else record
 
     def observe(self, record: RingRecord) -> None:
         """Follow a record that this node has adopted."""
-        departure, outlook, absence = self._departure, self.outlook, record.full_stop
-        if departure is None or outlook.kind not in ("unknown", "full"):
+        departure, saved, outlook = self._departure, self._saved, self.outlook
+        if departure is None or saved is None or (outlook.kind != "unknown" and outlook.last is None):
             return
+        is_kept = _is_kept(self._settings.id, saved, record)
         if record.cluster_id != departure.cluster_id:
             self._refuse(f"it is from cluster id {departure.cluster_id[:16]!a}, and this is {record.cluster_id!a}")
-        elif outlook.last is not None:
-            gone = {place.id for place in outlook.last.places if not _is_kept(place.id, outlook.last, record)}
-            self.outlook = outlook._replace(given_up=outlook.given_up | gone)
-            if self._settings.id in gone:
-                self._refuse("the cluster has gone on without this node")
-        elif absence is not None and absence.stop == departure.stop:
-            self.outlook = Outlook("full", stop=absence.stop, last=record)
-        else:
+        elif outlook.kind == "full" and not is_kept:
+            self._refuse("the cluster has gone on without this node")
+        elif not is_kept or (outlook.kind == "unknown" and not _is_of_last_life(departure, saved, record)):
             self.outlook = Outlook("single")
+        elif outlook.kind == "unknown" and may_vote(departure, saved):
+            self.outlook = Outlook(
+                "full", stop=UNRECORDED if record.absence is None else record.absence.stop, last=record
+            )
+        elif outlook.kind == "unknown":
+            self.outlook = Outlook("single", last=record)
 
     def _refuse(self, reason: str) -> None:
         self.outlook = Outlook("refused", reason)
 
 
+def may_vote(departure: Departure, saved: RingRecord) -> bool:
+    """Return whether all members may have stopped with a file, as at any unrecorded stop. `saved` is its record."""
+    return saved.full_stop is not None or (not departure.stop and departure.epoch > 0)
+
+
+def majority(record: RingRecord) -> int:
+    """Return the majority of a slot's owners."""
+    places, shape, lost = record.holders
+    return min(shape.replicas, len(places) + len(lost)) // 2 + 1
+
+
+def _is_of_last_life(departure: Departure, saved: RingRecord, record: RingRecord) -> bool:
+    """Return whether a record knows of no later process than the one that saved a file.
+
+    A process that serves removes the file first, so this only guards against files that were put back.
+    """
+    if record.absence is None or (named := record.absence.epoch_of(departure.node_id)) is None:
+        return not departure.stop and departure.epoch > 0 and record.version == saved.version
+    if not departure.epoch:
+        return record.absence.stop == departure.stop
+    return named <= departure.epoch and record.shape == saved.holders.shape
+
+
 def _is_kept(node_id: NodeId, last: RingRecord, record: RingRecord) -> bool:
     """Return whether a member has owned data without a break since the last record."""
-    before, place = last.place(node_id), record.owner_place(node_id)
+    before, place = last.owner_place(node_id), record.owner_place(node_id)
     return before is not None and place is not None and place.since == before.since

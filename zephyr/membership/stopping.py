@@ -1,10 +1,12 @@
 """Whether a node that stops may keep its place in the ring.
 
 A node with a state folder announces the state *stopping* at its signal, and decides when its shutdown delay is over.
-It looks at all members that stop or are away by then:
+It looks at all members that *go* by then, because they stop, leave or are away:
 
     they are                                    and                                      the node
-    the whole ring, but for ended processes     the ring is settled                      proposes a full stop
+    all members, but for ended processes                                                 proposes a full stop
+    some of them                                others are away since a full stop        joins that stop
+    most of them                                the others are silent                    proposes a full stop at last
     of one machine                              the others are alive and hold their      proposes their absence
                                                 data, and each slot keeps its quorums
     anything else                                                                        hands its data off
@@ -17,15 +19,23 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable
 from hashlib import blake2b
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.cluster import Cluster
+from zephyr.membership.comeback import majority
 from zephyr.protocol.model import ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.versions import needs_version
 from zephyr.ring.absence import ABSENCE_VERSION, Absence, Life
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
+
+PATIENCE_SHARE: Final = 0.25
+"""Share of the time after the shutdown delay in which a node waits for a better way to stop."""
+LAST_CHANCE_SHARE: Final = 0.6
+"""The same if data is at stake. The rest of the time is for saving."""
+STOPS_AT_ANY_STEP: Final = 4
+"""Members that know this cluster version can stop during a change of the ring, or an earlier full stop."""
 
 
 class Plan(NamedTuple):
@@ -34,9 +44,11 @@ class Plan(NamedTuple):
     record: RingRecord | None = None
     """The record that lets it keep its place, if there can be one now."""
     obstacle: str = ""
-    """What is in the way. With a record, it is only a reason to wait a little."""
-    may_pass: bool = False
-    """Whether waiting may remove the obstacle."""
+    """What is in the way. With a record, it is only a reason to wait."""
+    patience: float = 0.0
+    """For which share of its time the node waits for the obstacle to pass."""
+    needs_etcd: bool = True
+    """False if no member stays that could want another record."""
 
 
 def with_machine(member: Member, settings: Settings) -> Member:
@@ -50,78 +62,173 @@ def machine_of(member: Member) -> str:
     return member.extension("saves")
 
 
-def lasting_obstacle(record: RingRecord | None, node_id: NodeId) -> str:
-    """Return why a member cannot keep its place, whatever the others do. Empty if it may."""
-    if record is None or record.place(node_id) is None:
+def no_place(record: RingRecord | None, node_id: NodeId) -> str:
+    """Return why a member has no place that it could keep, even in a full stop. Empty if it has one."""
+    if record is None or node_id not in record.holder_ids:
         return "it has no place in the ring"
-    if record.cluster_version < ABSENCE_VERSION:
-        return needs_version(ABSENCE_VERSION, "keeping a place")
-    return "an operator drains it" if node_id in record.orders.drained else ""
+    return needs_version(ABSENCE_VERSION, "keeping a place") if record.cluster_version < ABSENCE_VERSION else ""
+
+
+def has_heir(cluster: Cluster, view: ClusterView) -> bool:
+    """Return whether a member stays that can take this node's data."""
+    if cluster.record is None or (cluster.absences.away and cluster.record.full_stop is not None):
+        return False
+    rows = [row for row in view.members if row.in_ring and row.gossip == "alive" and not row.is_restarting]
+    return any(row.member.state == "serving" for row in rows)
 
 
 def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -> Plan:
     """Decide for this node, whose signal came at the monotonic second `since_s`. `ring` is that of the view."""
     record, settings, away = cluster.record, cluster.settings, cluster.absences.away
-    if (obstacle := lasting_obstacle(record, settings.id)) or record is None:
+    if record is None or not record.places:
+        return Plan(obstacle="it knows no ring")
+    patience = PATIENCE_SHARE if has_heir(cluster, view) else LAST_CHANCE_SHARE
+    if record.version != view.version:
+        return Plan(obstacle="the ring is changing", patience=1.0)
+    if obstacle := no_place(record, settings.id):
         return Plan(obstacle=obstacle)
+    rows = _members(record, view)
+    going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
+    staying = [row for row in rows if row not in going and not row.is_restarting]
+    living = [row for row in staying if not cluster.proposer.orders.has_exited(row.member.id)]
+    if not living:
+        stop = full_stop(cluster, view, going, "every member got its signal")
+        if obstacle := _data_at_stake(record, going):
+            return Plan(stop, obstacle, LAST_CHANCE_SHARE, needs_etcd=False)
+        return Plan(stop, _unsettled(cluster, view, going), PATIENCE_SHARE, needs_etcd=False)
+    if record.full_stop is not None and away:
+        return Plan(full_stop(cluster, view, going, f"{_ids(going)} stopped again"))
+    if all(row.gossip == "dead" for row in living) and 2 * len(living) < len(rows):
+        stop = full_stop(cluster, view, going, f"{_ids(living)} silent, and the others got their signal")
+        return Plan(stop, _unwell(living), LAST_CHANCE_SHARE, needs_etcd=False)
+    return _plan_absence(cluster, view, ring, going, staying, since_s=since_s, patience=patience)
+
+
+def _plan_absence(
+    cluster: Cluster, view: ClusterView, ring: Ring, going: list[MemberView], staying: list[MemberView], *,
+    since_s: float, patience: float,
+) -> Plan:  # fmt: skip
+    """Decide for a node while other members stay."""
+    record, settings, away = cluster.record, cluster.settings, cluster.absences.away
+    assert record is not None
+    if cluster.swim.member.state == "leaving":
+        return Plan(obstacle="it hands its data off", patience=patience)
     if record.full_stop is not None:
-        return Plan(obstacle="the last full stop is not over", may_pass=not away)
-    if record.step != "settled" or record.version != view.version:
-        return Plan(obstacle="the ring is changing", may_pass=True)
-    rows = [row for row in view.members if row.in_ring]
-    stopping = [row for row in rows if row.member.state == "stopping" and row.gossip in ("alive", "suspect")]
-    going = away.union(row.member.id for row in stopping)
-    staying = [row for row in rows if row.member.id not in going]
-    if all(cluster.proposer.orders.has_exited(row.member.id) for row in staying):
-        obstacle = _copying(cluster, view, [row.member.id for row in stopping], None)
-        return Plan(full_stop(record, view, settings, "every member got its signal"), obstacle, may_pass=True)
-    if obstacle := _unwell(staying):
-        return Plan(obstacle=obstacle, may_pass=True)
+        return Plan(obstacle="the last full stop is not over", patience=patience)
+    if record.step != "settled":
+        return Plan(obstacle="the ring is changing", patience=patience)
+    if obstacle := _unwell([*staying, *[row for row in going if row.member.state == "leaving"]]):
+        return Plan(obstacle=obstacle, patience=patience)
     if all(cluster.progress.report(row.member.id).asked_s < since_s for row in staying):
-        return Plan(obstacle="no member that stays has answered", may_pass=True)  # This may yet be a full stop.
-    machine = machine_of(cluster.swim.member)
-    others = [row.member.id for row in stopping if machine_of(row.member) != machine]
+        return Plan(obstacle="no member that stays has answered", patience=patience)  # This may yet be a full stop.
+    machine, ids = machine_of(cluster.swim.member), away.union(row.member.id for row in going)
+    others = [row.member.id for row in going if machine_of(row.member) != machine]
     others += sorted(away) if record.absence is not None and record.absence.machine != machine else []
     if others:
         return Plan(obstacle=f"{others[0]} stops too, on another machine")
-    if not _keeps_quorums(ring, going, settings):
+    if not _keeps_quorums(ring, ids, settings):
         return Plan(obstacle="some keys would lack a quorum")
-    if obstacle := cluster.objection() or _copying(cluster, view, [row.member.id for row in staying], since_s):
-        return Plan(obstacle=obstacle, may_pass=True)
-    absence = Absence(_lives(record, view, going), settings.restart_grace, machine)
+    if obstacle := cluster.objection() or _copying(cluster, view, staying, since_s):
+        return Plan(obstacle=obstacle, patience=patience)
+    absence = Absence(_lives(cluster, view, sorted(ids), going), settings.restart_grace, machine)
     return Plan(record.with_absence(settings.id, f"restart of {', '.join(absence.ids)}", absence))
 
 
-def full_stop(record: RingRecord, view: ClusterView, settings: Settings, why: str, *, hold: bool = False) -> RingRecord:
-    """Return the record in which all members stop."""
-    absence = Absence(_lives(record, view, record.ids), settings.restart_grace, hold=hold)
+def full_stop(
+    cluster: Cluster, view: ClusterView, going: list[MemberView], why: str, *, hold: bool | None = None
+) -> RingRecord:
+    """Return the record in which these members stop, and all keep their places. Without `hold`, held ones stay so."""
+    record, settings = cluster.record, cluster.settings
+    assert record is not None
+    hold = record.absence is not None and record.absence.hold if hold is None else hold
+    absence = Absence(_lives(cluster, view, record.holder_ids, going), settings.restart_grace, hold=hold)
     return record.with_absence(settings.id, f"full stop: {why}", absence)
 
 
+def running_members(cluster: Cluster, view: ClusterView) -> list[MemberView]:
+    """Return the members that an operator's full stop has yet to stop."""
+    return [] if cluster.record is None else [row for row in _members(cluster.record, view) if _is_running(row)]
+
+
+def are_all_stopping(cluster: Cluster, view: ClusterView) -> bool:
+    """Return whether the record has a full stop that leaves no member running."""
+    stop = None if cluster.record is None else cluster.record.full_stop
+    listed = [] if stop is None else [row for row in running_members(cluster, view) if row.member.id in stop.ids]
+    return stop is not None and all(stop.stops(row.member) for row in listed)
+
+
 def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) -> str:
-    """Return why this node cannot propose an operator's full stop. Empty if it can."""
+    """Return why this node cannot propose an operator's full stop. Empty if it can. `force` accepts a loss of data."""
     record = cluster.record
     if record is None or not record.places:
         return cluster.no_ring_detail()
     if record.cluster_version < ABSENCE_VERSION:
         return needs_version(ABSENCE_VERSION, "a full stop")
-    if record.full_stop is not None:
-        return "the last full stop is not over"
-    if record.step != "settled" or record.version != view.version:
-        return "the ring is changing: try again when zephyr health --cluster passes"
-    rows = [row for row in view.members if row.in_ring and not row.is_restarting]
-    if obstacle := cluster.objection() or _unwell(rows):
+    has_exited = cluster.proposer.orders.has_exited
+    rows = [row for row in _members(record, view) if not row.is_restarting and not has_exited(row.member.id)]
+    if not rows or are_all_stopping(cluster, view):
+        return "all members have stopped already"
+    is_plain = record.step == "settled" and record.full_stop is None
+    if not is_plain and any(row.member.version_max < STOPS_AT_ANY_STEP for row in rows):
+        what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
+        return f"{what}: try again when zephyr health --cluster passes"
+    if obstacle := cluster.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
         return obstacle
-    if unsaved := [row.member.id for row in rows if not (force or machine_of(row.member))]:
-        return f"without --state-dir, the data of {', '.join(unsaved)} would be lost"
-    return _copying(cluster, view, [row.member.id for row in rows], None)
+    if force:
+        return ""
+    if unsaved := [row for row in rows if row.member.id in record.holder_ids and not machine_of(row.member)]:
+        return f"without --state-dir, the data of {_ids(unsaved)} would be lost"
+    return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(cluster, view, rows))
 
 
-def _lives(record: RingRecord, view: ClusterView, node_ids: Collection[NodeId]) -> tuple[Life, ...]:
-    """Return the newest known processes of these members."""
-    earlier = {} if record.absence is None else {life.id: life.epoch for life in record.absence.lives}
-    members = [row.member for row in view.members if row.member.id in node_ids]
-    return tuple(Life(item.id, item.epoch or earlier.get(item.id, 0)) for item in members)
+def _members(record: RingRecord, view: ClusterView) -> list[MemberView]:
+    """Return the members that have data, or are getting some."""
+    ids = {*record.ids, *record.holder_ids}
+    return [row for row in view.members if row.member.id in ids]
+
+
+def _is_running(row: MemberView) -> bool:
+    return row.gossip in ("alive", "suspect") and not row.is_restarting
+
+
+def _ids(rows: Iterable[MemberView]) -> str:
+    return ", ".join(row.member.id for row in rows)
+
+
+def _lives(
+    cluster: Cluster, view: ClusterView, node_ids: Collection[NodeId], going: list[MemberView]
+) -> tuple[Life, ...]:
+    """Return the processes that an absence names: those that stop, and for other members none that may be running.
+
+    A member that is listed already stays as it is, because a process that knew no ring has left its file untouched.
+    """
+    earlier = None if cluster.record is None else cluster.record.absence
+    epochs = {row.member.id: row.member.epoch for row in view.members}
+    for node_id, epoch in epochs.items():
+        epochs[node_id] = epoch if cluster.proposer.orders.has_exited(node_id) else max(0, epoch - 1)
+    epochs.update({life.id: life.epoch for life in (() if earlier is None else earlier.lives)})
+    epochs.update({row.member.id: row.member.epoch for row in going})
+    return tuple(Life(node_id, epochs.get(node_id, 0)) for node_id in node_ids)
+
+
+def _data_at_stake(record: RingRecord, going: list[MemberView]) -> str:
+    """Return why a full stop would lose keys that a little more time may save."""
+    places, shape, lost = record.holders
+    if len(places) > 1 and len(lost) > min(shape.replicas, len(places) + len(lost)) - majority(record):
+        return f"some keys have too few copies since the loss of {', '.join(lost)}: try again when they are copied"
+    unsaved = [row for row in going if row.member.state == "leaving" and not machine_of(row.member)]
+    is_taken = any(row.member.state == "stopping" for row in going)
+    return f"{_ids(unsaved)} cannot save, and may yet hand off" if unsaved and is_taken else ""
+
+
+def _unsettled(cluster: Cluster, view: ClusterView, going: list[MemberView]) -> str:
+    """Return why more members would have all their data a little later."""
+    record = cluster.record
+    if record is None or cluster.absences.away:
+        return ""
+    if record.step != "settled":
+        return "" if cluster.objection() and record.step == "switch" else "the ring is changing"
+    return _copying(cluster, view, going, None)
 
 
 def _unwell(rows: Iterable[MemberView]) -> str:
@@ -134,10 +241,11 @@ def _unwell(rows: Iterable[MemberView]) -> str:
     return ""
 
 
-def _copying(cluster: Cluster, view: ClusterView, node_ids: Iterable[NodeId], since_s: float | None) -> str:
+def _copying(cluster: Cluster, view: ClusterView, rows: Iterable[MemberView], since_s: float | None) -> str:
     """Name a member that copies data. With `since_s`, a member must have denied it since then, for this ring."""
     progress = cluster.progress
-    for node_id in node_ids:
+    for row in rows:
+        node_id = row.member.id
         is_own = node_id == cluster.settings.id
         report = progress.own if is_own else progress.report(node_id)
         if report.is_copying:

@@ -10,8 +10,8 @@ limit for the place in the ring, because each node that restarts without one tak
 cannot get a place for now is ready without one: while etcd is away or refuses to write, or while the node is drained.
 
 A node that is back from a restart also waits until the record shows no absence, so that the next machine may stop.
-After a full stop, nodes count as ready while others are still away. They can serve nothing, but an orchestrator that
-starts one node after the other would otherwise never start the rest.
+After a full stop, nodes count as ready while others are still away. The first can serve nothing, but an orchestrator
+that starts one node after the other would otherwise never start the rest.
 """
 
 from __future__ import annotations

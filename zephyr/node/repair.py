@@ -53,7 +53,7 @@ class Repair:
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return self.rebalancing.is_copying or self.rebalancing.awaits_bodies
+        return self.rebalancing.is_copying or self.rebalancing.awaits_bodies or self.restore.is_waiting
 
     @property
     def pending_slots(self) -> int:
@@ -62,10 +62,15 @@ class Repair:
             return self.rebalancing.pending or len({*map(key_slot, self.rebalancing.missing_bodies())})
         return sum([self._own_id in owners for owners in self.rebalancing.ring.owners_of_range(range(SLOTS))])
 
+    @property
+    def _checks_file(self) -> bool:
+        """Whether fetching must wait. The next ring must not, because it may remove an owner that does not answer."""
+        return self.restore.is_checking and not self.rebalancing.holds_up_next_ring
+
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return min(
-            self.restore.deadline() if self.restore.is_checking else self.rebalancing.deadline(),
+            self.restore.deadline() if self._checks_file else self.rebalancing.deadline(),
             self.anti_entropy.deadline(),
             self.departed.deadline(),
             self._use_reports.deadline(),
@@ -92,7 +97,8 @@ class Repair:
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done
-        if self.restore.is_checking:
+        self.restore.follow(living)
+        if self._checks_file:
             effects = self.restore.poll(living, now)
         elif self.rebalancing.is_copying or self.rebalancing.census.is_running:
             effects = self.rebalancing.poll(living, now)

@@ -1,157 +1,206 @@
-"""Connects the state file to a node: what is saved, and when and how the loaded pages are checked."""
+"""Connects the state file to a node: what is saved, and when and how the loaded pages are checked.
+
+`zephyr.membership.restarts` has the table of states. This module says which of its events hold for the file, and
+carries out the decisions.
+"""
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from math import inf
 
 from zephyr.config import SLOTS, Settings
-from zephyr.membership.comeback import Comeback
+from zephyr.membership.comeback import majority, may_vote
+from zephyr.membership.restarts import Decision, Event, State, rows_of
+from zephyr.node.control import ControlPlane
 from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
 from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
 from zephyr.protocol.model import Instant
 from zephyr.protocol.operations import Vouch
+from zephyr.protocol.pages import SlotPart
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.ring.record import RingRecord, decode_record
-from zephyr.store.record import version_after
+from zephyr.ring.transition import AnyRing
+from zephyr.store.pages import slot_parts
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
 from zephyr.store.state_file import StateReader, StateWriter
 
 
 class SavedState:
     """The state file of one life, from its loading to the end of its use."""
 
-    def __init__(self, settings: Settings, comeback: Comeback, rebalancing: Rebalancing, restore: Restore) -> None:
+    def __init__(self, settings: Settings, control: ControlPlane, rebalancing: Rebalancing, restore: Restore) -> None:
+        self.state: State = "used"
+        self.is_on_disk = False
+        """Whether a later life could load the file. It would not know what this one acknowledges as an owner."""
         self._settings = settings
-        self._comeback = comeback
+        self._control = control
         self._rebalancing = rebalancing
         self._restore = restore
         self._reader: StateReader | None = None
-        """None without a file, and when it has been used."""
-        self._has_begun = self._has_reported = False
-        self._losses: list[str] = []
-        """What loading has lost, and why the rest was dropped. Empty while there is a reader."""
-        self._is_spending = False
-        self.is_on_disk = False
-        """Whether a later life could load the file. It would not know what this one acknowledges as an owner."""
+        self._is_saving = False
+        self._dropped = ""
+        """Why unchecked pages were dropped, for people."""
         self._ends_s = inf
         """Monotonic second at which the file becomes older than `--tombstone-grace`."""
 
-    def writer(self, departure: Departure, record: RingRecord | None) -> StateWriter:
-        """Return the writer of the slots that are in sync. `record` is that of the ring in use.
+    # --- saving -----------------------------------------------------------------------------------------
 
-        Of any other slot, this node may have a value whose deletion it has missed, and the file would vouch for it.
+    def writer(self, departure: Departure, record: RingRecord | None, ring: AnyRing) -> StateWriter:
+        """Return the writer of all that this node can vouch for. `record` is in use, and `ring` is that of its reads.
+
+        A value in a file says that its node has acknowledged no later deletion. That is known of the slots that are
+        whole, and of the unchecked pages of a current file. Of any other slot, this node may have fetched a value whose
+        deletion it has lost, unless the value is newer than this node's part in the slot.
         """
-        rebalancing, own_id, last = self._rebalancing, self._settings.id, decode_record(departure.record)
-        is_current = record is not None and (record.places, record.shape) == (last.places, last.shape)
-        ring = rebalancing.ring
+        rebalancing, store, own_id = self._rebalancing, self._rebalancing.transfers.store, self._settings.id
+        last, leftover, self._is_saving = decode_record(departure.record), self._restore.halt(), True
+        is_current = self._control.comeback.outlook.last is not None
+        since_ms = rebalancing.changed_unix_ms + CLOCK_DRIFT_MAX_MS
 
-        def is_saved(slot: int) -> bool:
-            return own_id in ring.owners(slot) and rebalancing.owns(slot) and rebalancing.is_in_sync(slot)
+        def is_whole(slot: int) -> bool:
+            is_known = rebalancing.is_whole(slot) if leftover.is_complete else rebalancing.is_in_sync(slot)
+            return own_id in ring.owners(slot) and rebalancing.owns(slot) and is_known
 
-        return StateWriter(departure, rebalancing.transfers.store, is_saved, range(SLOTS if is_current else 0))
+        def more(slot: int) -> Iterator[SlotPart]:
+            if is_current and own_id in ring.owners(slot):
+                yield from leftover.of(slot)
+            if not store.is_blank(slot) and own_id in ring.owners(slot) and not is_whole(slot):
+                for part in slot_parts(store, slot):
+                    yield part.only({key for key, found in part.entries.items() if version_unix_ms(found) > since_ms})
+
+        has_ring = record is not None and record.holders == last.holders
+        return StateWriter(departure, store, is_whole, range(SLOTS if has_ring else 0), more)
+
+    # --- loading ----------------------------------------------------------------------------------------
 
     def reader(self) -> StateReader:
         """Return the reader of the file that this node starts with."""
-        self._reader = StateReader(self._restore.has_room, self._restore.keep, self._on_header, self._restore.keep_body)
+        pages = self._restore.pages
+        self._reader = StateReader(pages.make_room, pages.keep, self._on_header, pages.keep_body)
         return self._reader
 
     def _on_header(self, departure: Departure) -> None:
-        self.is_on_disk = True
+        self.state, self.is_on_disk = "loaded", True
         try:
             last = decode_record(departure.record)
         except ValueError:
             return  # `Comeback` refuses the file.
-        if last.absence is not None and last.absence.is_full_stop and _majority(last) > 1:
-            self._restore.list_versions()
-
-    @property
-    def status(self) -> StateFileStatus:
-        """What the file has lost so far."""
-        losses = self._losses + self._lost_in_loading()
-        if self._restore.unconfirmed:
-            losses.append(f"{self._restore.unconfirmed} values were dropped, because too few owners confirmed them")
-        return StateFileStatus(tuple(losses), waiting_values=0, waiting_for=())
-
-    def _lost_in_loading(self) -> list[str]:
-        reader = self._reader
-        problem = reader.finish().problem if reader is not None and reader.is_over else ""
-        return [problem] if problem else []
-
-    def spend(self) -> list[Effect]:
-        """Have the file removed, once."""
-        if self._is_spending or not self.is_on_disk:
-            return []
-        self._is_spending = True
-        return [SpendState()]
+        if may_vote(departure, last) and majority(last) > 1:
+            self._restore.pages.list_versions()
 
     def on_spent(self, _event: StateSpent, _now: Instant) -> list[Effect]:
         """Go on, also after a failure, which the runtime reports: no disk may keep a node from serving."""
         self.is_on_disk = False
         return []
 
+    # --- state for other modules ------------------------------------------------------------------------
+
+    @property
+    def status(self) -> StateFileStatus:
+        """What the file has lost so far, and what it waits for."""
+        reader, restore = self._reader, self._restore
+        losses = [reader.finish().problem if reader is not None and reader.is_over else "", self._dropped]
+        if restore.unconfirmed:
+            losses.append(f"{restore.unconfirmed} values were dropped, because too few owners confirmed them")
+        waiting = sum([page.waiting_values for page in restore.pages.waiting])
+        absent = tuple(sorted(restore.absent)) if restore.is_waiting else ()
+        return StateFileStatus(tuple([loss for loss in losses if loss]), waiting, absent)
+
     @property
     def is_only_copy(self) -> bool:
         """Whether no other owner has what the unchecked pages have. The node must not act as an owner meanwhile."""
-        last = self._comeback.outlook.last
-        return self._restore.pages_left > 0 and last is not None and _majority(last) == 1
+        last = self._control.comeback.outlook.last
+        return self._restore.pages_left > 0 and last is not None and majority(last) == 1
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        if self._reader is None:
+        if self.state == "used":
             return inf
-        is_checked = self._has_begun and not self._restore.is_checking
-        return -inf if is_checked and (not self._has_reported or self._rebalancing.is_done) else self._ends_s
+        is_passed = self.state == "checking" and not self._restore.is_checking
+        return -inf if is_passed or (self.state == "testifying" and self._rebalancing.is_done) else self._ends_s
+
+    # --- the table --------------------------------------------------------------------------------------
 
     def poll(self, record: RingRecord | None, now: Instant) -> list[Effect]:
-        """Begin or end the check. `record` is that of the ring in use."""
-        outlook, restore = self._comeback.outlook, self._restore
-        departure = None if self._reader is None or outlook.kind == "none" else self._reader.departure
-        if departure is None:
+        """Follow the table. `record` is that of the ring in use."""
+        departure = None if self._reader is None else self._reader.departure
+        if self.state == "used" or departure is None or self._control.comeback.outlook.kind == "none":
             return []
         if self._ends_s == inf:
             age_s = max(0, now.unix_ms - departure.saved_unix_ms) / 1000
             self._ends_s = now.monotonic_s + self._settings.tombstone_grace - age_s
-        if outlook.kind == "refused":
-            return self._end(outlook.reason, now)
-        if now.monotonic_s >= self._ends_s:
-            return self._end("it has become older than --tombstone-grace", now)
-        if self._has_begun:
-            return self._follow(now)
-        if outlook.kind == "unknown" or record is None or record.owner_place(self._settings.id) is None:
-            return []
-        if not self._rebalancing.transfers.calls.supports(Vouch):
-            return self._end(f"the ring record has cluster version {record.cluster_version}", now)
-        if not self._rebalancing.transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
-            return self._end("this machine's clock was set back, so expired values would return", now)
-        last, self._has_begun = outlook.last, True
-        restore.begin(outlook.stop, 0 if last is None else _majority(last))
-        return self._follow(now)
-
-    def _follow(self, now: Instant) -> list[Effect]:
-        restore = self._restore
-        if restore.is_checking:
-            return []
         effects: list[Effect] = []
-        if not self._has_reported:
-            self._has_reported = True
-            text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
-            effects.append(note(now, "restored", "", text, source="repair"))
-        if restore.versions is None or self._rebalancing.is_done:
-            self._end("", now)
+        refusal = self._refusal(departure, record, now)
+        while row := next((item for item in rows_of(self.state) if self._holds(item.event, record, refusal)), None):
+            if self.state == "loaded" and row.decision:
+                effects.append(SpendState())
+            effects += self._carry_out(row.decision, refusal, now)
+            self.state = row.following
         return effects
 
-    def _end(self, reason: str, now: Instant) -> list[Effect]:
-        self._losses = self._lost_in_loading()
-        if reason and self._restore.pages_left:
-            self._losses.append(f"{'the rest' if self._has_begun else 'all'} of it was dropped: {reason}")
-        self._restore.abandon()
-        self._reader = None
-        if self._has_reported:
-            return []
-        return [note(now, "restored", "", f"the state file is dropped: {reason}", source="repair")]
+    def _has_place(self, record: RingRecord | None) -> bool:
+        return record is not None and record.owner_place(self._settings.id) is not None
 
+    def _refusal(self, departure: Departure, record: RingRecord | None, now: Instant) -> str:
+        """Return why the file must not be used any further."""
+        outlook, transfers = self._control.comeback.outlook, self._rebalancing.transfers
+        if outlook.kind == "refused":
+            return outlook.reason
+        if now.monotonic_s >= self._ends_s:
+            return "it has become older than --tombstone-grace"
+        if self.state != "loaded" or not self._has_place(record):
+            return ""
+        if not transfers.calls.supports(Vouch):
+            return f"the ring record has cluster version {transfers.calls.cluster_version()}"
+        if not transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
+            return "this machine's clock was set back, so expired values would return"
+        return ""
 
-def _majority(record: RingRecord) -> int:
-    """Return the majority of a slot's owners."""
-    return min(record.shape.replicas, len(record.places)) // 2 + 1
+    def _holds(self, event: Event, record: RingRecord | None, refusal: str) -> bool:
+        restore = self._restore
+        match event:
+            case "node has left":
+                return self._control.swim.is_leaving
+            case "node saves":
+                return self._is_saving
+            case "refused":
+                return bool(refusal)
+            case "has a place":
+                return self._has_place(record) and self._control.comeback.outlook.kind != "unknown"
+            case "values wait":
+                return not restore.is_checking and restore.is_waiting
+            case "owner back or gone":
+                return restore.is_checking or not restore.is_waiting
+            case "all decided":
+                return not restore.is_checking
+        assert event == "in sync"
+        return restore.pages.keys.versions is None or self._rebalancing.is_done
+
+    def _carry_out(self, decision: Decision, refusal: str, now: Instant) -> list[Effect]:
+        restore, text = self._restore, ""
+        if decision == "check":
+            self._begin_check()
+        elif decision == "report":
+            text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
+            if (status := self.status).waiting_for:
+                text += f", {status.waiting_values} waiting for {', '.join(status.waiting_for)}"
+        elif decision == "drop":
+            if restore.pages_left or restore.is_waiting:
+                self._dropped = f"{'all' if self.state == 'loaded' else 'the rest'} of it was dropped: {refusal}"
+            text = "" if self.state == "testifying" else f"the state file is dropped: {refusal}"
+            restore.abandon()
+        return [note(now, "restored", "", text, source="repair")] if text else []
+
+    def _begin_check(self) -> None:
+        outlook, reader, restore = self._control.comeback.outlook, self._reader, self._restore
+        assert reader is not None
+        loaded, slots = reader.finish(), reader.whole_slots
+        if loaded.departure is not None and not loaded.departure.epoch and not loaded.problem:
+            slots = restore.pages.listed_slots  # Release 0.3 saved only whole slots, and did not list them.
+        if outlook.last is not None:
+            self._rebalancing.resumed.update(slots)
+        reader.whole_slots = set()
+        restore.begin(outlook.stop, majority(outlook.last) if outlook.stop and outlook.last is not None else 0)

@@ -1,32 +1,32 @@
 """A graceful stop: the node hands its data off, or saves it and keeps its place.
 
-| Phase | The node | Until |
-|---|---|---|
-| RUNNING | serves | it is asked to leave |
-| DECIDING | serves, announced as stopping | the shutdown delay is over, and `zephyr.membership.stopping` has decided |
-| HANDING_OVER | serves, announced as leaving | the shutdown delay is over, and others have copied its data |
-| FINISHING | completes the writes that are under way | `FINISH_S` has passed |
-| HOLDING | acknowledges nothing, and saves | at once, or its signal after `zephyr stop --hold` |
-| DEREGISTERING | has broadcast its leave | its etcd lease is revoked |
-| LINGERING | serves peers that have not heard yet | `LEAVE_LINGER_S` has passed, and its state is saved |
-| STOPPED | exits | |
-
-Only a node with a state folder decides. The ring record has the last word: as soon as its absence names this process,
-the first three phases give way to FINISHING. A node that could not give up its place, as without etcd, saves too.
-Before a node broadcasts its leave, it delivers the messages that it owes (`zephyr.pubsub.farewell`).
+`zephyr.membership.restarts` has the table of states. This module says which of its events hold for the process, and
+carries out the decisions. Before a node broadcasts its leave, it delivers the messages that it owes
+(`zephyr.pubsub.farewell`).
 """
 
 from __future__ import annotations
 
-import enum
 from math import inf
 from typing import Final
 
 from msgspec.structs import replace
 
 from zephyr.config import Settings
-from zephyr.membership.stopping import full_stop, lasting_obstacle, plan_stop, stop_objection
+from zephyr.membership.restarts import Decision, Event, State, rows_of
+from zephyr.membership.stopping import (
+    LAST_CHANCE_SHARE,
+    Plan,
+    are_all_stopping,
+    full_stop,
+    has_heir,
+    no_place,
+    plan_stop,
+    running_members,
+    stop_objection,
+)
 from zephyr.node.control import ControlPlane
+from zephyr.node.ring_installer import RingInstaller
 from zephyr.node.timeline import note
 from zephyr.protocol.events import (
     Departure,
@@ -37,15 +37,10 @@ from zephyr.protocol.events import (
     Stop,
     StopRequested,
 )
-from zephyr.protocol.model import (
-    ClusterView,
-    Instant,
-    MemberState,
-)
+from zephyr.protocol.model import Instant, MemberState
 from zephyr.pubsub.farewell import Parting
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
-from zephyr.ring.ring import Ring
 
 HAND_OVER_LOOK_S: Final = 0.05
 """Interval at which a node checks whether the others have copied its data, or whether it may keep its place."""
@@ -55,10 +50,8 @@ LEAVE_LINGER_S: Final = 0.5
 """Time for which a node still serves peers after it has left, until they have learned of it."""
 GATHER_S: Final = 0.3
 """Least time before a decision, in which the node hears of others that got their signal at the same moment."""
-PATIENCE_SHARE: Final = 0.25
-"""Share of the time after the shutdown delay in which a node waits for a chance to keep its place."""
-LAST_CHANCE_SHARE: Final = 0.6
-"""The same if no member stays that could take its data. The rest of the time is for saving."""
+ETCD_SHARE: Final = 0.15
+"""Share of the time after the shutdown delay for which a node tries to get a record into etcd."""
 PROPOSE_AGAIN_S: Final = 0.25
 ASK_MAX_S: Final = 0.25
 """Longest pause between two questions whether the other members hold their data."""
@@ -66,45 +59,58 @@ FINISH_S: Final = 0.25
 """Time in which all members learn of an absence, and the writes that they began before reach their owners."""
 ORDER_KEPT_S: Final = 5.0
 """Time for which a node tries to get an operator's full stop into the record."""
+_LOOKING: Final = ("running", "deciding", "handing off")
+"""The states whose events depend on the other members."""
 
 
-class Phase(enum.Enum):
-    """The rows of the table above."""
+class _Times:
+    """The monotonic seconds that follow from the signal."""
 
-    RUNNING = enum.auto()
-    DECIDING = enum.auto()
-    HANDING_OVER = enum.auto()
-    FINISHING = enum.auto()
-    HOLDING = enum.auto()
-    DEREGISTERING = enum.auto()
-    LINGERING = enum.auto()
-    STOPPED = enum.auto()
+    def __init__(self, signal_s: float, serve_s: float, settings: Settings) -> None:
+        self.signal_s = signal_s
+        self.served_until_s = signal_s + serve_s
+        self.delay_until_s = signal_s + max(serve_s, GATHER_S if settings.state_dir else 0.0)
+        self.end_s = signal_s + settings.drain_timeout - GOODBYE_S
+
+    def span_s(self, share: float) -> float:
+        """Return a share of the time after the shutdown delay."""
+        return share * max(0.0, self.end_s - self.delay_until_s)
+
+    def is_past(self, share: float, now: Instant) -> bool:
+        """Return whether such a share is over."""
+        return now.monotonic_s >= self.delay_until_s + self.span_s(share)
 
 
 class Shutdown:
-    """Takes a node through the phases of leaving."""
+    """Takes the process from *running* to *stopped*."""
 
-    def __init__(self, settings: Settings, control: ControlPlane, parting: Parting) -> None:
+    def __init__(self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: Parting) -> None:
+        self.state: State = "running"
         self._settings = settings
         self._control = control
+        self._rings = rings
         self._parting = parting
-        self._served_until_s = -inf
-        self._phase = Phase.RUNNING
         self._due_s = inf
-        self._signal_s = inf
-        self._delay_until_s = inf
-        self._hand_over_until_s = inf
-        self._proposed_s = -inf
+        self._state_ends_s = -inf
+        """The earliest end of *finishing* and *lingering*."""
+        self._times: _Times | None = None
+        """None before the signal."""
         self._order: StopRequested | None = None
         self._order_until_s = -inf
-        self._stopped_by: RingRecord | None = None
-        """The record whose absence named this process."""
-        self._is_saving = False
+        self._plan: Plan | None = None
+        """The plan of this very look. None between looks."""
+        self._proposing_s = inf
+        self._proposed_s = -inf
+        """When this node first and last proposed the record of its plan."""
+        self._record: RingRecord | None = None
+        self._is_dropped = False
+        """Whether a full stop has taken back the place that this node was getting. It stops with the members."""
+        self._is_recorded = self._is_saving = False
 
     @property
     def has_begun(self) -> bool:
         """Whether the node was asked to leave."""
-        return self._phase is not Phase.RUNNING
+        return self.state != "running"
 
     @property
     def is_finishing_writes(self) -> bool:
@@ -120,40 +126,26 @@ class Shutdown:
 
         A node that holds is ready, because Kubernetes does not scale a set down while its pods are unready.
         """
-        if self._phase is Phase.RUNNING:
+        if self.state == "running":
             return None
         if self._is_held():
             return ""
-        return "leaving the cluster" if self._stopped_by is None and self._phase is not Phase.DECIDING else "stopping"
+        return "stopping" if self._is_recorded or self.state == "deciding" else "leaving the cluster"
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         return self._due_s
 
     def begin(self, event: LeaveRequested, now: Instant) -> list[Effect]:
-        """Announce the stop. Unless this node may keep its place, the other members then remove it from the ring."""
-        if self._signal_s == inf:
-            self._signal_s, self._served_until_s = now.monotonic_s, now.monotonic_s + event.serve_s
-        effects: list[Effect] = []
-        if self._phase is Phase.RUNNING:
-            self._due_s, self._order = inf, None
-            self._hand_over_until_s = now.monotonic_s + self._settings.drain_timeout - GOODBYE_S
-            if not self._settings.state_dir:
-                self._phase, effects = Phase.HANDING_OVER, self._announce("leaving", now)
-            elif obstacle := lasting_obstacle(self._control.cluster.record, self._settings.id):
-                effects = self._hand_over(obstacle, now)
-            else:
-                self._phase, effects = Phase.DECIDING, self._announce("stopping", now)
-                self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now)
-        if self._phase is Phase.HANDING_OVER:
-            self._due_s = min(self._due_s, now.monotonic_s + event.serve_s)
-        elif self._phase is Phase.DECIDING and self._delay_until_s == inf:
-            self._due_s = self._delay_until_s = now.monotonic_s + max(event.serve_s, GATHER_S)
-        return effects
+        """Take note of the signal."""
+        if self._times is None:
+            self._times = _Times(now.monotonic_s, event.serve_s, self._settings)
+            self._due_s = self._times.delay_until_s if self.state == "running" else self._due_s
+        return self._follow_table(now)
 
     def order_stop(self, event: StopRequested, now: Instant) -> list[Effect]:
         """Begin to propose a full stop."""
-        if self._phase is Phase.RUNNING:
+        if self.state == "running":
             self._order, self._order_until_s, self._due_s = event, now.monotonic_s + ORDER_KEPT_S, now.monotonic_s
         return []
 
@@ -162,53 +154,113 @@ class Shutdown:
         self._is_saving = False
         return [note(now, "state-saved", self._settings.id, event.error or "complete")]
 
-    def poll(self, view: ClusterView, ring: Ring, now: Instant) -> list[Effect]:
-        """Advance through the phases that are over."""
-        control, effects = self._control, self._poll_serving(view, ring, now)
-        etcd = control.etcd
-        if self._phase is Phase.FINISHING and now.monotonic_s >= self._due_s:
+    def poll(self, now: Instant) -> list[Effect]:
+        """Look at the cluster if that is due, and follow the table."""
+        known, record, own = self._record, self._control.cluster.record, self._settings.id
+        if record is not None and record is not known:
+            had_place, self._record = known is not None and known.place(own) is not None, record
+            self._is_dropped |= had_place and record.full_stop is not None and record.place(own) is None
+        elif self.state == "running" and self._order is None:
+            return []
+        if now.monotonic_s >= self._due_s and self.state in _LOOKING:
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
-            # A script needs this node as an owner to end well. In a full stop, no owner is left for it anyway.
-            if self.is_finishing_writes or self._has_parted(now):
-                self._phase, self._due_s = Phase.HOLDING, inf
-                effects += self._retire(self._stopped_by, now)
-        if self._phase is Phase.HOLDING and not self._is_held() and self._has_parted(now):
-            effects += self._deregister(now)
-        if self._phase is Phase.DEREGISTERING and (etcd is None or etcd.left):
-            self._phase, self._due_s = Phase.LINGERING, now.monotonic_s + LEAVE_LINGER_S
-        if self._phase is Phase.LINGERING and (now.monotonic_s >= self._due_s or self._due_s == inf):
-            self._due_s = inf
-            if not self._is_saving:
-                self._phase = Phase.STOPPED
-                effects.append(Stop(0, "left the cluster" if self._stopped_by is None else "stopped for a restart"))
+            self._plan = self._look(now)
+        return self._follow_table(now)
+
+    def _look(self, now: Instant) -> Plan | None:
+        cluster, view, order = self._control.cluster, self._rings.view, self._order
+        if self._times is not None:
+            plan = plan_stop(cluster, view, self._rings.ring, self._times.signal_s) if self._can_save() else Plan()
+            self._proposing_s = self._proposing_s if plan.record is not None else inf
+            return plan
+        if order is None or now.monotonic_s >= self._order_until_s or are_all_stopping(cluster, view):
+            self._order, self._due_s = None, inf
+        elif not stop_objection(cluster, view, force=order.force):
+            return Plan(full_stop(cluster, view, running_members(cluster, view), "by an operator", hold=order.hold))
+        return None
+
+    def _follow_table(self, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        while (row := next((item for item in rows_of(self.state) if self._holds(item.event, now)), None)) is not None:
+            effects += self._carry_out(row.decision, now)
+            self.state, self._plan = row.following, None
+        self._plan = None
+        if self.state == "deciding":
+            self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now)
+        else:
+            self._control.cluster.progress.unwatch("stop")
+        if self.state not in _LOOKING:
+            is_waiting = self.state == "finishing" or (self.state == "holding" and not self._is_held())
+            self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
+            self._due_s = self._state_ends_s if now.monotonic_s < self._state_ends_s else self._due_s
         return effects
 
-    def _poll_serving(self, view: ClusterView, ring: Ring, now: Instant) -> list[Effect]:
-        """Advance through the first three phases."""
-        phase, cluster = self._phase, self._control.cluster
-        if phase is not Phase.RUNNING and phase is not Phase.DECIDING and phase is not Phase.HANDING_OVER:
-            return []
-        if self._own_absence() is not None:
-            self._phase, self._due_s, self._stopped_by = Phase.FINISHING, now.monotonic_s + FINISH_S, cluster.record
-            cluster.progress.unwatch("stop")
-            return []
-        if now.monotonic_s < self._due_s:
-            return []
-        self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
-        if phase is Phase.RUNNING:
-            return self._follow_order(view, now)
-        if phase is Phase.DECIDING:
-            return self._decide(view, ring, now)
-        if now.monotonic_s < self._hand_over_until_s and self._is_being_copied(view):
-            return []
-        if not self._has_parted(now):
-            return []
-        effects, record = self._deregister(now), cluster.record
-        if self._settings.state_dir and not lasting_obstacle(record, self._settings.id):
-            effects += self._retire(record, now)
-        return effects
+    # --- events -----------------------------------------------------------------------------------------
 
-    # --- keeping the place ------------------------------------------------------------------------------
+    def _holds(self, event: Event, now: Instant) -> bool:
+        control, plan, times = self._control, self._plan, self._times
+        match event:
+            case "stop recorded":
+                return self._is_dropped or self._own_absence() is not None
+            case "signal, no place to keep":
+                return times is not None and (not self._settings.state_dir or bool(self._lasting_obstacle()))
+            case "signal":
+                return times is not None
+            case "stop ordered":
+                return plan is not None
+            case "writes finished":
+                # A script needs this node as an owner to end well. In a full stop, no owner is left for it anyway.
+                return now.monotonic_s >= self._state_ends_s and (self.is_finishing_writes or self._has_parted(now))
+            case "ring in use":
+                return self._rings.record is control.cluster.record
+            case "not held":
+                return not self._is_held() and self._has_parted(now)
+            case "lease ended":
+                return control.etcd is None or control.etcd.left
+            case "saved":
+                return not self._is_saving and now.monotonic_s >= self._state_ends_s
+        is_way_out = plan is not None and times is not None and event == self._way_out(plan, times, now)
+        return is_way_out and (event in ("may keep place", "must hand off") or self._has_parted(now))
+
+    def _has_parted(self, now: Instant) -> bool:
+        """Have the hub say farewell. Return whether it is done, or has run out of time."""
+        times = self._times
+        exit_s = (now.monotonic_s if times is None else times.signal_s) + self._settings.drain_timeout
+        served_until_s = -inf if times is None else times.served_until_s
+        return self._parting.finish(served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
+
+    def _way_out(self, plan: Plan, times: _Times, now: Instant) -> Event | None:
+        """Return how a node that has got its signal can stop. None while it waits."""
+        cluster, is_over = self._control.cluster, times.is_past(1.0, now)
+        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now)
+        if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
+            return None if is_patient else "may keep place"
+        is_holder = self._can_save() and not no_place(cluster.record, self._settings.id)
+        is_stranded = is_holder and (not has_heir(cluster, self._rings.view) or bool(cluster.objection()))
+        if self.state == "deciding":
+            return None if is_patient else "nobody to hand off to" if is_stranded else "must hand off"
+        if not is_holder:
+            return "handed off" if is_over or not self._is_being_copied() else None
+        if is_stranded and not is_patient and (times.is_past(LAST_CHANCE_SHARE, now) or not self._is_being_copied()):
+            return "nobody to hand off to"
+        has_place = cluster.record is not None and cluster.record.place(self._settings.id) is not None
+        return None if not is_over else "nobody to hand off to" if has_place else "handed off"
+
+    def _can_save(self) -> bool:
+        return bool(self._settings.state_dir)
+
+    def _lasting_obstacle(self) -> str:
+        """Return why a node with a state folder hands off from its signal on. One with a file may yet get a ring."""
+        record, own = self._control.cluster.record, self._settings.id
+        if record is None and self._control.comeback.outlook.kind == "unknown":
+            return ""
+        is_drained = record is not None and own in record.orders.drained
+        return no_place(record, own) or ("an operator drains it" if is_drained else "")
+
+    def _is_etcd_failing(self, now: Instant) -> bool:
+        """Return whether etcd cannot be reached, or has not accepted this node's record in time."""
+        wait_s = inf if self._times is None else max(2 * PROPOSE_AGAIN_S, self._times.span_s(ETCD_SHARE))
+        return bool(self._control.cluster.objection()) or now.monotonic_s >= self._proposing_s + wait_s
 
     def _own_absence(self) -> Absence | None:
         record = self._control.cluster.record
@@ -216,78 +268,75 @@ class Shutdown:
         return absence if absence is not None and absence.stops(self._control.swim.member) else None
 
     def _is_held(self) -> bool:
-        absence = self._own_absence()
-        return absence is not None and absence.hold and self._signal_s == inf
+        record = self._control.cluster.record
+        absence = record.absence if self._is_dropped and record is not None else self._own_absence()
+        return absence is not None and absence.hold and self._times is None
 
-    def _follow_order(self, view: ClusterView, now: Instant) -> list[Effect]:
-        cluster, order = self._control.cluster, self._order
-        if order is None or cluster.record is None or now.monotonic_s >= self._order_until_s:
-            self._order, self._due_s = None, inf
-            return []
-        if stop_objection(cluster, view, force=order.force):
-            return []
-        return self._propose(full_stop(cluster.record, view, self._settings, "by an operator", hold=order.hold), now)
+    def _is_being_copied(self) -> bool:
+        """Return whether other members are copying this node's data, or will do so soon."""
+        record, etcd, own = self._control.cluster.record, self._control.etcd, self._settings.id
+        if record is None or record.full_stop is not None:
+            return False
+        rows = self._rings.view.members
+        others = [row for row in rows if row.in_ring and row.member.id != own and row.gossip == "alive"]
+        stay = any(row.member.state != "leaving" and not row.is_restarting for row in others)
+        is_possible = etcd is None or etcd.reachable
+        return stay and record.owner_place(own) is not None and (is_possible or record.place(own) is None)
 
-    def _decide(self, view: ClusterView, ring: Ring, now: Instant) -> list[Effect]:
-        cluster = self._control.cluster
-        plan = plan_stop(cluster, view, ring, self._signal_s)
-        record, serving = plan.record, [row for row in view.members if row.member.state == "serving"]
-        has_heir = any(row.in_ring and row.gossip == "alive" and not row.is_restarting for row in serving)
-        share = PATIENCE_SHARE if has_heir or record is not None else LAST_CHANCE_SHARE
-        is_late = now.monotonic_s >= self._delay_until_s + share * (self._hand_over_until_s - self._delay_until_s)
-        if record is None:
-            return [] if plan.may_pass and not is_late else self._hand_over(plan.obstacle, now)
-        if plan.obstacle and not is_late:
-            return []
-        if record.full_stop is not None and (is_late or cluster.objection()):
-            return self._control.impose(record, now)  # No member stays that could want another record.
-        return self._hand_over("etcd did not accept the record", now) if is_late else self._propose(record, now)
+    # --- decisions --------------------------------------------------------------------------------------
 
-    def _propose(self, record: RingRecord, now: Instant) -> list[Effect]:
-        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S:
-            return []
-        self._proposed_s = now.monotonic_s
-        return self._control.amend(record, now)
-
-    def _retire(self, record: RingRecord | None, now: Instant) -> list[Effect]:
-        """Stop acting as an owner for good, and save. `record` is the one under which this node stops."""
-        assert record is not None
-        self._control.ownership.retire()
-        self._control.cluster.proposer.hurry()  # The ring of a full stop has waited for this.
-        if not self._settings.state_dir:
-            return []
-        self._is_saving = True
-        stop = record.absence.stop if record.absence is not None and record is self._stopped_by else ""
-        return [SaveState(Departure(self._settings.id, record.cluster_id, stop, record.text, now.unix_ms))]
-
-    # --- leaving ----------------------------------------------------------------------------------------
+    def _carry_out(self, decision: Decision, now: Instant) -> list[Effect]:
+        control = self._control
+        match decision:
+            case "announce stop":
+                return self._announce("stopping", now)
+            case "announce leave":
+                return self._explain("handing-off", now) + self._announce("leaving", now)
+            case "propose":
+                return self._propose(now)
+            case "finish writes":
+                self._is_recorded, self._state_ends_s = True, now.monotonic_s + FINISH_S
+            case "retire":
+                control.ownership.retire()
+                control.cluster.proposer.hurry()  # The ring of a full stop has waited for this.
+                return [] if self._is_recorded else self._explain("saving-unrecorded", now)
+            case "save":
+                return self._save(now)
+            case "leave":
+                return control.swim.leave(now) + (control.etcd.leave(now) if control.etcd is not None else [])
+            case "linger":
+                self._state_ends_s = now.monotonic_s + LEAVE_LINGER_S
+            case "exit":
+                return [Stop(0, "stopped for a restart" if self._is_recorded else "left the cluster")]
+        return []
 
     def _announce(self, state: MemberState, now: Instant) -> list[Effect]:
         swim = self._control.swim
         return swim.update(replace(swim.member, state=state), now)
 
-    def _hand_over(self, obstacle: str, now: Instant) -> list[Effect]:
-        self._phase = Phase.HANDING_OVER
-        self._control.cluster.progress.unwatch("stop")
-        detail = f"this node cannot keep its place: {obstacle}"
-        return [note(now, "handing-off", self._settings.id, detail), *self._announce("leaving", now)]
+    def _explain(self, kind: str, now: Instant) -> list[Effect]:
+        """Note why a node with a state folder cannot keep its place."""
+        if not self._can_save():
+            return []
+        plan, cluster = self._plan, self._control.cluster
+        obstacle = self._lasting_obstacle() if plan is None else plan.obstacle if plan.record is None else ""
+        obstacle = obstacle or cluster.objection() or "etcd did not accept the record"
+        return [note(now, kind, self._settings.id, f"this node cannot keep its place: {obstacle}")]
 
-    def _has_parted(self, now: Instant) -> bool:
-        """Have the hub say farewell. Return whether it is done, or has run out of time."""
-        exit_s = min(self._signal_s, now.monotonic_s) + self._settings.drain_timeout
-        return self._parting.finish(self._served_until_s, exit_s - 2 * LEAVE_LINGER_S, now.monotonic_s)
+    def _propose(self, now: Instant) -> list[Effect]:
+        plan = self._plan
+        assert plan is not None
+        assert plan.record is not None
+        if not plan.needs_etcd and self._is_etcd_failing(now):
+            return self._control.impose(plan.record, now)
+        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S:
+            return []
+        self._proposing_s, self._proposed_s = min(self._proposing_s, now.monotonic_s), now.monotonic_s
+        return self._control.amend(plan.record, now)
 
-    def _deregister(self, now: Instant) -> list[Effect]:
-        self._phase, self._due_s = Phase.DEREGISTERING, inf
-        etcd = self._control.etcd
-        return self._control.swim.leave(now) + (etcd.leave(now) if etcd is not None else [])
-
-    def _is_being_copied(self, view: ClusterView) -> bool:
-        """Return whether other members are copying this node's data, or will do so soon."""
-        record, etcd, own = self._control.cluster.record, self._control.etcd, self._settings.id
-        if record is None or record.full_stop is not None:
-            return False
-        others = [row for row in view.members if row.in_ring and row.member.id != own and row.gossip == "alive"]
-        stay = any(row.member.state != "leaving" and not row.is_restarting for row in others)
-        is_possible = etcd is None or etcd.reachable
-        return stay and record.owner_place(own) is not None and (is_possible or record.place(own) is None)
+    def _save(self, now: Instant) -> list[Effect]:
+        record, absence, member = self._rings.record, self._own_absence(), self._control.swim.member
+        if record is None or not self._can_save() or no_place(record, member.id):
+            return []
+        self._is_saving, stop = True, "" if absence is None else absence.stop
+        return [SaveState(Departure(member.id, record.cluster_id, stop, record.text, now.unix_ms, member.epoch))]

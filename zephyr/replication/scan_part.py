@@ -45,7 +45,7 @@ def serve_list(context: Context, request: ListKeys, version: RingVersion, now: I
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:
             continue
-        if not replica.is_in_sync(slot):
+        if not replica.knows_all_of(slot):
             part.out_of_sync.append(slot)
         if (full := part.add(slot)) is not None:
             return full

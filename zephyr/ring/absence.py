@@ -25,7 +25,10 @@ class Life(Struct, frozen=True):
 
 
 class Absence(Struct, frozen=True, omit_defaults=True):
-    """The processes that stop and save. A member is back when another process of its id runs."""
+    """The processes that stop and save. A member is back when another process of its id runs.
+
+    A full stop lists every member of the ring. For one that goes on running, it names an earlier process.
+    """
 
     lives: Annotated[tuple[Life, ...], Meta(min_length=1, max_length=MEMBERS_MAX)]
     """Sorted by id."""
@@ -50,6 +53,10 @@ class Absence(Struct, frozen=True, omit_defaults=True):
     def stop(self) -> str:
         """The identity of this stop. Rival records that stop the same processes agree on it."""
         return blake2b(msgspec.json.encode(self.lives), digest_size=8).hexdigest()
+
+    def epoch_of(self, node_id: NodeId) -> int | None:
+        """Return the epoch of the process that stands for a member, if it is listed."""
+        return next((life.epoch for life in self.lives if life.id == node_id), None)
 
     def stops(self, member: Member) -> bool:
         """Return whether this very process is one of those that stop."""

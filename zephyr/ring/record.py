@@ -29,7 +29,8 @@ end.
 **Orders** of operators are in the record, too. All nodes therefore agree on them, and they survive every restart. An
 order changes the number of the record, but not the ring or its step.
 
-**An absence** (`zephyr.ring.absence`) exists only in a settled ring. Any change of the ring ends it.
+**An absence** (`zephyr.ring.absence`) exists only in a settled ring. Any change of the ring ends it. A full stop
+settles the ring at once, with the members that have the data.
 
 The text is JSON, so that people can read it with `etcdctl`. A node keeps the fields that a newer release added
 when it writes the next record. Release 0.1 erases them and knows no cluster version, but exits if `hash_version` is not
@@ -201,9 +202,20 @@ class RingRecord:
 
         Members of the new ring have no vote while they copy. So the others can remove them if most of the ring died.
         """
+        return self.holder_ids or self.ids
+
+    @cached_property
+    def holders(self) -> PreviousRing:
+        """The ring that reads use, without the members that it has lost. They are in `lost`."""
         if self.step != "copy" or self.former is None:
-            return self.ids
-        return tuple(place.id for place in self.former.places if place.id not in self.former.lost) or self.ids
+            return PreviousRing(self.places, self.shape, ())
+        places, shape, lost = self.former
+        return PreviousRing(tuple(place for place in places if place.id not in lost), shape, lost)
+
+    @cached_property
+    def holder_ids(self) -> tuple[NodeId, ...]:
+        """The ids of its members, sorted."""
+        return tuple(place.id for place in self.holders.places)
 
     @property
     def full_stop(self) -> Absence | None:
@@ -292,10 +304,12 @@ class RingRecord:
         return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, orders=orders))
 
     def with_absence(self, by: NodeId, why: str, absence: Absence | None) -> RingRecord:
-        """Return the record of the same settled ring with another absence, or without one."""
-        assert self.step == "settled"
+        """Return the record with another absence, or without one. A full stop settles the ring of the `holders`."""
+        assert self.step == "settled" or (absence is not None and absence.is_full_stop)
         assert self.cluster_version >= ABSENCE_VERSION
-        return _written(dataclasses.replace(self, number=self.number + 1, by=by, why=why, absence=absence))
+        places, shape, _ = self.holders
+        settled = dataclasses.replace(self, places=places, shape=shape, step="settled", former=None)
+        return _written(dataclasses.replace(settled, number=self.number + 1, by=by, why=why, absence=absence))
 
     def upgrade(self, by: NodeId, cluster_version: int, *, above: int = 0) -> RingRecord:
         """Return the record of the same ring and step at this cluster version. Its number exceeds `above`."""

@@ -247,7 +247,7 @@ class Pages:
             raise RefusedError(errors.NOT_READY, "; ".join(missing))
         node, remark = self.served_node(), ""
         if node.full_stop is not None:
-            remark = "; in a full stop: this node serves when the other members are back"
+            remark = "; in a full stop: a key is served when most of its owners are back"
         elif node.is_drained:
             remark = "; drained: this node coordinates requests and owns nothing"
         return self._page(f"ready{remark}\n".encode(), b"text/plain; charset=utf-8")
@@ -473,7 +473,7 @@ class Pages:
             warnings = await self._prepare_stop(node, force=force)
             self.dispatch(StopRequested(hold, force))
             until_s = monotonic_s() + ORDER_KEPT_S
-            while (absence := node.full_stop) is None:
+            while (absence := node.full_stop) is None or not node.are_all_stopping:
                 if monotonic_s() >= until_s:
                     reason = node.stop_objection(force=force) or "etcd has not confirmed it, and may still do so"
                     raise RefusedError(errors.CANNOT_STOP, f"the full stop has not begun: {reason}")

@@ -17,6 +17,10 @@ The sources of a slot are:
 A source that gossip calls dead remains a source until it answers or is removed from the ring. It may only be cut off,
 and may hold records that the others lack.
 
+There is one exception. A node whose state file had all of a slot has *resumed* it: like a node that was paused, it has
+every write that it ever acknowledged. Such a slot is in sync once a majority of its owners has sent it, if the others
+were absent. They remain sources.
+
 The reply of a source with an older ring does not count. That source may still accept a write by its older ring, and
 the new owner would not see it.
 
@@ -99,6 +103,10 @@ class Rebalancing:
         """The sources of the slots that this node keeps, while they get fewer owners."""
         self._is_shrinking = False
         """Whether the slots that are being examined get fewer owners."""
+        self.resumed: set[int] = set()
+        """Slots that this node has owned without a break since its state file had all of them."""
+        self.changed_unix_ms = 0
+        """Time of the last change of the owners or refetch."""
         self._has_fetched = False
         """Whether slots were being fetched at the last call of `follow_bodies`."""
 
@@ -110,8 +118,12 @@ class Rebalancing:
     def is_in_sync(self, slot: int) -> bool:
         """Return whether this node holds all records that it should of a slot that it owns."""
         if self._sources.members and self._sources.is_pending(slot):
-            return False
+            return slot in self.resumed and self._sources.lacks_only_absent(slot, (self.ring.owners_per_slot - 1) // 2)
         return slot < self._cursor or self._is_owner(slot, self._held) or not self.others(slot)
+
+    def is_whole(self, slot: int) -> bool:
+        """Return whether this node owns a slot, and its store or state file has each write that it has acknowledged."""
+        return self.owns(slot) and (slot in self.resumed or self.is_in_sync(slot))
 
     @property
     def pending(self) -> int:
@@ -167,7 +179,12 @@ class Rebalancing:
         previous one in a single call. There is nothing to finish if the ring stays the same, or if no slot counts as
         held.
         """
-        return self._cursor == SLOTS or not self._held or ring.has_owners_of(self.ring)
+        return not self.holds_up_next_ring or ring.has_owners_of(self.ring)
+
+    @property
+    def holds_up_next_ring(self) -> bool:
+        """Whether `poll` must examine more slots before the owners may change again."""
+        return self._cursor < SLOTS and bool(self._held)
 
     def owns(self, slot: int) -> bool:
         """Return whether this node owns a slot. While the ring changes, either ring is enough."""
@@ -208,12 +225,13 @@ class Rebalancing:
         self._sources.members.clear()
         self._hand_over.members.clear()
         self._held = ()
+        self.resumed.clear()
         self.holders.doubt()
         self._begin_scan(now)
 
     def _begin_scan(self, now: Instant) -> None:
         self._cursor, self._changed_s, self.pending_first = 0, now.monotonic_s, 0
-        self.transfers.left_out = 0
+        self.changed_unix_ms, self.transfers.left_out = now.unix_ms, 0
         self._sources.begin_again()
         self._hand_over.begin_again()
 
@@ -232,6 +250,7 @@ class Rebalancing:
                 self._hand_over.add(self.others(group[0]), group)
             self._sources.note_staying(owners, group)
             self._hand_over.note_staying(owners, group)
+        self.resumed -= lost
         self._sources.remove(lost)
         self._hand_over.remove(lost)
         self._cursor = slots.stop

@@ -1,12 +1,16 @@
 """Restore: a restarted node checks the pages of its state file, before it catches up.
 
-The pages stay packed and outside the store, so nothing can serve an unchecked value. For each page, the node asks all
-other owners about its values, and stores those that have witnesses (`zephyr.replication.repair.witness`). Tombstones
-and ghosts need none, because they can only cause a miss. An unconfirmed value becomes a ghost: it may be a write that
-no other owner has, and their older values must not outlive it.
+For each page (`zephyr.replication.repair.saved_pages`), the node asks the other owners about its values, and stores
+those that have witnesses (`zephyr.replication.repair.witness`). Tombstones and ghosts need none, because they can only
+cause a miss. An unconfirmed value becomes a ghost: it may be a write that no other owner has, and their older values
+must not outlive it.
 
-Until the last page is done, the node neither fetches slots nor lets others fetch them. Catching up then brings what has
-changed. After a full stop, nobody is therefore in sync before all owners have checked their files.
+The check goes through the pages in *passes*. A pass does not wait for absent owners: it asks about a slot if most of
+its owners are there, and leaves what they cannot decide for the next pass. That begins when such an owner returns, or
+the ring changes.
+
+During a pass, the node neither fetches slots nor lets others fetch them. Catching up then brings what has changed.
+After a full stop, nobody is therefore in sync before the owners that are back have checked their files.
 """
 
 from __future__ import annotations
@@ -15,35 +19,29 @@ from collections.abc import Container
 from math import inf
 from typing import Final
 
-from msgspec import ValidationError
-
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import PAGE_KEYS_MAX
-from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Refusal, Vouch, Vouched, reply_of
-from zephyr.protocol.pages import SlotPart, unpack_page
+from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Status
-from zephyr.replication import pacing
+from zephyr.replication.pacing import RESTORE
 from zephyr.replication.repair.rebalancing import Rebalancing
-from zephyr.replication.repair.witness import NEWER, NOTHING, SAVED_VERSION_BYTES, SavedVersions, testify, weigh
-from zephyr.ring.slots import key_slot
-from zephyr.store.large.body import Body
-from zephyr.store.large.head import is_head, state_of
-from zephyr.store.pages import check_parts
+from zephyr.replication.repair.saved_pages import Leftover, Page, SavedPages
+from zephyr.replication.repair.witness import NEWER, NOTHING, testify, weigh
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
 PAGES_ASKED_MAX: Final = 4
 """Limit of pages whose answers are awaited."""
-PACKED_SHARE_MAX: Final = 31 / 32
-"""Share of the store that unchecked pages may take with all else that cannot be evicted. Writes need the rest."""
 
 
 class _Part:
     """The entries of a slot in a page, and what the other owners say of its values."""
 
-    def __init__(self, saved: SlotPart) -> None:
+    def __init__(self, saved: SlotPart, *, lacks_owner: bool) -> None:
         self.saved = saved
+        self.lacks_owner = lacks_owner
+        """Whether an owner is absent, and is not asked."""
         values = {key: record for key, record in saved.entries.items() if not record_is_tombstone(record)}
         self.keys: list[Key] = list(values)
         self.versions = b"".join([record[:VERSION_BYTES] for record in values.values()])
@@ -53,9 +51,12 @@ class _Part:
 class _Question:
     """A page that waits for answers. They count only if all arrive in time, because they age."""
 
-    def __init__(self, packed: bytes, parts: list[_Part], deadline_s: float, forgotten_count: int) -> None:
-        self.packed = packed
-        self.parts = parts
+    def __init__(self, page: Page, deadline_s: float, forgotten_count: int) -> None:
+        self.page = page
+        self.loaded = page.parts()
+        self.parts: list[_Part] = []
+        self.unasked: list[SlotPart] = []
+        """The parts of which most owners are absent."""
         self.deadline_s = deadline_s
         self.forgotten_count = forgotten_count
         """That of the store when the owners were asked (`zephyr.store.forgotten`)."""
@@ -64,7 +65,7 @@ class _Question:
 
 
 class Restore:
-    """The unchecked pages of one node."""
+    """The check of one node's state file."""
 
     def __init__(self, rebalancing: Rebalancing) -> None:
         self.kept = self.outdated = self.unconfirmed = 0
@@ -72,131 +73,124 @@ class Restore:
         self._rebalancing = rebalancing
         self._transfers = rebalancing.transfers
         self._store = rebalancing.transfers.store
-        self._pages: list[bytes] = []
-        """The last one is checked first, so that the allocator can return its memory."""
+        self.pages = SavedPages(self._store)
+        self.absent: set[NodeId] = set()
+        """The owners that this pass, or the last one, could not ask."""
         self._questions: list[_Question] = []
-        self._has_begun = False
+        self._has_begun = self._is_halted = False
         self._due_s = inf
+        self._pass_version = NO_RING
+        """Version of the ring when the pass began."""
         self._stop = ""
         self._files_needed = 0
-        """The full stop whose files count, and how many of them are a majority. Empty and 0 without one."""
-        self.versions: SavedVersions | None = None
-        """What this node's file says to the other owners. None unless they need it."""
-        self._versions_bytes = 0
-        self._bodies: dict[bytes, int] = {}
-        """State -> memory of the bodies that wait for their heads."""
+        """The stop whose files vote, and how many of them are a majority. Empty and 0 if this file does not vote."""
 
     # --- state for other modules ----------------------------------------------------------------------
 
     @property
     def pages_left(self) -> int:
-        """Number of pages that have not been checked."""
-        return len(self._pages) + len(self._questions)
+        """Number of pages that are due in this pass."""
+        return len(self.pages.due) + len(self._questions)
 
     @property
     def is_checking(self) -> bool:
-        """Whether the check has begun, and has pages left."""
-        return self._has_begun and self.pages_left > 0
+        """Whether a pass is running."""
+        return self._has_begun and not self._is_halted and self.pages_left > 0
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether values wait for the next pass."""
+        return bool(self.pages.waiting)
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
-        due_s = self._due_s if self._pages and len(self._questions) < PAGES_ASKED_MAX else inf
+        due_s = self._due_s if self.pages.due and len(self._questions) < PAGES_ASKED_MAX else inf
         return min(due_s, self._questions[0].deadline_s) if self._questions else due_s
 
-    # --- the file -------------------------------------------------------------------------------------
-
-    def has_room(self, size_bytes: int, count: int) -> bool:
-        """Return whether a page with that many entries fits into memory."""
-        return self._fits(size_bytes + (0 if self.versions is None else count * SAVED_VERSION_BYTES))
-
-    def _fits(self, size_bytes: int) -> bool:
-        store = self._store
-        fixed_bytes = store.memory.restored_bytes + store.tombstone_bytes + store.hint_bytes
-        return fixed_bytes + size_bytes <= store.memory.limit_bytes * PACKED_SHARE_MAX
-
-    def list_versions(self) -> None:
-        """Let the file be a witness. Call this before its first page."""
-        self.versions = SavedVersions(self._store.bytes_max)
-
-    def keep(self, packed: bytes, count: int) -> None:
-        """Hold a page of the file."""
-        self._pages.append(packed)
-        self._store.memory.restored_bytes += len(packed)
-        if self.versions is not None:
-            for part in _unpack(packed):
-                self.versions.add(part)
-            self._versions_bytes += count * SAVED_VERSION_BYTES
-            self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
-
-    def keep_body(self, state: bytes, body: Body) -> None:
-        """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
-        if state not in self._bodies:
-            self._bodies[state], self._store.bodies.offered[state] = body.entries.size_bytes, body
-            self._store.memory.restored_bytes += body.entries.size_bytes
+    # --- beginning and end ----------------------------------------------------------------------------
 
     def begin(self, stop: str, files_needed: int) -> None:
-        """Begin the check, when this node has a place in the ring. The arguments are those of a full stop."""
-        self._has_begun, self._due_s = True, -inf
+        """Begin the check, when this node has a place in the ring. The arguments are those of a file that votes."""
+        self._has_begun, self._due_s, self._pass_version = True, -inf, self._rebalancing.version
         self._stop, self._files_needed = stop, files_needed
         if not stop:
-            self._forget_versions()
+            self.pages.forget_versions()
+
+    def halt(self) -> Leftover:
+        """End the check for good, because the store is being saved. Return what is still unchecked."""
+        self.pages.due += [question.page for question in self._questions]
+        self._questions, self._is_halted = [], True
+        return Leftover(self.pages, self._store)
 
     def abandon(self) -> None:
         """Drop all that is left of the file."""
-        self._forget_versions()
-        for state in self._bodies:
-            self._withdraw(state)
-        self._bodies.clear()
-        self._pages, self._questions, self._store.memory.restored_bytes = [], [], 0
-
-    def _withdraw(self, state: bytes) -> None:
-        bodies = self._store.bodies
-        if (body := bodies.offered.pop(state, None)) is not None:
-            bodies.unfreed.add(body.entries, body.entries.size_bytes)
-
-    def _forget_versions(self) -> None:
-        self._store.memory.restored_bytes -= self._versions_bytes
-        self.versions, self._versions_bytes = None, 0
+        if self.pages_left or self.is_waiting:
+            self._rebalancing.resumed.clear()
+        self._questions = []
+        self.pages.drop_all()
 
     # --- the check ------------------------------------------------------------------------------------
 
+    def follow(self, living: Container[NodeId]) -> None:
+        """Begin the next pass, if it can decide more than the last one."""
+        pages, version = self.pages, self._rebalancing.version
+        if not pages.waiting or self.pages_left or self._is_halted:
+            return
+        if version != self._pass_version or any(node_id in living for node_id in self.absent):
+            pages.due, pages.waiting = sorted(pages.waiting, key=lambda page: page.number), []
+            self.absent, self._pass_version, self._due_s = set(), version, -inf
+
     def poll(self, living: Container[NodeId], now: Instant) -> list[Effect]:
         """Ask about the next page, or store it if there is nobody to ask."""
+        pages = self.pages
         while self._questions and now.monotonic_s >= self._questions[0].deadline_s:
             self._put_back(self._questions[0], now)
-        while self._pages and not self._fits(0):
-            self._release(self._pages.pop())
-        if self._pages and len(self._questions) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
-            return self._ask(self._pages.pop(), living, now)
-        return []
+        while pages.due and not pages.fits(0):
+            self._drop(pages.due.pop())
+        effects: list[Effect] = []
+        if pages.due and len(self._questions) < PAGES_ASKED_MAX and now.monotonic_s >= self._due_s:
+            effects = self._ask(pages.due.pop(), living, now)
+        self.follow(living)
+        return effects
 
-    def _ask(self, packed: bytes, living: Container[NodeId], now: Instant) -> list[Effect]:
+    def _drop(self, page: Page) -> None:
+        parts = page.parts()
+        self._rebalancing.resumed.difference_update([part.slot for part in parts])
+        self.pages.release(page)
+        self.pages.withdraw(self.pages.release_bodies(parts, []))
+
+    def _ask(self, page: Page, living: Container[NodeId], now: Instant) -> list[Effect]:
         rebalancing = self._rebalancing
-        parts = [_Part(part) for part in _unpack(packed) if rebalancing.owns(part.slot)]
-        question = _Question(packed, parts, now.monotonic_s + pacing.RESTORE.timeout_s, self._store.forgotten.count)
+        question = _Question(page, now.monotonic_s + RESTORE.timeout_s, self._store.forgotten.count)
         self._questions.append(question)
         asked: dict[NodeId, list[_Part]] = {}
-        for part in parts:
-            for node_id in rebalancing.others(part.saved.slot) if part.keys else {}:
-                asked.setdefault(node_id, []).append(part)
+        for saved in [part for part in question.loaded if rebalancing.owns(part.slot)]:
+            others = rebalancing.others(saved.slot)
+            absent = [node_id for node_id in others if node_id not in living]
+            self.absent.update(absent)
+            if 2 * len(absent) > len(others):
+                question.unasked.append(saved)
+                continue
+            part = _Part(saved, lacks_owner=bool(absent))
+            question.parts.append(part)
+            for node_id in others if part.keys else {}:
+                if node_id in living:
+                    asked.setdefault(node_id, []).append(part)
         effects: list[Effect] = []
+        for node_id, shared in asked.items():
+            keys = tuple([key for part in shared for key in part.keys])
+            request = Vouch(keys, b"".join([part.versions for part in shared]), self._stop)
+            call = self._transfers.calls.open(node_id, request, question.deadline_s, self._on_answered)
+            question.calls[call.call_id] = shared
+            effects.append(call)
         if not asked:
             self._store_page(question, now)
-        elif not all(node_id in living for node_id in asked):
-            self._put_back(question, now)
-        else:
-            for node_id, shared in asked.items():
-                keys = tuple([key for part in shared for key in part.keys])
-                request = Vouch(keys, b"".join([part.versions for part in shared]), self._stop)
-                call = self._transfers.calls.open(node_id, request, question.deadline_s, self._on_answered)
-                question.calls[call.call_id] = shared
-                effects.append(call)
         return effects
 
     def _put_back(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
-        self._pages.append(question.packed)
-        self._due_s = now.monotonic_s + pacing.RESTORE.retry_s
+        self.pages.due.append(question.page)
+        self._due_s = now.monotonic_s + RESTORE.retry_s
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:
         question = next((item for item in self._questions if event.call_id in item.calls), None)
@@ -218,34 +212,33 @@ class Restore:
 
     def _store_page(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
-        self._release(question.packed)
-        states = self._release_bodies(question) if self._bodies else []
         owned = [part for part in question.parts if self._rebalancing.owns(part.saved.slot)]
         current = self._store.forgotten.without_outdated([part.saved for part in owned], question.forgotten_count)
-        for part, saved in zip(owned, current, strict=True):
-            part.saved = saved
-        self._transfers.take_page([self._witnessed(part, now) for part in owned], now)
-        for state in states:
-            self._withdraw(state)
+        undecided: list[SlotPart] = []
+        kept = [self._witnessed(part, saved, undecided, now) for part, saved in zip(owned, current, strict=True)]
+        pages, waiting = self.pages, question.unasked + undecided
+        pages.release(question.page)
+        if waiting:
+            pages.set_aside(question.page.number, question.unasked, undecided)
+        states = pages.release_bodies(question.loaded, waiting)
+        self._transfers.take_page(kept, now)
+        pages.withdraw(states)
         self._transfers.progress += 1
 
-    def _release_bodies(self, question: _Question) -> list[bytes]:
-        """Stop counting the bodies of a page, because their heads need the room. Return their states."""
-        records = [record for part in question.parts for record in part.saved.entries.values()]
-        states = [state_of(record) for record in records if is_head(record)]
-        self._store.memory.restored_bytes -= sum([self._bodies.pop(state, 0) for state in states])
-        return states
-
-    def _witnessed(self, part: _Part, now: Instant) -> SlotPart:
-        """Return a part without the values that must not be kept."""
-        saved, store, versions = part.saved, self._store, self.versions
+    def _witnessed(self, part: _Part, saved: SlotPart, undecided: list[SlotPart], now: Instant) -> SlotPart:
+        """Return what may be stored of a part, and add its waiting values to `undecided`."""
+        store, versions = self._store, self.pages.keys.versions
         dropped: set[Key] = set()
+        waiting: set[Key] = set()
         for number, key in enumerate(part.keys):
             verdict = weigh(part.answers, number, self._files_needed)
             version = part.versions[number * VERSION_BYTES : (number + 1) * VERSION_BYTES]
             is_outdated = verdict == NEWER or key not in saved.entries
             if is_outdated or (versions is not None and versions.statement(key, version) == NEWER):
                 self.outdated += 1
+                dropped.add(key)
+            elif verdict == NOTHING and part.lacks_owner:
+                waiting.add(key)
                 dropped.add(key)
             elif verdict == NOTHING:
                 self.unconfirmed += 1
@@ -254,37 +247,26 @@ class Restore:
                 if is_newest and self._transfers.clock.observe(version, now.unix_ms):
                     store.discard(saved.slot, key, version)
         self.kept += len(part.keys) - len(dropped)
+        if waiting:
+            undecided.append(SlotPart(saved.slot, saved.entries, saved.used_ms).only(waiting))
         return saved.only(saved.entries.keys() - dropped) if dropped else saved
-
-    def _release(self, packed: bytes) -> None:
-        self._store.memory.restored_bytes -= len(packed)
 
     # --- answers to peers -----------------------------------------------------------------------------
 
     def objection(self) -> Refusal | None:
         """Return the refusal for a peer that fetches slots while this node may still get entries of them."""
-        return Refusal(Status.OVERLOADED, ("still checking the state file",)) if self.is_checking else None
+        is_unchecked = self.pages_left > 0
+        return Refusal(Status.OVERLOADED, ("still checking the state file",)) if is_unchecked else None
 
     def serve(self, request: Vouch, version: RingVersion, now: Instant) -> Vouched | Refusal:
         """Testify for another owner. One with an older ring may have lost its place, and must learn that first."""
-        rebalancing = self._rebalancing
+        rebalancing, versions = self._rebalancing, self.pages.keys.versions
         if version < rebalancing.version:
             return Refusal(Status.OTHER_RING, (rebalancing.version,))
-        if request.stop and self.versions is not None and not self._has_begun:
+        if request.stop and versions is not None and not self._has_begun:
             return Refusal(Status.OVERLOADED, ("does not know yet whether its state file counts",))
-        file = self.versions if request.stop == self._stop else None
         unix_ms = self._transfers.clock.now_unix_ms(now.unix_ms)
-        return testify(request, self._store, self._is_in_sync, file, unix_ms)
+        return testify(request, self._store, self._is_in_sync, versions if request.stop else None, unix_ms)
 
     def _is_in_sync(self, slot: int) -> bool:
         return self._rebalancing.owns(slot) and self._rebalancing.is_in_sync(slot)
-
-
-def _unpack(packed: bytes) -> list[SlotPart]:
-    """Return the parts of a page; none if it is malformed although its checksum fits."""
-    try:
-        parts = unpack_page(packed)
-        check_parts(parts, key_slot)
-    except ValidationError:
-        return []
-    return parts if sum([len(part.entries) for part in parts]) <= PAGE_KEYS_MAX else []

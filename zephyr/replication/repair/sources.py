@@ -50,6 +50,8 @@ class Source(Transfer):
         """Slots that the member owns by the current ring."""
         self.state = _REPLYING
         self.caller = PacedCaller(transfers.calls, pacing.REBALANCING)
+        self.was_absent = False
+        """Whether the member was dead or away at any time since it became a source."""
 
     def take_turn(self, slots: set[int], *, is_begun: bool) -> set[int]:
         """Take the turn in those of the slots that the member still has to send, and return them."""
@@ -91,6 +93,11 @@ class Sources:
     def is_pending(self, slot: int) -> bool:
         """Return whether a slot still has to be sent by any source."""
         return any(slot in source.slots or slot in source.later for source in self.members.values())
+
+    def lacks_only_absent(self, slot: int, count_max: int) -> bool:
+        """Return whether at most so many sources still have to send a slot, and all of them were absent."""
+        left = [source for source in self.members.values() if slot in source.slots or slot in source.later]
+        return len(left) <= count_max and all(source.was_absent for source in left)
 
     def pending(self) -> set[int]:
         """Return all such slots."""
@@ -148,6 +155,7 @@ class Sources:
         for node_id, source in list(self.members.items()):
             state = _DEAD if node_id not in living else _SILENT if source.caller.is_silent(now) else _REPLYING
             has_changed, source.state = has_changed or state != source.state, state
+            source.was_absent = source.was_absent or state == _DEAD
             if node_id not in in_ring or not (source.slots or source.later):
                 self._free += self.members.pop(node_id).slots
         for source in self.members.values():

@@ -9,6 +9,7 @@ a value of its key. That value may be older than the saved one, because a deleti
     kept                an owner that is in sync is a witness. This node would fetch a value from it anyway
     kept                after a full stop, the files of a majority of the last owners are witnesses. One of them would
                         have taken part in any write or deletion that a majority acknowledged
+    waiting             otherwise, while an owner is absent. This node then does not count for reads of the key
     unconfirmed         otherwise
 
 A node that is back from a full stop acknowledges writes before the last owner has asked it. It notes them in the
@@ -92,10 +93,37 @@ class SavedVersions:
         return said
 
 
+class SavedKeys:
+    """What requests must know of this node's state file. Without one, that is nothing."""
+
+    def __init__(self) -> None:
+        self.versions: SavedVersions | None = None
+        """What the file says to the other owners. None unless they need it."""
+        self.waiting: dict[int, dict[int, bytes]] = {}
+        """Slot -> number of a page -> `waiting_rows` of its waiting values, or b"" if any key may have one."""
+
+    def is_waiting(self, slot: int, key: Key, known: Version) -> bool:
+        """Return whether a key may have a waiting value that is newer than the version known to the store."""
+        wanted, versions = _hash(key), self.versions
+        for rows in self.waiting[slot].values() if slot in self.waiting else ():
+            if not rows:
+                return True
+            at = _find(rows, wanted, 0)
+            version = rows[at + _HASH_BYTES : at + GHOST_ROW_BYTES]
+            if at >= 0 and version > known and (versions is None or versions.statement(key, version) != NEWER):
+                return True
+        return False
+
+
+def waiting_rows(part: SlotPart) -> bytes:
+    """Return the hashes and versions of some values."""
+    return b"".join([_hash(key) + record[:VERSION_BYTES] + b"\1" for key, record in part.entries.items()])
+
+
 def testify(
     request: Vouch, store: Store, is_in_sync: Callable[[int], bool], file: SavedVersions | None, now_unix_ms: int
 ) -> Vouched:
-    """Answer a restarted owner. `file` is this node's, if it is from the same full stop. Raises ValidationError."""
+    """Answer a restarted owner. `file` is this node's, if both files vote. Raises ValidationError."""
     keys, versions = request.keys, request.versions
     if len(versions) != len(keys) * VERSION_BYTES:
         raise ValidationError("a version for each key")

@@ -76,6 +76,7 @@ const EVENTS = {
   "ring-record": ["#", "new ring"],
   "ring-changed": ["◯", "ring changed"],
   authority: ["a", "other witnesses"],
+  "saving-unrecorded": ["H", "saves, although the ring does not show its stop"],
   "handing-off": ["H", "cannot keep its place"],
   "state-saved": ["↓", "state saved"],
   "in-sync": ["=", "slots fetched"],

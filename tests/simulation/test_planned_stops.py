@@ -1,0 +1,235 @@
+"""Stopping and starting in good order loses nothing, at any moment. `zephyr.chaos.operate` plays all orders."""
+
+import pytest
+from test_restored_entries import KEY, OTHER, Restarts
+
+from zephyr.protocol.events import DrainRequested, StopRequested
+from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
+from zephyr.replication.repair import saved_pages
+from zephyr.store.record import record_value
+
+thorough = pytest.mark.thorough
+KEYS = [b"key-%d" % number for number in range(40)]
+
+
+class Stops(Restarts):
+    def __init__(self, count=3, **settings):
+        super().__init__(count, **{"drain_timeout": 6.0, **settings})
+
+    def begin(self, *node_ids, wait_s=3):
+        """Start nodes, and give them time to do all that they can without the others."""
+        for node_id in node_ids:
+            self.simulation.start(node_id)
+        self.wait(wait_s)
+
+    def get(self, key, by="n1"):
+        outcome = self.ask(ReadRequest(key), by)
+        return outcome.failure or (outcome.record and record_value(outcome.record))
+
+    def set_etcd(self, *, is_up):
+        self.simulation.etcd_up = is_up
+        self.simulation.break_watches()
+        if is_up:
+            self.simulation.etcd.restart(self.simulation.now_s)
+
+    def fill(self):
+        for key in KEYS:
+            self.write(key, key)
+
+    def assert_all_return(self):
+        for node_id in [*self.simulation.nodes]:
+            self.simulation.crash(node_id)
+        self.simulation.copy_s = 0
+        self.start(*self.ids)
+        assert [self.get(key) for key in KEYS] == KEYS
+
+
+def with_a_doubtful_key(value, **settings):
+    """Return a cluster that has stopped, and whose n2 has missed the only write or the deletion of a key."""
+    cluster = Stops(**settings)
+    if value is not None:
+        cluster.write(KEY, None, quorum="all")
+        cluster.forget_deletions()
+    cluster.write_without(["n2"], value)
+    cluster.forget_deletions()
+    cluster.stop_all()
+    return cluster
+
+
+# --- an owner stays away --------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=thorough)])
+def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_rest(value):
+    cluster = with_a_doubtful_key(value)
+    cluster.begin("n1", "n2")
+    assert (cluster.get(OTHER), cluster.get(b"never written")) == (b"old", None)
+    failed = cluster.ask(ReadRequest(KEY))
+    assert (failed.failure, "n3 is absent" in failed.detail) == (Failure.UNAVAILABLE, True)
+    status = cluster.node("n1" if value else "n2").status(cluster.simulation.instant()).state_file
+    assert (status.waiting_values, status.waiting_for) == (1, ("n3",))
+    cluster.start("n3")
+    assert cluster.read(KEY) == value
+    assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.ids)
+
+
+@thorough
+def test_a_scan_does_not_pass_over_a_waiting_value():
+    cluster = with_a_doubtful_key(b"new")
+    cluster.begin("n1", "n2")
+    cursor, failure = ScanCursor(0, b""), None
+    while cursor is not None and failure is None:
+        key = cluster.simulation.submit("n1", ScanRequest(b"", 1000, cursor))
+        cluster.wait(0.1)
+        cursor, failure = cluster.simulation.surveys[key].cursor, cluster.simulation.surveys[key].failure
+    assert failure is Failure.UNAVAILABLE
+
+
+@thorough
+def test_a_waiting_value_is_dropped_when_the_absent_owner_loses_its_place():
+    cluster = with_a_doubtful_key(None, restart_grace=8.0)
+    cluster.begin("n1", "n2", wait_s=12)
+    assert (cluster.get(KEY), cluster.get(OTHER)) == (None, b"old")
+
+
+def delete(cluster):
+    cluster.write(KEY, None)
+    cluster.forget_deletions()
+
+
+def flush(cluster):
+    assert cluster.ask(FlushRequest(KEY, cluster.write(b"stamp", None).version, 10.0)).failure is None
+
+
+def removed_while_waiting(remove):
+    cluster = with_a_doubtful_key(b"new")
+    cluster.begin("n1", "n2")
+    remove(cluster)
+    assert cluster.get(KEY) is None
+    cluster.stop("n1", "n2")
+    cluster.start(*cluster.ids)
+    return cluster.read(KEY)
+
+
+@thorough
+@pytest.mark.parametrize("remove", [delete, flush])
+def test_a_waiting_value_that_is_removed_is_not_saved_again(remove):
+    assert removed_while_waiting(remove) is None
+
+
+@thorough
+def test_it_would_return_if_pages_were_saved_as_they_were_loaded(monkeypatch):
+    monkeypatch.setattr(saved_pages.Leftover, "_unrefuted", lambda _self, part: part)
+    assert removed_while_waiting(delete) == b"new"
+
+
+@thorough
+def test_an_owner_without_its_file_does_not_stand_in_for_the_absent_one():
+    cluster = Stops()
+    cluster.write_without(["n2"], b"new")
+    cluster.stop_all()
+    del cluster.simulation.files["n1"]
+    cluster.begin("n1", "n2")
+    assert cluster.get(KEY) is Failure.UNAVAILABLE
+    cluster.write(b"written meanwhile", b"value")
+    cluster.stop("n1", "n2")
+    cluster.start(*cluster.ids)
+    assert (cluster.read(KEY), cluster.read(b"written meanwhile")) == (b"new", b"value")
+
+
+# --- a second stop --------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "stops", [[("n1", "n2")], pytest.param([("n1",), ("n2",), ("n1", "n2")], marks=thorough)], ids=["both", "in turn"]
+)
+def test_restarts_while_an_owner_is_away_lose_nothing(stops):
+    cluster = with_a_doubtful_key(b"new")
+    cluster.begin("n1", "n2")
+    cluster.write(OTHER, b"since")
+    for node_ids in stops:
+        cluster.stop(*node_ids)
+        cluster.begin(*node_ids)
+    assert cluster.get(OTHER) == b"since"
+    cluster.start("n3")
+    assert (cluster.read(KEY), cluster.read(OTHER)) == (b"new", b"since")
+
+
+@thorough
+def test_an_operator_stops_those_that_are_back():
+    cluster = with_a_doubtful_key(b"new")
+    cluster.begin("n1", "n2")
+    assert not cluster.node("n1").are_all_stopping
+    assert not cluster.node("n1").stop_objection()
+    cluster.simulation._handle(cluster.simulation.nodes["n1"], StopRequested())
+    cluster.until(lambda: cluster.node("n1").are_all_stopping)
+    cluster.stop("n1", "n2")
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) == b"new"
+
+
+@pytest.mark.parametrize("end", [Stops.stop, pytest.param(lambda *_: None, marks=thorough)], ids=["signal", "kill"])
+def test_a_node_that_gets_no_ring_leaves_its_file_as_it_is(end):
+    cluster = Stops()
+    cluster.fill()
+    cluster.stop_all()
+    files = dict(cluster.simulation.files)
+    cluster.set_etcd(is_up=False)
+    cluster.begin(*cluster.ids)
+    end(cluster, *cluster.ids)
+    assert cluster.simulation.files == files
+    cluster.set_etcd(is_up=True)
+    cluster.assert_all_return()
+
+
+@thorough
+def test_nodes_that_stop_one_by_one_without_etcd_lose_nothing():
+    cluster = Stops()
+    cluster.fill()
+    cluster.set_etcd(is_up=False)
+    for node_id in cluster.ids:
+        cluster.stop(node_id)
+    cluster.set_etcd(is_up=True)
+    cluster.assert_all_return()
+
+
+# --- a stop while the ring changes ----------------------------------------------------------------------
+
+
+def death(cluster):
+    cluster.simulation.crash("n4")
+
+
+def join(cluster):
+    cluster.ids.append("n5")
+    cluster.simulation.start("n5")
+
+
+def drain(cluster):
+    cluster.simulation._handle(cluster.simulation.nodes["n1"], DrainRequested("n4", is_drained=True))
+
+
+def by_signal(cluster):
+    for node_id in cluster.simulation.nodes:
+        cluster.simulation.leave(node_id)
+
+
+def by_order(cluster):
+    assert not cluster.node("n2").stop_objection()
+    cluster.simulation._handle(cluster.simulation.nodes["n2"], StopRequested())
+
+
+@thorough
+@pytest.mark.parametrize("stop", [by_signal, by_order])
+@pytest.mark.parametrize("change", [death, join, drain])
+def test_a_full_stop_during_a_slow_ring_change_loses_nothing(change, stop):
+    cluster = Stops(4)
+    cluster.fill()
+    cluster.simulation.copy_s = 30.0
+    change(cluster)
+    cluster.until(
+        lambda: all(item.node.record and item.node.record.step == "copy" for item in cluster.simulation.nodes.values())
+    )
+    stop(cluster)
+    cluster.until(lambda: not any(map(cluster.simulation.is_running, cluster.simulation.nodes)))
+    cluster.assert_all_return()

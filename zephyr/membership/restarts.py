@@ -1,0 +1,85 @@
+"""Stopping and restoring in one table: what a node does, depending on its state and on what has happened.
+
+A node has two states at a time: one of its process, which begins as *running*, and one of the state file that it has
+started with, which begins as *loaded*. The first row of a state whose event holds counts.
+
+The table knows no times and no members. `zephyr.node.shutdown` and `zephyr.node.saved_state` say which events hold, and
+carry out the decisions. `zephyr.membership.stopping` finds out whether a node may keep its place, and
+`zephyr.membership.comeback` what a file is worth.
+"""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import Literal, NamedTuple, TypeAlias
+
+State: TypeAlias = Literal[
+    "running", "deciding", "handing off", "finishing", "retiring", "holding", "deregistering", "lingering", "stopped",
+    "loaded", "checking", "waiting", "testifying", "used",
+]  # fmt: skip
+Event: TypeAlias = Literal[
+    "stop recorded", "stop ordered", "signal", "signal, no place to keep", "may keep place", "must hand off",
+    "nobody to hand off to", "handed off", "writes finished", "ring in use", "not held", "lease ended", "saved",
+    "has a place", "refused", "node has left", "node saves", "values wait", "owner back or gone",
+    "all decided", "in sync",
+]  # fmt: skip
+Decision: TypeAlias = Literal[
+    "", "propose", "announce stop", "announce leave", "finish writes", "retire", "save", "leave", "linger", "exit",
+    "check", "report", "drop",
+]  # fmt: skip
+
+
+class Row(NamedTuple):
+    """One line of the table."""
+
+    state: State
+    event: Event
+    decision: Decision
+    following: State
+
+
+RESTARTS = (
+    # The ring record has the last word: a process that its absence names stops, with or without a signal.
+    Row("running", "stop recorded", "finish writes", "finishing"),
+    Row("running", "signal, no place to keep", "announce leave", "handing off"),
+    Row("running", "signal", "announce stop", "deciding"),
+    Row("running", "stop ordered", "propose", "running"),
+    # The node serves until its shutdown delay is over. It then sees which others have got a signal too.
+    Row("deciding", "stop recorded", "finish writes", "finishing"),
+    Row("deciding", "may keep place", "propose", "deciding"),
+    Row("deciding", "must hand off", "announce leave", "handing off"),
+    Row("deciding", "nobody to hand off to", "retire", "retiring"),
+    # Those who copy the node's data may stop as well. It then keeps its place after all.
+    Row("handing off", "stop recorded", "finish writes", "finishing"),
+    Row("handing off", "may keep place", "propose", "handing off"),
+    Row("handing off", "nobody to hand off to", "retire", "retiring"),
+    Row("handing off", "handed off", "leave", "deregistering"),
+    # A node acknowledges nothing from its retirement on, so that its file has all that it has acknowledged.
+    Row("finishing", "writes finished", "retire", "retiring"),
+    Row("retiring", "ring in use", "save", "holding"),
+    Row("holding", "not held", "leave", "deregistering"),
+    Row("deregistering", "lease ended", "linger", "lingering"),
+    Row("lingering", "saved", "exit", "stopped"),
+
+    # A loaded file stays on the disk until it is checked or dropped. The node acknowledges nothing before it is gone.
+    Row("loaded", "node has left", "", "used"),
+    Row("loaded", "refused", "drop", "used"),
+    Row("loaded", "has a place", "check", "checking"),
+    # What is unchecked when the node stops is saved again.
+    Row("checking", "node saves", "", "used"),
+    Row("checking", "refused", "drop", "used"),
+    Row("checking", "values wait", "report", "waiting"),
+    Row("checking", "all decided", "report", "testifying"),
+    Row("waiting", "node saves", "", "used"),
+    Row("waiting", "refused", "drop", "used"),
+    Row("waiting", "owner back or gone", "", "checking"),
+    # Other owners may check their files later. They need this one's versions until the store is a witness itself.
+    Row("testifying", "refused", "drop", "used"),
+    Row("testifying", "in sync", "drop", "used"),
+)  # fmt: skip
+
+
+@cache
+def rows_of(state: State) -> tuple[Row, ...]:
+    """Return the rows of a state, in their order."""
+    return tuple(row for row in RESTARTS if row.state == state)

@@ -1,0 +1,206 @@
+"""The pages of a state file, while they are unchecked, and the memory that they take.
+
+They stay packed and outside the store, so nothing can serve an unchecked value. A page is *due* until the owners have
+been asked about it. What is left of it then is *waiting*, until an absent owner returns or loses its place.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec import ValidationError
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import PAGE_KEYS_MAX
+from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
+from zephyr.replication.repair.witness import NEWER, SAVED_VERSION_BYTES, SavedKeys, SavedVersions, waiting_rows
+from zephyr.ring.slots import key_slot
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import is_head, state_of
+from zephyr.store.pages import check_parts
+from zephyr.store.record import VERSION_BYTES
+from zephyr.store.store import Store
+
+PACKED_SHARE_MAX: Final = 31 / 32
+"""Share of the store that unchecked pages may take with all else that cannot be evicted. Writes need the rest."""
+
+
+class Page:
+    """A page of the file, or what is left of one."""
+
+    def __init__(self, number: int, packed: bytes) -> None:
+        self.number = number
+        """Its position in the file, which is in the order of the slots."""
+        self.packed = packed
+        self.size_bytes = len(packed)
+        self.waiting_slots: list[int] = []
+        self.waiting_values = 0
+
+    def parts(self) -> list[SlotPart]:
+        """Return the parts; none if the page is malformed although its checksum fits."""
+        try:
+            parts = unpack_page(self.packed)
+            check_parts(parts, key_slot)
+        except ValidationError:
+            return []
+        return parts if sum([len(part.entries) for part in parts]) <= PAGE_KEYS_MAX else []
+
+
+class SavedPages:
+    """All that a node holds of its state file."""
+
+    def __init__(self, store: Store) -> None:
+        self.due: list[Page] = []
+        """The last one is checked first, so that the allocator can return its memory."""
+        self.waiting: list[Page] = []
+        self.keys = SavedKeys()
+        self.listed_slots: set[int] = set()
+        """The slots of which the versions have anything."""
+        self._store = store
+        self._versions_bytes = 0
+        self._bodies: dict[bytes, int] = {}
+        """State -> memory of the bodies that wait for their heads."""
+        self._headless: list[bytes] = []
+        """The states of those whose page has yet to be read."""
+
+    # --- loading --------------------------------------------------------------------------------------
+
+    def list_versions(self) -> None:
+        """Let the file be a witness. Call this before its first page."""
+        self.keys.versions = SavedVersions(self._store.bytes_max)
+
+    def make_room(self, size_bytes: int, count: int) -> bool:
+        """Return whether a block fits into memory. A page, which has a `count`, displaces the bodies of its heads."""
+        size_bytes += 0 if self.keys.versions is None else count * SAVED_VERSION_BYTES
+        while count and self._headless and not self.fits(size_bytes):
+            state = self._headless.pop()
+            self._store.memory.restored_bytes -= self._bodies.pop(state)
+            self._store.bodies.offered.pop(state, None)
+        return self.fits(size_bytes)
+
+    def fits(self, size_bytes: int) -> bool:
+        """Return whether there is room for so much more."""
+        store = self._store
+        fixed_bytes = store.memory.restored_bytes + store.tombstone_bytes + store.hint_bytes
+        return fixed_bytes + size_bytes <= store.memory.limit_bytes * PACKED_SHARE_MAX
+
+    def keep(self, packed: bytes, count: int) -> None:
+        """Hold a page of the file."""
+        page, versions = Page(len(self.due), packed), self.keys.versions
+        self.due.append(page)
+        self._headless.clear()
+        self._store.memory.restored_bytes += page.size_bytes
+        if versions is not None:
+            for part in page.parts():
+                versions.add(part)
+                self.listed_slots.add(part.slot)
+            self._versions_bytes += count * SAVED_VERSION_BYTES
+            self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
+
+    def keep_body(self, state: bytes, body: Body) -> None:
+        """Hold the body of a large collection. It needs no check, because only a head can make it a key's value."""
+        if state not in self._bodies:
+            self._bodies[state], self._store.bodies.offered[state] = body.entries.size_bytes, body
+            self._headless.append(state)
+            self._store.memory.restored_bytes += body.entries.size_bytes
+
+    # --- checking -------------------------------------------------------------------------------------
+
+    def release(self, page: Page) -> None:
+        """Stop counting a page that is neither due nor waiting."""
+        self._store.memory.restored_bytes -= page.size_bytes
+        for slot in page.waiting_slots:
+            del self.keys.waiting[slot][page.number]
+            if not self.keys.waiting[slot]:
+                del self.keys.waiting[slot]
+
+    def set_aside(self, number: int, unasked: list[SlotPart], undecided: list[SlotPart]) -> None:
+        """Let the rest of a page wait: the parts for which too few owners are there, and values with few witnesses."""
+        rows: dict[int, bytes] = {}
+        for part in undecided:
+            rows[part.slot] = rows.get(part.slot, b"") + waiting_rows(part)
+        for part in unasked:
+            rows[part.slot] = b""
+        parts = sorted(unasked + undecided, key=lambda part: part.slot)
+        page = Page(number, pack_page(parts))
+        page.size_bytes += sum([len(item) for item in rows.values()])
+        page.waiting_slots, page.waiting_values = list(rows), sum([len(part.entries) for part in parts])
+        for slot, item in rows.items():
+            self.keys.waiting.setdefault(slot, {})[number] = item
+        self.waiting.append(page)
+        self._store.memory.restored_bytes += page.size_bytes
+
+    def release_bodies(self, parts: list[SlotPart], waiting: list[SlotPart]) -> list[bytes]:
+        """Stop counting the bodies of a page, because their heads need the room. Return their states for `withdraw`."""
+        if not self._bodies:
+            return []
+        staying = set(_states(waiting))
+        states = [state for state in _states(parts) if state not in staying]
+        self._store.memory.restored_bytes -= sum([self._bodies.pop(state, 0) for state in states])
+        return states
+
+    def withdraw(self, states: list[bytes]) -> None:
+        """Give up bodies, unless the store has taken their heads."""
+        bodies = self._store.bodies
+        for state in states:
+            if (body := bodies.offered.pop(state, None)) is not None:
+                bodies.unfreed.add(body.entries, body.entries.size_bytes)
+
+    def forget_versions(self) -> None:
+        """End the file's time as a witness."""
+        self._store.memory.restored_bytes -= self._versions_bytes
+        self.keys.versions, self._versions_bytes, self.listed_slots = None, 0, set()
+
+    def drop_all(self) -> None:
+        """Drop all that is left of the file."""
+        self.forget_versions()
+        self.withdraw(list(self._bodies))
+        self._bodies.clear()
+        self.keys.waiting.clear()
+        self.due, self.waiting, self._store.memory.restored_bytes = [], [], 0
+
+
+class Leftover:
+    """The unchecked pages of a node that stops, slot by slot, without what it has refuted since it loaded them."""
+
+    def __init__(self, pages: SavedPages, store: Store) -> None:
+        self._store = store
+        self._versions = pages.keys.versions
+        self._pages = deque(sorted(pages.due + pages.waiting, key=lambda page: page.number))
+        self._parts: deque[SlotPart] = deque()
+        self._is_empty = not self._pages
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the node knows all that it has refuted. Without versions, it relies on the store's memory."""
+        return self._versions is not None or self._is_empty or self._store.forgotten.knows_since(0)
+
+    def of(self, slot: int) -> Iterator[SlotPart]:
+        """Yield the parts of a slot. The slots must ascend from call to call."""
+        while self._parts or self._pages:
+            if not self._parts:
+                self._parts.extend(self._pages.popleft().parts())
+            elif self._parts[0].slot > slot:
+                return
+            elif (part := self._parts.popleft()).slot == slot:
+                yield self._unrefuted(part)
+
+    def _unrefuted(self, part: SlotPart) -> SlotPart:
+        store, versions, kept = self._store, self._versions, set[Key]()
+        if versions is None:
+            if not store.forgotten.knows_since(0):
+                return SlotPart(part.slot, {})
+            part = store.forgotten.without_outdated([part], 0)[0]
+        for key, record in part.entries.items():
+            version = record[:VERSION_BYTES]
+            is_newest = (store.stored(part.slot, key) or b"") < version and store.mark(part.slot, key) <= version
+            is_current = is_newest and store.after_flushes(key, record) == record
+            if is_current and (versions is None or versions.statement(key, version) != NEWER):
+                kept.add(key)
+        return part.only(kept)
+
+
+def _states(parts: list[SlotPart]) -> list[bytes]:
+    return [state_of(record) for part in parts for record in part.entries.values() if is_head(record)]
