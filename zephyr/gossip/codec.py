@@ -23,6 +23,7 @@ from typing import Any, get_args, get_type_hints
 import msgpack
 
 from zephyr.errors import WireError
+from zephyr.protocol import features
 from zephyr.protocol.gossip import (
     COUNT_MAX,
     LAG_MS_MAX,
@@ -197,7 +198,7 @@ def read_message(unpacker: Any, version: int) -> GossipMessage | None:
         _skip(unpacker, count)
         return None
     if kind is Sync:
-        return _read_flat_sync(unpacker, count) if version == 1 else _read_sync(unpacker, count)
+        return _read_flat_sync(unpacker, count) if version < features.GROWING_MESSAGES else _read_sync(unpacker, count)
     message: GossipMessage = _read(kind, unpacker, count)
     return message
 

@@ -52,6 +52,7 @@ from zephyr.gossip.codec import (
     taken,
 )
 from zephyr.gossip.replay import ReplayWindow
+from zephyr.protocol import features
 from zephyr.protocol.gossip import (
     GossipMessage,
     Packet,
@@ -236,7 +237,8 @@ class Envelope:
         # The first 2^32 sequences of a process take five bytes each. One key is not good for more packets anyway.
         packed = b"\xce" + sequence.to_bytes(4, "big") if sequence < 1 << 32 else pack(sequence)
         identity = self._identity()
-        rest = map(as_version_1, messages) if identity.version == 1 else (_packed_ids(identity), *messages)
+        can_grow = identity.version >= features.GROWING_MESSAGES
+        rest = (_packed_ids(identity), *messages) if can_grow else map(as_version_1, messages)
         return b"".join((_ARRAY_HEADERS[_HEAD_FIELDS[_schema(identity)] + len(messages)], self._head, packed, *rest))
 
     def _protected(self, kind: int, body: bytes) -> bytes:
@@ -289,11 +291,11 @@ class Envelope:
 
 
 def _schema(identity: Identity) -> int:
-    return SCHEMA_VERSION if identity.version == 1 else SCHEMA_GROWING
+    return SCHEMA_VERSION if identity.version < features.GROWING_MESSAGES else SCHEMA_GROWING
 
 
 def _packed_ids(identity: Identity) -> bytes:
-    return b"" if identity.version == 1 else pack(encode_ids(identity.ids))
+    return b"" if identity.version < features.CLUSTER_ID else pack(encode_ids(identity.ids))
 
 
 def _refused_header(data: bytes) -> WireError:

@@ -6,6 +6,7 @@ from msgspec.structs import replace
 
 from zephyr.gossip.local import Context
 from zephyr.gossip.table import Record
+from zephyr.protocol import features
 from zephyr.protocol.gossip import (
     Alive,
     Packet,
@@ -29,7 +30,8 @@ class Versions:
             return self._own.identity
         if self._outdated[0] != self._table.change_count:
             records = self._table.members.values()
-            self._outdated = self._table.change_count, [record for record in records if record.member.version_max == 1]
+            outdated = [record for record in records if record.member.version_max < features.GROWING_MESSAGES]
+            self._outdated = self._table.change_count, outdated
         for record in self._outdated[1]:
             # A dead one that was heard last needs an accusation that it can read, so that it can refute.
             if record.live_index >= 0 or record.since_s < record.heard_s == self._table.heard_s:

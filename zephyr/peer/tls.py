@@ -13,6 +13,7 @@ from typing import Final
 
 from zephyr.errors import WireError
 from zephyr.peer.credentials import Credentials
+from zephyr.protocol import features
 from zephyr.protocol.keyring import PLAINTEXT, Keyring
 from zephyr.protocol.model import Member
 from zephyr.system.tls import RECORD_BYTES_MAX, RECORD_HEADER_BYTES, TlsEngine
@@ -66,7 +67,9 @@ class PeerKeys:
         """Return the key with which to dial a member."""
         if self._keyring is None or self._keyring.sends_plaintext:
             return PLAINTEXT
-        return PLAINTEXT if member.version_max == 1 and self._serves_version_1() else next(iter(self.credentials))
+        if member.version_max < features.PEER_TLS and self._serves_version_1():
+            return PLAINTEXT
+        return next(iter(self.credentials))
 
 
 class Session:

@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 from msgspec import Struct
 
 from zephyr.errors import WireError
+from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 ClusterId: TypeAlias = str
@@ -49,7 +50,7 @@ class Identity(Struct, frozen=True):
     @property
     def admits_version_1(self) -> bool:
         """Whether to talk to nodes of release 0.1, which read no newer packets and send no cluster id."""
-        return self.oldest_admitted == 1
+        return self.oldest_admitted < features.CLUSTER_ID
 
     @property
     def version_min(self) -> int:
@@ -59,7 +60,7 @@ class Identity(Struct, frozen=True):
     @property
     def sent_ids(self) -> tuple[ClusterId, ...]:
         """The ids that packets and hellos carry."""
-        return () if self.version == 1 else self.ids
+        return () if self.version < features.CLUSTER_ID else self.ids
 
     def admits(self, ids: tuple[ClusterId, ...], *, by_join: bool = False) -> bool:
         """Return whether to accept a sender with these ids. `by_join`: one side names the other in `--join`."""

@@ -1,10 +1,6 @@
 """Cluster versions: which formats the nodes of a cluster may send to each other.
 
-    version   release   adds
-    1         0.1
-    2         0.2       the cluster id, and messages that can grow
-    3         0.3       messages, the origin of updated records, and questions about earlier writes
-    4         0.4       cuts in the steps of large sorted sets, and the command LEND for RENAME and COPY
+Release 0.1 has version 1, release 0.2 brings version 2, and so on. `zephyr.protocol.features` lists what each adds.
 
 The ring record holds the cluster's version. Each member announces the highest version that it knows, reads all formats
 up to that one, and sends those of the cluster's version (`zephyr.protocol.identity`).
@@ -12,6 +8,7 @@ up to that one, and sends those of the cluster's version (`zephyr.protocol.ident
 
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.model import Member
 
 UPGRADE_ADVICE: Final = "run zephyr upgrade finish"
@@ -19,7 +16,7 @@ UPGRADE_ADVICE: Final = "run zephyr upgrade finish"
 
 def release_of(member: Member) -> str:
     """Return the release that a member runs; empty if it is not known yet. Release 0.1.0 announces none."""
-    return member.extension("release") or ("0.1.0" if member.version_max == 1 else "")
+    return member.extension("release") or ("0.1.0" if member.version_max < features.GROWING_MESSAGES else "")
 
 
 def needs_version(version: int, feature: str) -> str:

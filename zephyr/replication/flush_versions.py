@@ -16,6 +16,7 @@ from math import inf
 from typing import Final
 
 from zephyr.compat.wire.clock_probe import clock_probes, probed_clock
+from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import CompleteRequest, Effect, PeerAnswered
 from zephyr.protocol.model import Failure, FlushRequest, Instant, NodeId, Outcome
@@ -117,7 +118,7 @@ class FlushVersions:
 
 def clock_questions(calls: Calls, node_ids: Collection[NodeId], rings: Collection[AnyRing]) -> dict[NodeId, Message]:
     """Return the request for each member's clock."""
-    return dict.fromkeys(node_ids, ReadClock()) if calls.supports(ReadClock) else clock_probes(node_ids, rings)
+    return dict.fromkeys(node_ids, ReadClock()) if calls.has(features.CLOCK_READINGS) else clock_probes(node_ids, rings)
 
 
 def clock_in(event: PeerAnswered) -> int | None:

@@ -9,6 +9,7 @@ from zephyr.errors import ConfigError
 from zephyr.gossip.envelope import Envelope
 from zephyr.node.node import Node
 from zephyr.peer.tcp import PeerTransport
+from zephyr.protocol import features
 from zephyr.protocol.keyring import Keyring
 from zephyr.system.watched_files import WatchedFiles
 from zephyr.text.readers import decode_text
@@ -69,10 +70,12 @@ def serves_version_1(node: Node) -> bool:
     a replayed packet of one can unlock a cluster that has finished its upgrade.
     """
     record = node.record
-    if record is not None and record.cluster_version == 1:
+    if record is not None and record.cluster_version < features.PEER_TLS:
         return True
     is_searching = record is None or (record.number == 1 and record.ids == (node.member.id,))
-    return is_searching and any(item.is_live and item.member.version_max == 1 for item in node.swim.statuses().values())
+    if not is_searching:
+        return False
+    return any(item.is_live and item.member.version_max < features.PEER_TLS for item in node.swim.statuses().values())
 
 
 def read_keyring(settings: Settings) -> Keyring | None:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.node import Node
+from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis.interpreter import script_sha
@@ -50,7 +51,7 @@ class ScriptCache:
         """Exchange scripts with peers. `tell` sends them a request that gets no answer."""
 
         def share(text: bytes | None) -> None:
-            if node.calls.supports(ShareScript):
+            if node.calls.has(features.REDIS_UPDATES):
                 tell([row.member.id for row in node.view.members], *call_of(ShareScript(text)))
 
         self.share = share

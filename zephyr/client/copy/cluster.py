@@ -24,6 +24,7 @@ from zephyr.client.operations import PAGE_KEYS_MAX, is_miss, key_path
 from zephyr.client.urls import parse_url
 from zephyr.compat.responses import current_value_headers, is_first_release
 from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.protocol import features
 from zephyr.protocol.keys import DATABASES
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
@@ -57,7 +58,7 @@ class Cluster:
 
     def identity(self) -> str:
         """Return the cluster's id. Before cluster version 2 it has none, and only database 0."""
-        return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= 2 else ""
+        return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= features.CLUSTER_ID else ""
 
     def check(self) -> None:
         """Fail if the cluster cannot be reached."""
@@ -122,7 +123,7 @@ class Cluster:
         return "copied"
 
     def _has_by_http(self, database: int) -> bool:
-        return not database or self._upgrade["cluster_version"] >= 3
+        return not database or self._upgrade["cluster_version"] >= features.DATABASES_BY_HTTP
 
     @cached_property
     def _is_first_release(self) -> bool:

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from zephyr.protocol import features
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import memory_shares
@@ -220,7 +221,7 @@ class BodyRead(Job[ReadRequest]):
         self.placement = context.placements.of(self.slot)
         owners = (self._source, *context.routes.read_order(self.placement, now), *self.placement.peers)
         owner = next((owner for owner in owners if owner and owner not in self._lacking), "")
-        if owner and context.calls.supports(ReadBody):
+        if owner and context.calls.has(features.LARGE_COLLECTIONS):
             self._lacking += (owner,)
             self.state = "asking"
             message = self._reading.message()

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
@@ -80,7 +81,7 @@ class Borrowing(Job[ReadRequest]):
             self.wake_at(now.monotonic_s + ROOM_WAIT_S)
         elif self.loan.body is not None:
             self.end(Outcome(), now)
-        elif self._sources and self.context.calls.supports(PullSnapshot):
+        elif self._sources and self.context.calls.has(features.LARGE_COLLECTIONS):
             snapshot = self._snapshot
             self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.state, snapshot.start), now)
             self.wake_at(now.monotonic_s + PAGE_TIMEOUT_S)

@@ -24,6 +24,7 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, NodeId
@@ -305,7 +306,7 @@ class BodyFetcher:
     # --- calls ----------------------------------------------------------------------------------------
 
     def _may_call(self) -> bool:
-        return self._context.calls.supports(PullBody)
+        return self._context.calls.has(features.LARGE_COLLECTIONS)
 
     def _call(self, task: _Task, request: PullBody | PullSnapshot, size_bytes: int, now: Instant) -> None:
         context = self._context

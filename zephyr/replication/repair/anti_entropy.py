@@ -18,6 +18,7 @@ from math import inf
 from typing import Final
 
 from zephyr.compat.wire.slot_digests import STRETCH_KEYS, SlotWalk, serve_compare
+from zephyr.protocol import features
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Compare, CompareTree, Differences, Refusal, TreeDigests
@@ -109,7 +110,8 @@ class AntiEntropy:
     def _step(self, node_id: NodeId, now: Instant) -> list[Effect]:
         """Fetch the ranges known to differ, or else ask for digests. Return no call if the comparison is complete."""
         transfer, transfers = self._transfer, self._rebalancing.transfers
-        if self._comparison is None or isinstance(self._comparison, TreeWalk) != transfers.calls.supports(CompareTree):
+        uses_trees = transfers.calls.has(features.MERKLE_REPAIR)
+        if self._comparison is None or isinstance(self._comparison, TreeWalk) != uses_trees:
             self._begin_member(now)  # The cluster's version may have changed.
             self._comparison = self._new_comparison(node_id)
         comparison = self._comparison
@@ -128,7 +130,7 @@ class AntiEntropy:
 
     def _new_comparison(self, node_id: NodeId) -> Comparison:
         ring, store = self._rebalancing.ring, self._store
-        if not self._rebalancing.transfers.calls.supports(CompareTree):
+        if not self._rebalancing.transfers.calls.has(features.MERKLE_REPAIR):
             step_s = ROUND_S / (ring.replicas * store.items / STRETCH_KEYS + 1)
             return SlotWalk(self._id, store, self._is_shared_with(node_id), step_s)
         return TreeWalk(

@@ -35,6 +35,7 @@ from math import inf
 from typing import Final, NamedTuple, TypeAlias
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, PeerAnswered, SendPeer
 from zephyr.protocol.keys import (
@@ -233,7 +234,7 @@ class Hints:
         if self._may_be_deleted(key, record):
             return call_of(DropRecord(key, record_version(record)))
         version = self._calls.cluster_version()
-        return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= 3))
+        return call_of(RepairRecord(key, record_to_send(record, version), is_hint=version >= features.MARKED_HINTS))
 
     def _may_be_deleted(self, key: Key, record: bytes) -> bool:
         return self._forgotten.may_hide(key_slot(key), record)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from msgspec import ValidationError
 
+from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PULL_PAGE_BYTES_MAX, PULL_PAGE_KEYS_MAX
-from zephyr.protocol.operations import Fetch, FetchPage, PullPage, ReportUses
+from zephyr.protocol.operations import Fetch, FetchPage, PullPage
 from zephyr.protocol.pages import SlotPart
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import entry_cluster_version, record_to_send, record_version
@@ -67,7 +68,7 @@ class PairSource:
 
     def use_times(self, page: Page) -> tuple[int, ...]:
         """Return when each key of a page was last used, if the cluster's version has that field."""
-        if not self._calls.supports(ReportUses):
+        if not self._calls.has(features.USE_TIMES):
             return ()
         return tuple([self.store.uses.last_ms(key) for key, _ in page.pairs])
 

@@ -21,6 +21,7 @@ from math import inf
 from typing import Final
 
 from zephyr.config import SLOTS
+from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.replication import pacing
 from zephyr.replication.pacing import PacedCaller
@@ -174,7 +175,7 @@ class Sources:
         replying = [source for source in sources if source.state == _REPLYING]
         for source in replying:
             slots -= source.slots.keys() & slots
-        offered = slots if self._cluster_version() > 1 else slots.copy()
+        offered = slots if self._cluster_version() >= features.USE_TIMES else slots.copy()
         for source in replying:
             slots -= source.take_turn(offered & source.staying, is_begun=is_begun)
         for source in sources:

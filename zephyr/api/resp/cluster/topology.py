@@ -21,6 +21,7 @@ from typing import Final
 
 from zephyr.api.resp.cluster.slot_map import CLUSTER_PORT, Primaries, Shard, SlotMap, is_cut_off, serving_members
 from zephyr.node import Node
+from zephyr.protocol import features
 from zephyr.protocol.member import is_address
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ReportSlotMap, call_of
@@ -90,7 +91,7 @@ class Topology:
 
     def _report(self, digest: bytes) -> None:
         node = self._node
-        if node.settings.redis_cluster_port and node.calls.supports(ReportSlotMap):
+        if node.settings.redis_cluster_port and node.calls.has(features.SLOT_MAPS):
             peers = [row.member.id for row in node.view.members if row.member.extension(CLUSTER_PORT)]
             self._tell(peers, *call_of(ReportSlotMap(node.member.id, digest)))
 

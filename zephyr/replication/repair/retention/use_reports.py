@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec import ValidationError
 
+from zephyr.protocol import features
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
@@ -68,7 +69,7 @@ class UseReports:
         if now.monotonic_s < self.deadline():
             return []
         reads, members = self._store.uses.unreported, max(len(ring.members) for ring in self._rebalancing.rings)
-        if members < 2 or not self._transfers.calls.supports(ReportUses):
+        if members < 2 or not self._transfers.calls.has(features.USE_TIMES):
             reads.clear()
         for slot, key in reads[:SORTED_MAX]:
             for node_id in self._rebalancing.others(slot):
@@ -88,7 +89,7 @@ class UseReports:
 
     def _send(self, node_id: NodeId, outbox: _Outbox, now: Instant) -> list[Effect]:
         """Send the next page. Reports come first, because they prevent the evictions that copies repair."""
-        if not (outbox.used or outbox.missing) or not self._transfers.calls.supports(ReportUses):
+        if not (outbox.used or outbox.missing) or not self._transfers.calls.has(features.USE_TIMES):
             self._outboxes.pop(node_id).caller.cancel()
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)

@@ -1,0 +1,63 @@
+"""The table of features: each name stands for the first cluster version that has it (`zephyr.protocol.versions`).
+
+Other modules ask `calls.has(features.RECALL)`, or compare a version with a name. None of them knows a number, except
+for the declarations of Redis commands and types.
+"""
+
+from typing import Final
+
+# --- release 0.2 ------------------------------------------------------------------------------------------
+
+CLUSTER_ID: Final = 2
+"""Ring records, gossip packets and hellos name their cluster and its version."""
+GROWING_MESSAGES: Final = 2
+"""Gossip and peers skip the fields that they do not know, so members can announce more of themselves."""
+PEER_TLS: Final = 2
+PEER_PAGES: Final = 2
+"""Admin pages travel on peer links."""
+CLOCK_READINGS: Final = 2
+DATABASES: Final = 2
+"""Databases other than 0."""
+RECORD_EXTENSIONS: Final = 2
+"""A record may have a type, and fields that a reader skips."""
+REDIS_UPDATES: Final = 2
+"""Redis commands and scripts travel to the owners of their keys."""
+UPDATE_TAKEOVER: Final = 2
+"""Any owner runs the updates that it gets, instead of passing them back to the first one."""
+USE_TIMES: Final = 2
+"""Copies come with the time of their last use, and owners report reads to each other."""
+
+# --- release 0.3 ------------------------------------------------------------------------------------------
+
+RECALL: Final = 3
+"""An updated record names its origin, and replicas tell what rounds have built on. So a plain write applies once."""
+MERKLE_REPAIR: Final = 3
+"""Owners compare trees of digests, and send packed pages of ranges."""
+MARKED_HINTS: Final = 3
+"""The target can tell a hint from a read repair."""
+ABSENCES: Final = 3
+"""A member keeps its place while it restarts, and the other owners vouch for its state file."""
+LARGE_COLLECTIONS: Final = 3
+LONG_FRAMES: Final = 3
+"""A node reads frames that are longer than its own largest value."""
+RANKED_SCANS: Final = 3
+"""A scan can continue inside a large slot, and can name the slots that it wants."""
+PUBSUB: Final = 3
+SLOT_MAPS: Final = 3
+"""Nodes tell each other what they tell the clients of Redis Cluster."""
+FULL_SCRIPTS: Final = 3
+"""Scripts have Lua's libraries, the types of RESP3 and EVAL_RO."""
+DATABASES_BY_HTTP: Final = 3
+
+# --- release 0.4 ------------------------------------------------------------------------------------------
+
+CUTS: Final = 4
+"""A step of a large sorted set may remove a range by its ranks."""
+LENDING: Final = 4
+"""RENAME and COPY pass a large body by reference, with the command LEND."""
+PROLONGED_UPDATES: Final = 4
+"""An owner returns a long update to its coordinator, which grants it more time."""
+FAREWELLS: Final = 4
+"""A node that stops in good order tells the others where its messages end."""
+STOPS_AT_ANY_STEP: Final = 4
+"""A full stop may begin during a change of the ring, or during an earlier full stop."""
