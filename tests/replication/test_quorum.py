@@ -37,9 +37,10 @@ class Owners:
 class Played:
     """One job, whose peers the test plays."""
 
-    def __init__(self, kind, request, first=OWNERS, second=None, **fields):
+    def __init__(self, kind, request, first=OWNERS, second=None, unreachable=(), **fields):
         self.coordinator, self.now, self.open = build(), at(0), {}
         self.coordinator.use(Owners(first), RING_ONE, second and Owners(second))
+        self.coordinator.routes.placements.set_unreachable(frozenset(unreachable))
         part = self.coordinator.updates if kind is PlainWrite else self.coordinator.context
         self.job = kind(part, request, 0, DEADLINE_S, **fields)
         self.job.start(self.now)
@@ -266,6 +267,21 @@ def test_a_write_that_most_owners_have_applied_is_not_put_above_a_later_deletion
         assert write.outcome is None
         write.repaired("c")
     assert (write.outcome.failure, write.outcome.version, write.outcome.hinted) == (None, first, ())
+
+
+def test_the_answer_to_a_repair_counts_as_late_as_any_other_answer():
+    write = write_to(3)
+    write.applied("a")
+    write.applied("b")
+    write.answer("c", Status.OK, False, True, HybridLogicalClock("c").stamp_update(UNIX_MS + 100), UNIX_MS)
+    write.now = at(DEADLINE_S)
+    write.repaired("c")
+    assert write.outcome.failure is None
+
+
+def test_a_restarting_node_does_not_wait_for_its_own_acknowledgement():
+    write = Played(PlainWrite, WriteRequest(b"key", b"value"), ("a",), ("n1",), unreachable=["n1"])
+    assert write.job.state == "ring"
 
 
 def test_a_write_gives_up_racing_after_a_bounded_number_of_stamps():

@@ -78,7 +78,7 @@ class PlainWrite(Write):
                 return False
         has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
         if self.request.is_sloppy or not has_quorum or not self.context.calls.supports(Recall):
-            if setbacks.refused_by:
+            if setbacks.refused_by and self._restamps < DEFEATS_MAX:
                 outbid(self.context, self._restamps, now)
             return self._restamps < (DEFEATS_MAX if setbacks.refused_by else RESTAMPS_MAX) and self._restamp(now)
         is_outdated = placement.has_writers_of(self._stamped_by) and placement.is_joint_majority(setbacks.ahead)
@@ -95,7 +95,7 @@ class PlainWrite(Write):
     def _override(self, setbacks: Setbacks, now: Instant) -> None:
         """Repair the owners that have turned the write down. The rounds that hold their promises find it elsewhere."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
-        owners, setbacks.refused_by = setbacks.refused_by, []
+        owners, setbacks.refused_by, setbacks.is_overtaken = setbacks.refused_by, [], bool(setbacks.ahead)
         for owner in owners:
             setbacks.missed.remove(owner)
             if owner == self.context.id:
