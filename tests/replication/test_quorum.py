@@ -7,10 +7,11 @@ from sides import RING_ONE, RING_TWO, UNIX_MS, at, build, sends
 
 from zephyr.protocol.model import UNANSWERED, Failure, ReadRequest, WriteRequest
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.plain_writes import RESTAMPS_MAX, PlainWrite
+from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
-from zephyr.replication.writes import Write
+from zephyr.replication.updates.phases import Accept
+from zephyr.replication.write_states import RESTAMPS_MAX
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
 
 OWNERS = ("a", "b", "c")
@@ -91,7 +92,7 @@ def read_of(need: int) -> Played:
 
 
 def write_to(need: int, *groups, **fields) -> Played:
-    return Played(Write if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
+    return Played(Accept if fields else PlainWrite, WriteRequest(b"key", b"value", quorum=str(need)), *groups, **fields)
 
 
 @pytest.mark.parametrize(("replaced", "calls"), [(4, [("b", REPAIR), ("c", DIGEST)]), (5, [])])
@@ -241,7 +242,7 @@ def test_an_update_succeeds_if_the_refusal_comes_late_and_that_owner_gets_a_hint
     assert write.coordinator.hints.targets_of(b"key") == ("b",)
 
 
-def test_a_write_overtaken_by_a_newer_version_is_stamped_above_it_and_ignores_answers_to_the_first_round():
+def test_a_write_overtaken_by_a_newer_version_is_stamped_above_it_and_ignores_answers_to_the_first_attempt():
     write = write_to(2)
     earlier = write.open["c"]
     assert write.overtaken("a") == write.first_calls
@@ -333,7 +334,7 @@ def test_a_write_that_one_group_has_is_unknown_at_its_deadline():
 
 
 @pytest.mark.parametrize("others", [["x", "y"], ["b", "d"]])
-def test_a_value_that_an_earlier_round_wrote_does_not_count_as_having_existed_nor_does_its_copy(others):
+def test_a_value_that_an_earlier_attempt_wrote_does_not_count_as_having_existed_nor_does_its_copy(others):
     write = write_to(2)
     write.applied("a")
     assert write.change_ring(("a", *others), told_by="c") == others
@@ -341,7 +342,7 @@ def test_a_value_that_an_earlier_round_wrote_does_not_count_as_having_existed_no
     assert (write.outcome.failure, write.outcome.existed) == (None, False)
 
 
-def test_a_new_owner_decides_whether_a_key_existed_if_no_earlier_round_found_out():
+def test_a_new_owner_decides_whether_a_key_existed_if_no_earlier_attempt_found_out():
     write = write_to(2)
     write.change_ring(("a", "b", "d"), told_by="c")
     write.applied("d", existed=True)

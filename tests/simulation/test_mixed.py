@@ -9,18 +9,18 @@ from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.protocol.model import UpdateRequest
 from zephyr.redis.moves import Move
 from zephyr.redis.requests import watch_condition
-from zephyr.replication.plain_writes import PlainWrite
+from zephyr.replication import write_states
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
 from zephyr.replication.updates.rounds import Line
-from zephyr.replication.writes import outbid
+from zephyr.replication.write_states import OwnerState, Step, owners_in
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.head import NO_STATE, base_of, changes_in, is_head, state_of
 from zephyr.store.memory import Memory
 from zephyr.updates.updater import Updater
 
-APPLY, APPLY_STEP, OVERTAKEN = Updater.apply, Bodies.apply, PlainWrite.overtaken
+APPLY, APPLY_STEP, OVERTAKEN_STEP = Updater.apply, Bodies.apply, write_states._overtaken_step
 
 
 def assert_green(run):
@@ -65,11 +65,10 @@ def gives_an_update_its_own_origin(updater, base, requests, version, now_unix_ms
     return APPLY(updater, base, requests, version, now_unix_ms)
 
 
-def repeats_a_contested_write(write, setbacks, now):
-    if write.placement.is_majority(setbacks.holders(write.acknowledged)):
-        return OVERTAKEN(write, setbacks, now)
-    outbid(write.context, write._restamps, now)
-    return write._restamp(now)
+def repeats_a_contested_write(states, placement, facts, counted):
+    if placement.is_majority(owners_in(OwnerState.STORED, states)):
+        return OVERTAKEN_STEP(states, placement, facts, counted)
+    return Step.RESTAMP_BLINDLY
 
 
 def applies_a_change_to_the_latest_body(bodies, key, step, snapshot=None):
@@ -90,7 +89,7 @@ MUTANTS = {
         (Read, "_searches", asks_no_third_owner),
     ],
     "a flush spares what was updated since it began": [(Updater, "apply", gives_an_update_its_own_origin)],
-    "a write is repeated although a round took it": [(PlainWrite, "overtaken", repeats_a_contested_write)],
+    "a write is repeated although a round took it": [(write_states, "_overtaken_step", repeats_a_contested_write)],
 }
 HEALTHY_SEEDS = [seed for seed in range(1, 50) if seed % 8 < 2]
 """Each with a full cache shows the first bug. Most show the second, and about half of them the third."""

@@ -8,6 +8,7 @@ from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis import strings
 from zephyr.redis.requests import request_for
 from zephyr.replication import writes
+from zephyr.replication.write_states import RETRIES_MAX
 from zephyr.store.record import ValueType, record_type
 from zephyr.updates import http
 
@@ -83,7 +84,7 @@ def test_a_busy_key_does_not_shorten_the_ttls_of_others():
     assert scene.finish(scene.outsider, lock).replies == ["OK"]
     scene.wait(0.06)
     for node_id in scene.simulation.nodes:
-        writes.outbid(scene.node(node_id).coordinator.context, writes.DEFEATS_MAX, scene.simulation.instant())
+        writes.outbid(scene.node(node_id).coordinator.context, RETRIES_MAX, scene.simulation.instant())
     assert scene.finish(scene.outsider, lock).replies == [None]
     scene.wait(0.04)
     assert scene.finish(scene.outsider, lock).replies == ["OK"]

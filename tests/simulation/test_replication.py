@@ -119,8 +119,8 @@ def test_a_sloppy_write_succeeds_with_one_owner_and_a_strict_one_is_refused(clus
     outcome = cluster.ask("n1", WriteRequest(key, b"sloppy", is_sloppy=True))
     assert outcome.failure is None
     assert outcome.hinted
-    keepers = [node_id for node_id in IDS if node_id not in (*owners, "n1")]
-    assert any(cluster.node(node_id).hints.targets_of(key) for node_id in keepers), "another live node has it"
+    stand_ins = [node_id for node_id in IDS if node_id not in (*owners, "n1")]
+    assert any(cluster.node(node_id).hints.targets_of(key) for node_id in stand_ins), "another live node has it"
     cluster.simulation.etcd_up = True
     for node_id in gone:
         cluster.simulation.start(node_id)

@@ -1,44 +1,32 @@
 """Plain writes: those that depend on nothing, and take one round trip unless something competes with them.
 
-An owner turns a write down if it has a newer record, or has promised a higher version to a round. The write may still
-have to be repeated under a higher version, because the other one may have ended before it began. But a repeated write
-takes effect twice if anyone has seen its first copy. Two rules let the coordinator find out:
-
-- A read returns a new plain write only once a majority has accepted it (`zephyr.replication.reads`), and an owner
-  acknowledges a write that it has accepted before (`zephyr.replication.history`).
-- A round leaves promises at a majority, and the owners remember what it built on.
-
-    the owners answer                         so the write
-    a majority has accepted it                has succeeded; whatever is newer came later
-    a majority had a newer plain write        was never seen, and is repeated above that one
-    none has it                               likewise
-    anything else                             is *contested*, and goes to the round of its key
-
-An owner that has turned the write down never counts as an acknowledgement, because it still has the older record. It is
-repaired if no round can have missed the write. If one can, because it reads one owner or the other group of a changing
-ring, the write is contested too.
-
-The round applies the write unless an earlier round has built on it (`zephyr.replication.updates.lineage`). It cannot
-tell what reads have seen. So if an owner is silent, they may see the write twice.
-
-Before cluster version 3, and without a majority, a write is simply repeated.
+An owner turns a write down if it has a newer record, or has promised a higher version to a round. The write may then
+need a higher version, because the other one may have ended before it began. But under a second version it takes effect
+twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts.
+docs/write-protocol.md has the whole rule.
 """
 
 from __future__ import annotations
 
-from typing import Final
-
-from zephyr.protocol.model import Instant, Outcome, UpdateRequest, WriteRequest
+from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
 from zephyr.protocol.operations import Recall, RepairRecord, call_of
 from zephyr.replication.jobs import Job
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
 from zephyr.replication.updates.fitness import SLOW_S
-from zephyr.replication.writes import DEFEATS_MAX, Setbacks, Write, new_version, outbid
+from zephyr.replication.write_states import (
+    RESTAMPS_MAX,
+    Facts,
+    OwnerState,
+    States,
+    Step,
+    is_overtaken,
+    is_unseen,
+    owners_in,
+    was_outdated,
+)
+from zephyr.replication.writes import Write, new_version, outbid
 from zephyr.store.record import pack_record
-
-RESTAMPS_MAX: Final = 3
-"""Limit of repetitions. Beyond it, a write goes to a round; or counts as overwritten, if it cannot."""
 
 
 class PlainWrite(Write):
@@ -51,86 +39,111 @@ class PlainWrite(Write):
         """The placement at the time at which the record got its version."""
         self._restamps = 0
         self._is_informed = False
-        """Whether the version is above all that a majority had when the write began. Newer ones then came later."""
-        self._is_patient = True
+        self._has_waited = False
+        """Whether a brief wait has run out."""
 
-    def stamp(self, now: Instant) -> bytes:
-        """Return the record under a new version."""
+    def facts(self, now: Instant) -> Facts:
+        """Add the facts that concern only plain writes."""
+        context, placement, facts = self.context, self.placement, Write.facts(self, now)
+        has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
+        facts.is_plain = True
+        facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.supports(Recall)
+        facts.restamps = self._restamps
+        facts.is_informed = self._is_informed
+        facts.has_same_owners = placement.has_writers_of(self._stamped_by)
+        facts.has_stray_copies = bool(self.stray_copies)
+        facts.may_wait = not self._has_waited and not all(context.routes.is_suspected(owner) for owner in self.waiting)
+        return facts
+
+    def may_store_first(self, now: Instant) -> bool:
+        """Trust a clock with which a peer's has just agreed."""
+        return self.context.skew.is_trusted(now)
+
+    # --- attempts -------------------------------------------------------------------------------------
+
+    def begin(self, now: Instant) -> None:
+        """Make an attempt. After a wait for the ring, the record keeps its version, and its copies still count."""
+        if self.states:
+            holders = [owner for owner in owners_in(OwnerState.STORED, self.states) if owner in self.placement.writers]
+            self.reset(dict.fromkeys(holders, OwnerState.STORED))
+        Write.begin(self, now)
+
+    def reset(self, states: States) -> None:
+        """Forget the answers to the last attempt, except for these."""
+        self.states, self.failure, self.reason = states, Failure.UNAVAILABLE, ""
+
+    def begin_here(self, now: Instant) -> bool:
+        """Stamp the record if it has no version. If this node has a newer one, restamp it while nobody has it."""
+        if self.record:
+            return Write.begin_here(self, now)
+        self._stamp(now)
+        if not self.store_or_defer(now, is_new=True):
+            return False
+        if self.is_troubled and is_overtaken(self.states, is_plain=True) and self._restamps < RESTAMPS_MAX:
+            self._restamp(now)
+            return False
+        return True
+
+    def _stamp(self, now: Instant) -> None:
         request, self._stamped_by = self.request, self.placement
         version = new_version(self.context, self.placement, now)
         if request.value is None:
-            return pack_record(version, b"", tombstone=True)
-        expires_unix_ms = 0 if request.ttl_ms is None else self.context.clock.now_unix_ms(now.unix_ms) + request.ttl_ms
-        return pack_record(version, request.value, expires_unix_ms, request.content_type)
-
-    def overtaken_here(self, now: Instant) -> bool:
-        """Repeat the write, which nobody has yet."""
-        return self._restamps < RESTAMPS_MAX and self._restamp(now)
-
-    def overtaken(self, setbacks: Setbacks, now: Instant) -> bool:
-        """Follow the table of this module."""
-        placement = self.placement
-        if placement.is_majority(self.acknowledged if self._is_informed else setbacks.holders(self.acknowledged)):
-            if not setbacks.refused_by:
-                return False
-            if placement.is_joint_majority(self.acknowledged) and placement.default_read_need >= placement.majority:
-                self._override(setbacks, now)
-                return False
-        has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
-        if self.request.is_sloppy or not has_quorum or not self.context.calls.supports(Recall):
-            if setbacks.refused_by and self._restamps < DEFEATS_MAX:
-                outbid(self.context, self._restamps, now)
-            return self._restamps < (DEFEATS_MAX if setbacks.refused_by else RESTAMPS_MAX) and self._restamp(now)
-        is_outdated = placement.has_writers_of(self._stamped_by) and placement.is_joint_majority(setbacks.ahead)
-        is_unseen = is_outdated or not (self.waiting or setbacks.written or setbacks.holders(self.acknowledged))
-        if is_unseen and self._restamps < RESTAMPS_MAX:
-            self._is_informed = self._is_informed or is_outdated
-            return self._restamp(now)
-        if not is_unseen and self._is_worth_waiting():
-            self.wake_at(min(self.due_s, now.monotonic_s + min(SLOW_S, (self.deadline_s - now.monotonic_s) / 2)))
+            self.record = pack_record(version, b"", tombstone=True)
         else:
-            self._hand_over(now, is_unseen=is_unseen)
-        return True
+            ttl_ms = request.ttl_ms
+            expires_unix_ms = 0 if ttl_ms is None else self.context.clock.now_unix_ms(now.unix_ms) + ttl_ms
+            self.record = pack_record(version, request.value, expires_unix_ms, request.content_type)
 
-    def _override(self, setbacks: Setbacks, now: Instant) -> None:
-        """Repair the owners that have turned the write down. The rounds that hold their promises find it elsewhere."""
+    def _abandon_version(self) -> None:
+        """End the attempt, and forget the record. No owner gets it as a hint."""
+        self.end_attempt()
+        self.reset({})
+        self.record = b""
+
+    # --- steps ----------------------------------------------------------------------------------------
+
+    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+        """Take the steps that only a plain write has."""
+        if step is Step.REPAIR:
+            self._repair(now)
+        elif step is Step.RESTAMP:
+            self._is_informed = self._is_informed or was_outdated(self.states, self.placement, facts)
+            self._restamp(now)
+        elif step is Step.RESTAMP_BLINDLY:
+            if OwnerState.NEWER_ROUND in self.states.values():
+                outbid(self.context, self._restamps, now)
+            self._restamp(now)
+        elif step is Step.WAIT_BRIEFLY:
+            self.wake_at(min(self.due_s, now.monotonic_s + min(SLOW_S, (self.deadline_s - now.monotonic_s) / 2)))
+        elif step is Step.HAND_OVER:
+            self._hand_over(now, may_be_seen=not is_unseen(self.states, self.placement, facts))
+        else:
+            Write.take_step(self, step, facts, now)
+
+    def _repair(self, now: Instant) -> None:
+        """Override the promises that have kept the write out. Their rounds find it at another owner."""
         replica, request = self.context.replica, RepairRecord(self.request.key, self.record)
-        owners, setbacks.refused_by, setbacks.is_overtaken = setbacks.refused_by, [], bool(setbacks.ahead)
-        for owner in owners:
-            setbacks.missed.remove(owner)
+        for owner in owners_in(OwnerState.NEWER_ROUND, self.states):
+            self.states[owner] = OwnerState.ASKED
             if owner == self.context.id:
                 self.take(owner, replica.serve_repair(request, replica.version, now), now)
             else:
                 self.ask(owner, call_of(request), len(self.request.key) + len(self.record), now)
+        self.advance(now)
 
-    def _is_worth_waiting(self) -> bool:
-        routes = self.context.routes
-        may_answer = self._is_patient and not all(routes.is_suspected(owner) for owner in self.waiting)
-        return may_answer and self.placement.is_majority(self.hoped())
-
-    def _restamp(self, now: Instant) -> bool:
+    def _restamp(self, now: Instant) -> None:
         self._restamps += 1
-        self.abandon_version()
-        self.send(now)
-        return True
+        self._abandon_version()
+        self.attempt(now)
 
-    def wake(self, now: Instant) -> None:
-        """Stop waiting for a silent owner."""
-        if self.state == "asking" and now.monotonic_s < self.deadline_s:
-            self._is_patient = False
-            self.advance(now)
-        elif self.state == "idle":
-            self.fail(self.timed_out(), now)
-        else:
-            super().wake(now)
-
-    def _hand_over(self, now: Instant, *, is_unseen: bool) -> None:
-        write, silent = self.request, () if self._is_patient else tuple(self.waiting)
+    def _hand_over(self, now: Instant, *, may_be_seen: bool) -> None:
+        """Turn the write into an update. With `sent_version`, its round first finds out whether it has taken effect."""
+        write, silent = self.request, tuple(self.waiting) if self._has_waited else ()
         request = UpdateRequest(write.key, "delete" if write.value is None else "put", (), write.value or b"")
         request.content_type, request.ttl_ms = write.content_type, write.ttl_ms
         request.quorum, request.trace = write.quorum, write.trace
-        request.sent_version = b"" if is_unseen else self.version
-        self.abandon_version()
+        request.sent_version = self.version if may_be_seen else b""
+        self._abandon_version()
         self.state = "idle"
         self.wake_at(self.deadline_s)
         update = Update(self.context, request, self.slot, self.deadline_s, self._on_updated, updates=self._updates)
@@ -146,3 +159,13 @@ class PlainWrite(Write):
             self.end(outcome, now)
         else:
             self.fail(outcome, now)
+
+    def wake(self, now: Instant) -> None:
+        """End a brief wait, or the wait for a round."""
+        if self.state == "asking" and now.monotonic_s < self.deadline_s:
+            self._has_waited = True
+            self.advance(now)
+        elif self.state == "idle":
+            self.fail(self.timed_out(), now)
+        else:
+            super().wake(now)

@@ -1,0 +1,79 @@
+"""Sloppy writes: a live node that is no owner may *stand in* for an owner that has missed the write.
+
+The stand-in keeps the record as a hint (`zephyr.replication.repair.hints`), and that counts as the owner's
+acknowledgement.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.model import Failure, Instant, NodeId, WriteRequest
+from zephyr.protocol.operations import KeepHint, Message, Refusal
+from zephyr.replication.jobs import FAILURES
+from zephyr.replication.placement import Placement
+from zephyr.replication.plain_writes import PlainWrite
+from zephyr.replication.updates.dispatch import Updates
+from zephyr.replication.write_states import Facts, OwnerState, States, Step
+
+_BY_QUORUMS: Final = (Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL)
+"""The steps that follow from counting. Only they rely on stand-ins."""
+
+
+class SloppyWrite(PlainWrite):
+    """A plain write whose quorum may include stand-ins."""
+
+    def __init__(self, updates: Updates, request: WriteRequest, slot: int, deadline_s: float) -> None:
+        super().__init__(updates, request, slot, deadline_s)
+        self._candidates: list[NodeId] | None = None
+        """The stand-ins that this attempt has not chosen yet, in order of preference. None until one is needed."""
+        self._chosen: dict[NodeId, NodeId] = {}
+        """Stand-in that has not answered -> its owner."""
+
+    def stand_in_count(self, placement: Placement) -> int:
+        """Count the live nodes that are no owners."""
+        return len(self.context.routes.stand_ins(placement.owners, 0))
+
+    def take_failure(self, owner: NodeId, status: int, reason: str) -> None:
+        """Choose a stand-in for an owner that has missed the write."""
+        PlainWrite.take_failure(self, owner, status, reason)
+        if self.states[owner] is OwnerState.MISSED:
+            self._choose_stand_in(owner)
+
+    def _choose_stand_in(self, owner: NodeId) -> None:
+        if self._candidates is None:
+            self._candidates = self.context.routes.stand_ins(self.placement.writers, self.slot)
+        self.states[owner] = OwnerState.STAND_IN_ASKED if self._candidates else OwnerState.MISSED
+        if self._candidates:
+            self._chosen[self._candidates.pop(0)] = owner
+
+    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+        """Call the stand-ins that were chosen since the last step."""
+        if step in _BY_QUORUMS:
+            for stand_in, owner in self._chosen.items():
+                if stand_in not in self.waiting:
+                    self.ask_alone(stand_in, KeepHint(owner, self.request.key, self.record), now)
+        PlainWrite.take_step(self, step, facts, now)
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record the answer of a stand-in as the state of its owner."""
+        owner = self._chosen.pop(node_id, None)
+        if owner is None:
+            PlainWrite.take(self, node_id, reply, now)
+        elif isinstance(reply, Refusal):
+            self.reason = reply.describe(node_id)
+            if FAILURES.get(reply.status) is Failure.UNKNOWN:
+                self.stray_copies |= {owner}
+            self._choose_stand_in(owner)
+        else:
+            self.states[owner] = OwnerState.STAND_IN_STORED
+
+    def end_attempt(self) -> None:
+        """Count the owner of a silent stand-in as one that may get the record."""
+        self.stray_copies |= {owner for stand_in, owner in self._chosen.items() if stand_in in self.waiting}
+        PlainWrite.end_attempt(self)
+
+    def reset(self, states: States) -> None:
+        """Forget the stand-ins too."""
+        PlainWrite.reset(self, states)
+        self._candidates, self._chosen = None, {}
