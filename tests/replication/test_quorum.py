@@ -10,7 +10,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.plain_writes import PlainWrite
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.routes import HEDGE_DELAY_UNKNOWN_S
-from zephyr.replication.updates.phases import Accept
+from zephyr.replication.updates.phases import Accept, Prepare
 from zephyr.replication.write_states import RESTAMPS_MAX
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, version_after
 
@@ -97,8 +97,7 @@ def write_to(need: int, *groups, **fields) -> Played:
 
 @pytest.mark.parametrize(("replaced", "calls"), [(4, [("b", REPAIR), ("c", DIGEST)]), (5, [])])
 def test_a_frozen_round_spreads_no_record_that_it_is_about_to_replace(replaced, calls):
-    read = read_of(2)
-    read.job.replaced = version(replaced)
+    read = Played(Prepare, ReadRequest(b"key"), ballot=version(6), replaced=version(replaced))
     assert read.found("a", record(5)) + read.found("b", version(1)) == calls
 
 

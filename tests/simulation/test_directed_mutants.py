@@ -11,9 +11,8 @@ from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.config import SLOTS
 from zephyr.protocol.model import ReadRequest, WriteRequest
-from zephyr.protocol.operations import Found
 from zephyr.replication import flush_versions, reads, scan
-from zephyr.replication.reads import Read
+from zephyr.replication.reads import Copy, Read
 from zephyr.replication.repair.anti_entropy import ROUND_S
 from zephyr.replication.repair.hints import Hints
 from zephyr.replication.repair.merkle import TreeWalk
@@ -105,7 +104,7 @@ def scans_go_through_a_node_that_reaches_no_other():
 COUNT = Read._count
 MUTANTS = {
     "ghosts are ignored": (
-        Read, "_count", lambda read, node_id, found: COUNT(read, node_id, Found(found.entry, found.is_in_sync, b"")),
+        Read, "_count", lambda read, node_id, copy: COUNT(read, node_id, Copy(copy.version, b"", copy.counts)),
         an_owner_misses_a_value_that_then_expires,
     ),
     "reads repair no replica": (

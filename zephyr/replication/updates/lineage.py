@@ -22,11 +22,11 @@ from zephyr.protocol.model import Instant, NodeId, Outcome, ReadRequest, Version
 from zephyr.protocol.operations import Message, Recall, Recalled, Refusal
 from zephyr.replication.jobs import Job
 from zephyr.replication.placement import Placement
-from zephyr.replication.reads import Read
+from zephyr.replication.updates.phases import Prepare
 from zephyr.store.record import VERSION_BYTES, VERSION_MAX, record_origin
 
 
-def is_applied(version: Version, read: Read, base: bytes, inquiry: Inquiry | None) -> bool | None:
+def is_applied(version: Version, read: Prepare, base: bytes, inquiry: Inquiry | None) -> bool | None:
     """Return whether a write has been applied, or None if that is unknown. `base` is what flushes left of the read."""
     if max(read.best[:VERSION_BYTES], read.mark) < version:
         return False
@@ -41,7 +41,7 @@ class Inquiry(Job[ReadRequest]):
     """A question to the owners that have answered a round's read. Without all their answers, it knows nothing."""
 
     def __init__(
-        self, read: Read, versions: tuple[Version, ...], done: Callable[[Any, Outcome, Instant], None]
+        self, read: Prepare, versions: tuple[Version, ...], done: Callable[[Any, Outcome, Instant], None]
     ) -> None:
         """Ask which of these plain writes a round has built on."""
         super().__init__(read.context, ReadRequest(read.request.key), read.slot, read.deadline_s, done)
@@ -50,7 +50,7 @@ class Inquiry(Job[ReadRequest]):
         self.horizon: Version = b""
         """The owners know all rounds and writes above this version."""
         self._rival: Version = b""
-        self._question = Recall(read.request.key, read.promised, versions)
+        self._question = Recall(read.request.key, read.ballot, versions)
 
     def excludes_rivals(self, version: Version) -> bool:
         """Return whether no other node has run a round of the key after the one with this version."""
@@ -63,7 +63,7 @@ class Inquiry(Job[ReadRequest]):
     def begin(self, now: Instant) -> None:
         """Ask the owners."""
         replica = self.context.replica
-        for owner in self.read.witnesses():
+        for owner in self.read.promisers():
             if owner == self.context.id:
                 self.take(owner, replica.serve_recall(self._question, replica.version, now), now)
             else:

@@ -8,16 +8,99 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, WriteRequest
-from zephyr.protocol.operations import WriteRecord, call_of
+from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, Version, WriteRequest
+from zephyr.protocol.operations import (
+    Message,
+    ReadRecord,
+    ReadVersion,
+    Refusal,
+    Repaired,
+    RepairRecord,
+    WriteRecord,
+    call_of,
+)
 from zephyr.protocol.peer import Status
-from zephyr.replication.jobs import BODY_PAUSE_S, OTHER_RING_PAUSE_S, Context
+from zephyr.replication.jobs import BODY_PAUSE_S, OTHER_RING_PAUSE_S, UNCONFIRMED, Context, refused
+from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.write_states import Facts, OwnerState, Step, owners_in
 from zephyr.replication.writes import Write
 from zephyr.store.large.head import is_head, without_change
+from zephyr.store.record import VERSION_BYTES
 
 BODY_PAUSE_MAX_S: Final = 0.1
 """Longest pause before an owner that is fetching a body gets the write again."""
+
+
+class Prepare(Read):
+    """The first phase: a quorum read at which each owner promises to accept no write below the round's ballot."""
+
+    def __init__(
+        self,
+        context: Context,
+        request: ReadRequest,
+        slot: int,
+        deadline_s: float,
+        done: Callable[[Any, Outcome, Instant], None] | None = None,
+        *,
+        ballot: Version,
+        replaced: Version = NO_VERSION,
+    ) -> None:
+        super().__init__(context, request, slot, deadline_s, done)
+        self.ballot = ballot
+        """The version that the round's record will have."""
+        self._replaced = replaced
+        """Records up to this version need no repair, because a frozen round is about to write over them."""
+
+    def promisers(self) -> list[NodeId]:
+        """Return the owners whose promises count."""
+        return [owner for owner, copy in self.copies.items() if copy.counts]
+
+    def question(self, _node_id: NodeId, *, wants_record: bool) -> ReadRecord:
+        """Ask for a promise too."""
+        key = self.request.key
+        return ReadRecord(key, self.ballot) if wants_record else ReadVersion(key, self.ballot)
+
+    def unconfirmed(self, _record: bytes | None) -> Outcome:
+        """Build on no answer of an owner that is not confirmed."""
+        return refused(UNCONFIRMED)
+
+    # --- repairs --------------------------------------------------------------------------------------
+
+    def repair_call(self, _now: Instant) -> RepairRecord:
+        """Override promises, because this round's own would keep the record out."""
+        return RepairRecord(self.request.key, self.best)
+
+    def repair_owners(self, now: Instant) -> bool:
+        """Remember a new plain write that the round spreads. Reads may return it, whatever becomes of the round."""
+        version = self.best[:VERSION_BYTES]
+        if version <= self._replaced or not Read.repair_owners(self, now):
+            return False
+        if self.may_be_contested(version, now) and not self.is_overtaken():
+            self.context.replica.history.note_use(self.best)
+        return True
+
+    # --- bodies ---------------------------------------------------------------------------------------
+
+    def counts_when_repaired(self, reply: Message | Refusal) -> bool:
+        """Do not count an owner that has got only a head."""
+        return not (isinstance(reply, Repaired) and reply.lacks_body)
+
+    def give_up(self, now: Instant) -> None:
+        """Start again after a pause, if an owner may have fetched the body by then."""
+        if self._awaits_body():
+            self.wait(now, self.failed(), BODY_PAUSE_S)
+        else:
+            Read.give_up(self, now)
+
+    def await_slow_owners(self, overdue_s: float, now: Instant) -> None:
+        """Do not wait long for a silent owner, if another one lacks only the body."""
+        if self._awaits_body() and now.monotonic_s >= overdue_s:
+            self.give_up(now)
+        elif self._awaits_body():
+            self.wake_at(overdue_s)
+
+    def _awaits_body(self) -> bool:
+        return is_head(self.best) and self.waits().has_unready_owner
 
 
 class Accept(Write):
