@@ -312,8 +312,8 @@ def test_a_write_waits_for_the_next_ring_while_new_owners_are_dead():
 def test_an_owner_by_either_ring_serves_its_peers_while_the_ring_changes(step):
     for before, now in ((("n1", "n2"), ("n2", "n3")), (("n2", "n3"), ("n1", "n2"))):
         replica = changing(before, now, step).replica
-        assert replica.objection(key_slot(b"key"), RING_TWO, at(1)) is None
-        assert replica.objection(key_slot(b"key"), RING_ONE, at(1)) is not None, "the step before is an older ring"
+        assert replica.refusal(key_slot(b"key"), RING_TWO, at(1)) is None
+        assert replica.refusal(key_slot(b"key"), RING_ONE, at(1)) is not None, "the step before is an older ring"
 
 
 def test_a_record_kept_for_an_owner_counts_in_each_group_of_that_owner():

@@ -10,7 +10,7 @@ from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
-from zephyr.replication.updates.rounds import UPDATES_IN_LINE_MAX
+from zephyr.replication.updates.rounds import QUEUED_UPDATES_MAX
 from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
 from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
@@ -202,10 +202,10 @@ def test_an_outcome_travels_unchanged():
 def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
     coordinator = build("n1", "n2")
     request = UpdateRequest(key_owned_by(coordinator, lambda owners: owners[0] == "n1"), "increment", step=1)
-    (*waiting, refused), [call] = coordinator.begin_all([request] * (UPDATES_IN_LINE_MAX + 1), at(1))
+    (*waiting, refused), [call] = coordinator.begin_all([request] * (QUEUED_UPDATES_MAX + 1), at(1))
     assert refused.failure is Failure.OVERLOADED
     assert [ended.request_id for ended in coordinator.failed(call.call_id, "lost", at(1), sent=False)] == waiting
-    assert not coordinator.updates.rounds.lines
+    assert not coordinator.updates.rounds.queues
 
 
 @pytest.mark.parametrize(("version", "operations"), [(1, [Operation.UPDATE] * 3), (2, [Operation.UPDATES])])

@@ -142,7 +142,7 @@ def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     cluster.signal("n3")
     cluster.until(lambda: cluster.headers)
     node, now = cluster.node("n3"), cluster.simulation.instant()
-    assert node.coordinator.replica.objection(key_slot(b"key"), node.view.version, now) is not None
+    assert node.coordinator.replica.refusal(key_slot(b"key"), node.view.version, now) is not None
     assert cluster.ask("n3", WriteRequest(b"key", b"late")).failure is None
     assert cluster.ask("n3", WriteRequest(b"key", b"later", quorum="all")).failure is Failure.UNAVAILABLE
     assert node.store.peek(key_slot(b"key"), b"key", 0) is None

@@ -137,13 +137,13 @@ def trusts_its_lease(_ownership, etcd, _record):
 
 # --- data -----------------------------------------------------------------------------------------------
 
-OBJECTION = Replica.objection
+REFUSAL = Replica.refusal
 RING_CHANGED = DepartedSlots.ring_changed
 USE, COMPUTE, BEGIN = Coordinator.use, Placements._compute, Write.begin
 
 
 def serves_older_rings(replica, slot, version, now):
-    return OBJECTION(replica, slot, max(version, replica.version), now)
+    return REFUSAL(replica, slot, max(version, replica.version), now)
 
 
 def drops_before_it_is_settled(kept, ring, **_):
@@ -259,7 +259,7 @@ MUTANTS = {
         test_stale_owners.test_a_node_that_missed_its_own_removal_and_return_refetches_its_data,
     ),
     "a request by an older ring is served": Mutant(
-        Replica, "objection", serves_older_rings,
+        Replica, "refusal", serves_older_rings,
         started(test_stale_owners.test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one),
     ),
     "departed slots are dropped before the change is settled": Mutant(

@@ -11,7 +11,7 @@ from zephyr.replication.promises import Promises
 from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.dispatch import Update
 from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
-from zephyr.replication.updates.rounds import Line, Proposal
+from zephyr.replication.updates.rounds import Proposal, UpdateQueue
 from zephyr.store.record import record_value
 from zephyr.updates import updater
 
@@ -248,7 +248,7 @@ def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-CHOOSE_OWNER, RETRY = Update.choose_owner, Line._retry
+CHOOSE_OWNER, RETRY = Update.choose_owner, UpdateQueue._retry
 
 
 def forward_back(update):
@@ -256,9 +256,9 @@ def forward_back(update):
     return CHOOSE_OWNER(update)
 
 
-def thaw_and_retry(line, *arguments):
-    line._freeze(None)
-    RETRY(line, *arguments)
+def thaw_and_retry(queue, *arguments):
+    queue._freeze(None)
+    RETRY(queue, *arguments)
 
 
 DUEL = test_owners_that_disagree_neither_lose_nor_repeat_an_increment
@@ -269,10 +269,11 @@ MUTANTS = {
         test_waiting_updates_share_a_round_and_only_the_last_etag_matches,
     ),
     "a round takes the default quorum": (
-        Line, "_strictest_quorum", lambda *_: None, test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
+        UpdateQueue, "_strictest_quorum", lambda *_: None,
+        test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
     ),
     "a written round reports a refusal": (Update, "fail", Update.end, DUEL),
-    "a retry decides again": (Line, "_retry", thaw_and_retry, DUEL),
+    "a retry decides again": (UpdateQueue, "_retry", thaw_and_retry, DUEL),
     "a frozen round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
     "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
     "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
