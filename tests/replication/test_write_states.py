@@ -1,0 +1,185 @@
+"""The next step of a write, for every combination of its owners' states and of the facts.
+
+The properties speak of quorums as sets of owners, and use none of the helpers of the function that they judge.
+"""
+
+from collections import Counter
+from dataclasses import dataclass
+from functools import cache
+from itertools import combinations, combinations_with_replacement, permutations, product
+
+import pytest
+
+from zephyr.config import Settings
+from zephyr.replication.placement import Placement
+from zephyr.replication.write_states import RESTAMPS_MAX, RETRIES_MAX, Facts, OwnerState, Step, is_unseen, next_step
+
+ASKED, STORED, NEWER_WRITE, NEWER_ROUND = (
+    OwnerState[name] for name in ("ASKED", "STORED", "NEWER_WRITE", "NEWER_ROUND")
+)
+YES = {STORED, NEWER_WRITE, OwnerState.STAND_IN_STORED}
+PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.STAND_IN_ASKED}
+FAILED = {OwnerState.MISSED, OwnerState.EXCLUDED}
+NEW_VERSION = {Step.RESTAMP, Step.RESTAMP_BLINDLY, Step.HAND_OVER}
+BY_COUNTING = {Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL}
+FIRST = ("a", "b", "c")
+
+FLAGS = ("can_hand_over", "is_informed", "has_same_owners", "has_stray_copies", "may_wait")
+OF_PLAIN_WRITES = [
+    dict(zip(FLAGS, flags, strict=True), is_plain=True, restamps=restamps)
+    for flags in product((False, True), repeat=len(FLAGS))
+    for restamps in (RESTAMPS_MAX - 1, RESTAMPS_MAX, RETRIES_MAX)
+]
+FACTS = [
+    *[Facts(**fields) for fields in ({}, *OF_PLAIN_WRITES)],
+    *[
+        Facts(**fields, **trouble)
+        for fields in ({}, OF_PLAIN_WRITES[0], OF_PLAIN_WRITES[-1])
+        for trouble in ({"is_late": True}, {"ring_may_help": False})
+    ],
+]
+
+
+@cache
+def quorums(group, size):
+    return [frozenset(quorum) for quorum in combinations(group, size)]
+
+
+@dataclass
+class Answers:
+    """What the states of the owners imply, whatever the facts are."""
+
+    states: dict
+    placement: Placement
+    need: int
+
+    def __post_init__(self):
+        groups = [group for group in (self.placement.owners, self.placement.second) if group]
+        self.present = set(self.states.values())
+        yes, hoped = self.those(YES), self.those(YES | PERHAPS)
+        self.has_quorums = all(any(quorum <= yes for quorum in quorums(group, self.need)) for group in groups)
+        self.may_get_quorum = [any(quorum <= hoped for quorum in quorums(group, self.need)) for group in groups]
+        majorities = [majority for group in groups for majority in quorums(group, 2)]
+        reads = [quorum for group in groups for quorum in quorums(group, self.placement.default_read_need)]
+        self.is_hidden = all(majority & self.those({NEWER_WRITE}) for majority in majorities)
+        """Whether every majority has an owner at which a newer plain write came first."""
+        self.is_found_by_any_round = all(quorum & yes for quorum in reads)
+        self.is_in_every_majority = all(majority & self.those({STORED}) for majority in majorities)
+        self.is_readable = any(majority <= self.those({STORED}) for majority in quorums(FIRST, 2))
+
+    def those(self, wanted):
+        return {owner for owner, state in self.states.items() if state in wanted}
+
+    def step(self, facts):
+        return next_step(self.states, self.placement, self.need, self.need if self.placement.second else 0, facts)
+
+
+def check_quorums(answers, facts, step):
+    meets_nothing = NEWER_ROUND not in answers.present and not (facts.is_plain and NEWER_WRITE in answers.present)
+    if meets_nothing:
+        assert step in BY_COUNTING, "a write without competition takes one round trip"
+    if step in BY_COUNTING:
+        assert (step is Step.DONE) == answers.has_quorums, "it succeeds with a quorum of each group"
+        assert (step in (Step.DONE, Step.WAIT)) == all(answers.may_get_quorum), "it gives up only without a chance"
+        is_ring_to_blame = answers.may_get_quorum == [True, False] and facts.ring_may_help
+        assert (step is Step.AWAIT_RING) == is_ring_to_blame, "only the second group can go away"
+    if step is Step.WAIT:
+        assert answers.present & PERHAPS, "it waits for somebody"
+    assert (step is Step.TIME_OUT) == (facts.is_late and not meets_nothing), "nothing is sent after the deadline"
+
+
+def check_round(answers, facts, step):
+    assert step in BY_COUNTING | {Step.CONFLICT, Step.TIME_OUT}, "a round's record never gets another version"
+    is_beaten = NEWER_ROUND in answers.present and not answers.has_quorums and not facts.is_late
+    assert (step is Step.CONFLICT) == is_beaten, "a round yields to a newer round at once, and to nothing else"
+
+
+def check_at_most_once(answers, facts, step):
+    is_nowhere = not answers.present & {STORED, ASKED} and not facts.has_stray_copies
+    is_invisible = is_nowhere or (answers.is_hidden and facts.has_same_owners)
+    if step is Step.RESTAMP:
+        assert is_invisible, "a write that somebody may see gets no second version"
+    if step is Step.HAND_OVER:
+        assert is_unseen(answers.states, answers.placement, facts) == is_invisible, "the round is told if it must look"
+    if step is Step.RESTAMP_BLINDLY:
+        assert not facts.can_hand_over, "a round is better than a guess"
+    if answers.is_in_every_majority and answers.is_found_by_any_round:
+        assert step not in NEW_VERSION, "a write that everybody finds keeps its version"
+
+
+def check_at_least_once(answers, facts, step):
+    if step is Step.REPAIR:
+        assert NEWER_ROUND in answers.present
+        assert answers.is_found_by_any_round, "no promise is overridden whose round can have missed the write"
+    if step is Step.DONE and (facts.can_hand_over or facts.restamps < RESTAMPS_MAX):
+        assert NEWER_ROUND not in answers.present, "no round undoes an acknowledged write"
+        is_overwritten = NEWER_WRITE in answers.present and not answers.is_readable
+        assert not is_overwritten or facts.is_informed, "a write that had ended before does not win over this one"
+    if step is Step.DONE and NEWER_ROUND in answers.present:
+        assert facts.restamps >= RETRIES_MAX
+
+
+def check_progress(answers, facts, step):
+    assert step is not Step.CONFLICT
+    if step in (Step.RESTAMP, Step.RESTAMP_BLINDLY):
+        is_against_round = step is Step.RESTAMP_BLINDLY and NEWER_ROUND in answers.present
+        assert facts.restamps < (RETRIES_MAX if is_against_round else RESTAMPS_MAX), "attempts are bounded"
+    if step is Step.WAIT_BRIEFLY:
+        assert facts.may_wait
+    if step is Step.HAND_OVER:
+        assert facts.can_hand_over
+    if facts.can_hand_over and not answers.present & FAILED:
+        assert step not in (Step.FAIL, Step.AWAIT_RING), "competition alone fails no write"
+
+
+def combinations_of_states(second):
+    """Leave out those that only swap two owners of the same groups, which the last test shows to be equal."""
+    kinds = [[*{*FIRST} & {*second}], [*{*FIRST} - {*second}], [*{*second} - {*FIRST}]]
+    owners = [owner for kind in kinds for owner in sorted(kind)]
+    for parts in product(*[combinations_with_replacement(OwnerState, len(kind)) for kind in kinds]):
+        yield dict(zip(owners, [state for part in parts for state in part], strict=True))
+
+
+def placement_of(second=(), read_need=2):
+    return Placement(Settings(), b"", FIRST, second, majority=2, default_read_need=read_need)
+
+
+def slow(*values):
+    return pytest.param(*values, marks=pytest.mark.thorough)
+
+
+@pytest.mark.parametrize(
+    ("second", "need", "read_need"),
+    [
+        ((), 2, 2), slow((), 1, 2), slow((), 3, 2), slow((), 3, 1), slow((), 1, 3),
+        slow(("a", "b", "d"), 2, 2),
+    ],
+)  # fmt: skip
+def test_every_step_keeps_the_rules(second, need, read_need):
+    placement, steps = placement_of(second, read_need), Counter()
+    for states in combinations_of_states(second):
+        answers = Answers(states, placement, need)
+        for facts in FACTS:
+            step = answers.step(facts)
+            steps[step] += 1
+            try:
+                check_quorums(answers, facts, step)
+                if not facts.is_plain:
+                    check_round(answers, facts, step)
+                else:
+                    check_at_most_once(answers, facts, step)
+                    check_at_least_once(answers, facts, step)
+                    check_progress(answers, facts, step)
+            except AssertionError as error:
+                error.add_note(f"{step} for {states} and {vars(facts)}")
+                raise
+    impossible = {Step.AWAIT_RING: not second, Step.REPAIR: read_need == 1}
+    assert {*steps} == {step for step in Step if not impossible.get(step)}
+
+
+def test_the_order_of_owners_and_of_answers_does_not_matter():
+    placement, facts = placement_of(), Facts(is_plain=True, can_hand_over=True, may_wait=True)
+    for states in combinations_with_replacement(OwnerState, 3):
+        orders = product(permutations(FIRST), permutations(states))
+        steps = {next_step(dict(zip(*order, strict=True)), placement, 2, 0, facts) for order in orders}
+        assert len(steps) == 1
