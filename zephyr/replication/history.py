@@ -1,6 +1,6 @@
 """What a replica remembers of recent plain writes after their records are gone.
 
-A plain write that competes with others must find out whether anyone has seen it (`zephyr.replication.plain_writes`).
+A plain write that competes with others must find out whether anyone has seen it (docs/write-protocol.md).
 The store cannot tell, because it keeps only the newest record. Versions are unique, so no key is needed.
 """
 

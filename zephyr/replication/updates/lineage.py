@@ -1,16 +1,11 @@
 """Lineage: whether an earlier write is part of what a round has found.
 
-A round asks this about contested plain writes (`zephyr.replication.plain_writes`). The *origin* of the record that it
-found usually tells (`zephyr.store.record`):
+A round asks this about contested plain writes. The *origin* of the record that it found usually tells
+(`zephyr.store.record`); docs/write-protocol.md has the cases.
 
-    the round finds                              so the write
-    nothing as new as the write                  has not been applied, and the round's promises keep it out
-    a record whose origin is the write           has been applied
-    a record with an older origin                was overwritten by a round that had not seen it, and is still due
-    a newer origin, a ghost or a flush           has been applied if a round has built on it, and is still due otherwise
-
-In the last case, the round makes an *inquiry*. A round that succeeded has written to a majority, so an owner that
-answered this round's read remembers it. A frozen round makes one too, to learn whether another node has run a round.
+If a newer plain write, a ghost or a flush hides that, the round makes an *inquiry*. A round that succeeded has written
+to a majority, so an owner that answered this round's read remembers it. A frozen round makes an inquiry too, to learn
+whether another node has run a round.
 """
 
 from __future__ import annotations
@@ -29,9 +24,9 @@ from zephyr.store.record import VERSION_BYTES, VERSION_MAX, record_origin
 def is_applied(version: Version, read: Prepare, base: bytes, inquiry: Inquiry | None) -> bool | None:
     """Return whether a write has been applied, or None if that is unknown. `base` is what flushes left of the read."""
     if max(read.best[:VERSION_BYTES], read.mark) < version:
-        return False
+        return False  # And the round's promises keep it out.
     if base and record_origin(base) <= version:
-        return record_origin(base) == version
+        return record_origin(base) == version  # With an older origin, a round has overwritten it unseen.
     if read.context.replica.history.origins.has(version) or (inquiry is not None and version in inquiry.origins):
         return True
     return False if inquiry is not None and inquiry.horizon < version else None
