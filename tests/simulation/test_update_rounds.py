@@ -158,7 +158,7 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
         assert scene.unfit() == [scene.first]
         scene.wait(2 * PROBE_S)
         assert scene.unfit() == []
-        assert scene.updates(scene.outsider).fitness._histories[scene.first].passes == passes
+        assert scene.updates(scene.outsider).fitness._recoveries[scene.first].passes == passes
     assert scene.value() == 3
     assert scene.updates(scene.second).rounds.update_count == 4  # Its first read was slow, which caused a probe.
 

@@ -150,7 +150,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     ),
     "replication.updates.apply": ("updates.updater", "updates.http"),
     "replication.updates.codec": ("updates.codec",),
-    "replication.writes": ("replication.plain_writes", "replication.write_states", "store.record"),
+    "replication.writes": ("replication.plain_writes", "store.record"),
     "request_counts": ("telemetry.request_counts",),
     "runtime": ("runtime.runtime", "runtime.cluster_keys", "runtime.tuning", "runtime.faults"),
     "signals": ("system.signals",),

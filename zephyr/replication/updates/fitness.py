@@ -51,6 +51,7 @@ PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
 PROBE_LOADED_S: Final = 2.0
 """The most to which a load on all peers extends it."""
+JITTER_STEPS: Final = 5
 PROBE_BYTES: Final = 16 << 10
 """More than a jumbo frame."""
 PROBE_KEYS_MAX: Final = 4096
@@ -60,8 +61,6 @@ PASSES_MAX: Final = 24
 RELAPSE_S: Final = 60.0
 """An owner that is unfit again within this time has relapsed."""
 _KEY_PREFIX: Final = b"\0zephyr-probe-"
-_BUSY: Final = "the owner is busy"
-"""The detail in the outcome of a probe."""
 _IF_ABSENT: Final = (Condition(is_match=False, versions=()),)
 _PASSED: Final = ("", Failure.PRECONDITION.value)
 
@@ -75,8 +74,8 @@ class _Probe:
 
 
 @dataclass(slots=True)
-class _History:
-    """The last time that an owner was unfit."""
+class _Recovery:
+    """How an owner gets, or got, over the last time that it was unfit."""
 
     passes_needed: int
     passes: int = 0
@@ -93,7 +92,7 @@ class Fitness:
         self._is_busy = False
         self._context = context
         self._probes: dict[NodeId, _Probe] = {}
-        self._histories: dict[NodeId, _History] = {}
+        self._recoveries: dict[NodeId, _Recovery] = {}
         self._late: dict[NodeId, int] = {}
         """Doubted owner -> by how many its late probes lead."""
         self._sent_count = 0
@@ -109,7 +108,7 @@ class Fitness:
         [outcome] = outcomes
         is_probe = key_name(key).startswith(_KEY_PREFIX)
         if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
-            outcome.detail = _BUSY
+            outcome.mark_owner_busy()
         return outcome
 
     def doubt(self, node_id: NodeId, now: Instant) -> None:
@@ -119,18 +118,25 @@ class Fitness:
         context, key = self._context, self._key_of(node_id)
         if key is None:  # The owner has died or left. If it returns, all coordinators should agree on it at once.
             self.unfit.discard(node_id)
-            self._histories.pop(node_id, None)
+            self._recoveries.pop(node_id, None)
             self._late.pop(node_id, None)
             return
         self._sent_count += 1
-        uneven_s = DOUBT_S * (self._sent_count % 5) if node_id in self._late else 0.0  # Or all could meet a burst.
-        wait_s = self._wait_s(node_id) + uneven_s
+        wait_s = self._wait_s(node_id) + (self._jitter_s() if node_id in self._late else 0.0)
         probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s)
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
         context.requests.emit(call)
         context.requests.wake_by(probe.ends_s)
+
+    def _jitter_s(self) -> float:
+        """Return the time to add before the next probe of a late owner.
+
+        An owner with a CPU quota runs in periodic bursts. Evenly spaced probes could all arrive during a burst, and
+        the owner would seem quick. So their spacing cycles through several lengths.
+        """
+        return DOUBT_S * (self._sent_count % JITTER_STEPS)
 
     def _loaded_s(self, node_id: NodeId) -> float:
         """Return how long a probe of an owner may take because the other peers are slow too."""
@@ -160,7 +166,7 @@ class Fitness:
             return
         took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
         distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
-        if took_s > max(distant_s, self._loaded_s(node_id)) and reply.detail != _BUSY:
+        if took_s > max(distant_s, self._loaded_s(node_id)) and not reply.is_owner_busy():
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
                 self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
@@ -171,24 +177,26 @@ class Fitness:
             self._passed(node_id, probe, now)
 
     def _passed(self, node_id: NodeId, probe: _Probe, now: Instant) -> None:
-        history = self._histories[node_id]
-        history.passes += 1
-        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / history.passes_needed)
+        recovery = self._recoveries[node_id]
+        recovery.passes += 1
+        probe.ends_s -= PROBE_S * (1 - PASSES_MIN / recovery.passes_needed)
         self._context.requests.wake_by(probe.ends_s)
-        if history.passes >= history.passes_needed:
-            history.recovered_s = now.monotonic_s
+        if recovery.passes >= recovery.passes_needed:
+            recovery.recovered_s = now.monotonic_s
             self.unfit.remove(node_id)
             self._news.append(TimelineEntry(now.unix_ms, "owner-fit", node_id, "node", "runs updates again"))
 
     def _failed(self, node_id: NodeId, reason: str, now: Instant) -> None:
         if node_id not in self.unfit:
             since_s = now.monotonic_s - RELAPSE_S
-            self._histories = {owner: item for owner, item in self._histories.items() if item.recovered_s > since_s}
-            last = self._histories.get(node_id)
-            self._histories[node_id] = _History(PASSES_MIN if last is None else min(2 * last.passes_needed, PASSES_MAX))
+            self._recoveries = {owner: item for owner, item in self._recoveries.items() if item.recovered_s > since_s}
+            last = self._recoveries.get(node_id)
+            self._recoveries[node_id] = _Recovery(
+                PASSES_MIN if last is None else min(2 * last.passes_needed, PASSES_MAX)
+            )
             detail = f"is passed over for updates; its probe failed: {reason}"
             self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
-        self._histories[node_id].passes = 0
+        self._recoveries[node_id].passes = 0
         self.unfit.add(node_id)
 
     def deadline(self) -> float:
