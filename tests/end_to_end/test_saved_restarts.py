@@ -197,6 +197,29 @@ async def test_restarts_in_turn_and_of_all_nodes_lose_no_key_and_revive_none(mac
     assert (cache.logged("handing-off"), cache.logged("state-loaded")) == (0, 2 * machines * processes)
 
 
+async def test_two_of_three_serve_after_a_full_stop_and_may_restart_before_the_third_is_back(start_cache):
+    cache = await start_cache(3)
+    *two, third = running = cache.cluster.nodes
+
+    async def serves_all():
+        cache.failed.clear()
+        await cache.read(range(KEYS))
+        return not cache.failed
+
+    for turn in range(2):
+        for node in running:
+            node.signal(signal.SIGTERM)
+        await cache.exited(*running)
+        cache.serving = running = two
+        await asyncio.gather(*map(cache.start, two))
+        await until(serves_all, "two nodes serve all keys")
+        await cache.write(range(turn, KEYS, 9), 0.5)
+    await cache.start(third)
+    await cache.healthy(3)
+    cache.serving = [third]
+    assert (await serves_all(), cache.wrong, cache.logged("handing-off")) == (True, [], 0)
+
+
 async def test_a_scale_down_from_five_to_three_loses_no_key(start_cache):
     cache = await start_cache(5)
     *cache.serving, fourth, fifth = cache.cluster.nodes
