@@ -5,11 +5,24 @@ import time
 
 import pytest
 from one_key import KEY, OneKey
+from redis_server import parsed, recorded
 
 from zephyr.redis.arguments import glob
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, has_brief_replies
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.replies import reply_bytes
+
+
+def test_a_running_server_gives_the_recorded_replies(running_server):
+    assert len(recorded()) > 100
+    for test, exchanges in recorded().items():
+        running_server(b"flushall")
+        for protocol, words, reply in exchanges:
+            given = running_server.bytes_of(protocol, *words)
+            if words[0] == b"keys":  # Each start of the server gives another order.
+                assert sorted(parsed(given)) == sorted(parsed(reply)), (test, words)
+            else:
+                assert given == reply, (test, words)
 
 
 def test_the_table_has_the_arity_flags_and_key_positions_of_redis(server):
@@ -62,8 +75,8 @@ def random_command(rng):
 
 
 @pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (2, 3))])
-def test_random_commands_get_the_same_replies_and_leave_the_same_expiry(server, seed):
-    rng, ours = random.Random(seed), OneKey()
+def test_random_commands_get_the_same_replies_and_leave_the_same_expiry(running_server, seed):
+    rng, ours, server = random.Random(seed), OneKey(), running_server  # The replies depend on its clock.
     server(b"del", KEY)
     for _ in range(4000):
         words = random_command(rng)
