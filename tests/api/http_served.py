@@ -1,7 +1,7 @@
-"""An HTTP server on a real socket, in front of a stand-in for the node, and a client for its tests.
+"""An HTTP server on a real socket, in front of a real node without peers, and a client for its tests.
 
-A dict of packed records stands for the node, because other tests check what a read or a write does. Clients are raw
-sockets, because a polite library cannot misbehave. Time-outs are shortened, and no test sleeps until one is over.
+Clients are raw sockets, because a polite library cannot misbehave. Time-outs are shortened, and no test sleeps until
+one is over.
 """
 
 from __future__ import annotations
@@ -23,38 +23,16 @@ from waiting import NEVER_S, WAIT_MAX_S
 
 from zephyr.api.admission import Admission
 from zephyr.api.client_socket import Step
-from zephyr.api.http.conditions import is_met
 from zephyr.api.server import HttpApi, HttpLimits
 from zephyr.config import Settings, parse_address
 from zephyr.node import Node
-from zephyr.protocol.events import EvictionRequested, Started, TimerFired
-from zephyr.protocol.model import (
-    AnyRequest,
-    ExplainRequest,
-    Explanation,
-    Failure,
-    FlushRequest,
-    Instant,
-    Member,
-    Outcome,
-    ReadRequest,
-    ReplicaState,
-    Request,
-    ScanCursor,
-    ScanPage,
-    ScanRequest,
-    UpdateRequest,
-    WriteRequest,
-)
+from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Event, Started, TimerFired
+from zephyr.protocol.model import AnyRequest, ExplainRequest, Instant, Member, Outcome, ScanRequest
 from zephyr.ring.slots import key_slot
 from zephyr.runtime.client_security import ClientSecurity
 from zephyr.store.record import (
-    HybridLogicalClock,
     pack_record,
-    record_content_type,
-    record_expires_unix_ms,
-    record_value,
-    record_version,
+    record_is_tombstone,
 )
 from zephyr.system import watched_files
 from zephyr.system.clock import monotonic_s
@@ -62,6 +40,10 @@ from zephyr.telemetry.metrics import Metrics
 
 DEADLINE_S = WAIT_MAX_S
 """Limit for every wait of these tests, far above the usual time."""
+START_STEPS = 50
+"""Tenths of a second in which a node without peers gets ready."""
+AMPLE_BYTES = 1 << 32
+"""Memory in which the largest value of these tests has room."""
 PATIENT = HttpLimits(header_s=NEVER_S, body_progress_s=NEVER_S, stall_s=NEVER_S, hoard_s=NEVER_S, linger_s=NEVER_S)
 """No timer closes a connection while a test waits for something else to close it."""
 QUICK = HttpLimits(
@@ -93,118 +75,76 @@ async def until(condition: Callable[[], Any], what: str) -> None:
         await asyncio.sleep(0.005)
 
 
-class FakeNode:
-    """Stands for a node: keeps records in a dict, and remembers the requests."""
+class TappedNode:
+    """A real node behind a tap, which remembers each request, and can hold it back or fail it.
 
-    def __init__(self) -> None:
-        self.records: dict[bytes, bytes] = {}
-        self.asked: list[Request] = []
-        self.waiting: list[asyncio.Task] = []
-        self.scanned: list[ScanRequest] = []
-        self.flushed: list[FlushRequest] = []
-        self.dispatched: list[EvictionRequested] = []
-        self.clock = HybridLogicalClock("n1")
+    To get a result that only a cluster gives, replace `decide`.
+    """
+
+    def __init__(self, core: Node | None = None, settings: Settings | None = None) -> None:
+        """Without a `core`, it has a node of its own. That starts at the first request, which many tests never make."""
+        self.core = core or _a_new_node(replace(settings or Settings(id="n1"), memory=AMPLE_BYTES))
+        self._is_started = core is not None
+        self.asked: list[AnyRequest] = []
+        self.dispatched: list[Event] = []
         self.failing: Exception | None = None
         self.gate: asyncio.Event | None = None
         """Closed: requests wait for it."""
+        self._waiting: list[asyncio.Task] = []
 
     def submit(self, request: AnyRequest, _now: Instant, done: Callable[[int, Any], None]) -> Outcome | int:
-        if isinstance(request, FlushRequest):
-            return self.flush(request)
-        if isinstance(request, ScanRequest):
-            work = self.scan(request)
-        elif isinstance(request, ExplainRequest):
-            work = self.explain(request.key)
-        else:
-            self.asked.append(request)
-            if self.failing is not None:
-                raise self.failing
-            if self.gate is None:
-                return self.decide(request)
-            work = self.decide_later(request, self.gate)
-        request_id, task = len(self.waiting), asyncio.ensure_future(work)
+        self.started()
+        self.asked.append(request)
+        if self.failing is not None:
+            raise self.failing
+        if self.gate is None and not isinstance(request, ScanRequest | ExplainRequest):
+            return self.decide(request)
+        request_id, task = len(self._waiting), asyncio.ensure_future(self._decide_later(request, self.gate))
         task.add_done_callback(lambda _: task.cancelled() or done(request_id, task.result()))
-        self.waiting.append(task)
+        self._waiting.append(task)
         return request_id
 
-    async def decide_later(self, request: Request, gate: asyncio.Event) -> Outcome:
-        await gate.wait()
+    async def _decide_later(self, request: AnyRequest, gate: asyncio.Event | None) -> Any:
+        if gate is not None:
+            await gate.wait()
         return self.decide(request)
 
-    def decide(self, request: Request) -> Outcome:
-        if isinstance(request, ReadRequest):
-            return Outcome(record=self.records.get(request.key), answered=2, asked=3)
-        if isinstance(request, UpdateRequest):
-            return self.update(request)
-        existed = request.key in self.records
-        if request.value is None:
-            self.records.pop(request.key, None)
-            return Outcome(version=self.clock.stamp(now().unix_ms), existed=existed)
-        return self.put(request.key, request.value, request.content_type, self.deadline(request.ttl_ms))
+    def decide(self, request: AnyRequest) -> Any:
+        """Run the node until the request has its result. Without peers, it has nothing to wait for."""
+        node = self.started()
+        _catch_up(node, now())
+        result = node.submit(request, now())
+        give_up_s = time.monotonic() + DEADLINE_S
+        while not isinstance(result, Outcome):
+            assert time.monotonic() < give_up_s, f"no result for {request}"
+            for effect in node.end_turn(now())[0] if node.has_output() else node.handle(TimerFired(), now()):
+                if isinstance(effect, CompleteRequest | CompleteSurvey) and effect.request_id == result:
+                    return effect.outcome if isinstance(effect, CompleteRequest) else effect.result
+        return result
 
-    def deadline(self, ttl_ms: int | None) -> int:
-        return now().unix_ms + ttl_ms if ttl_ms else 0
+    def started(self) -> Node:
+        if not self._is_started:
+            self._is_started = True
+            _start(self.core)
+        return self.core
 
-    def put(self, key: bytes, value: bytes, content_type: bytes, expires_unix_ms: int) -> Outcome:
-        existed = key in self.records
-        version = self.clock.stamp(now().unix_ms)
-        self.records[key] = pack_record(
-            version,
-            value,
-            expires_unix_ms=expires_unix_ms,
-            content_type=content_type or b"application/octet-stream",
-        )
-        return Outcome(record=self.records[key], version=version, existed=existed)
+    def put(self, key: bytes, value: bytes, **fields: Any) -> None:
+        """Store a value unasked, even one that is too large for a request."""
+        record = pack_record(self.started().clock.stamp(now().unix_ms), value, **fields)
+        self.core.store.apply(key_slot(key), key, record, now().unix_ms)
 
-    def update(self, request: UpdateRequest) -> Outcome:
-        stands = self.records.get(request.key)
-        for condition in request.conditions:
-            is_so = not condition.is_match if stands is None else is_met(condition, record_version(stands))
-            if not is_so:
-                return Outcome(Failure.PRECONDITION)
-        if request.kind == "put":
-            return self.put(request.key, request.value, request.content_type, self.deadline(request.ttl_ms))
-        if request.kind == "delete":
-            return self.decide(WriteRequest(request.key, None))
-        if request.kind == "expire":
-            if stands is None:
-                return Outcome(Failure.ABSENT, "no value is stored under this key")
-            expires_unix_ms = self.deadline(request.ttl_ms)
-            return self.put(request.key, record_value(stands), record_content_type(stands), expires_unix_ms)
-        if stands is None:
-            return self.put(request.key, b"%d" % request.step, request.content_type, self.deadline(request.ttl_ms))
-        try:
-            number = int(record_value(stands)) + request.step
-        except ValueError:
-            return Outcome(Failure.NOT_A_NUMBER)
-        return self.put(request.key, b"%d" % number, record_content_type(stands), record_expires_unix_ms(stands))
+    def stored_keys(self) -> set[bytes]:
+        """Return the keys that have a value."""
+        store = self.core.store
+        entries = [entry for slot in store.occupied_slots() for entry in store.entries(slot).items()]
+        return {key for key, record in entries if not record_is_tombstone(record)}
 
-    def flush(self, request: FlushRequest) -> Outcome:
-        self.flushed.append(request)
-        if request.prefix == b"late":
-            return Outcome(Failure.UNKNOWN, "n3 may still answer with older values")
-        self.records = {key: record for key, record in self.records.items() if not key.startswith(request.prefix)}
-        return Outcome(version=request.version)
-
-    async def scan(self, request: ScanRequest) -> ScanPage:
-        """List at most two keys at a time, as a cluster does that goes from slot to slot."""
-        self.scanned.append(request)
-        places = sorted((key_slot(key), key) for key in self.records)
-        left = [place for place in places if place > request.cursor and place[1].startswith(request.prefix)]
-        keys = tuple(key for _, key in left[: min(2, request.limit)])
-        more = len(left) > len(keys)
-        return ScanPage(keys=keys, cursor=ScanCursor(key_slot(keys[-1]), keys[-1]) if more else None)
-
-    async def explain(self, key: bytes) -> Explanation:
-        if key == b"refused":
-            return Explanation(key, key_slot(key), (), (), Failure.OVERLOADED, "enough is asked")
-        version = record_version(self.records[key]) if key in self.records else b""
-        state = "value" if version else "absent"
-        replicas = (
-            ReplicaState("n2", state, version, 1234 if version else 0, is_in_sync=True, is_owner=True, hinted=()),
-            ReplicaState("n1", "unreachable", b"", 0, is_in_sync=False, is_owner=False, hinted=("n3", "n4")),
-        )
-        return Explanation(key, key_slot(key), ("n2", "n3"), replicas)
+    def forget(self) -> None:
+        """Forget the requests so far, and what they have stored."""
+        for request in self.asked:
+            if hasattr(request, "key"):
+                self.core.store.drop_slot(key_slot(request.key))
+        self.asked.clear()
 
 
 @dataclass
@@ -275,7 +215,7 @@ class Client:
 @dataclass
 class Served:
     api: HttpApi
-    node: FakeNode
+    node: TappedNode
     metrics: Metrics
     clients: list[Client] = field(default_factory=list)
 
@@ -326,11 +266,11 @@ class Served:
 async def serving(
     limits: HttpLimits = PATIENT, real_node: Node | None = None, clock: Callable[[], Instant] = now, **values: Any
 ) -> AsyncIterator[Served]:
-    node, metrics = FakeNode(), Metrics()
     config = replace(Settings(id="n1", http="127.0.0.1:0"), **values)
+    node, metrics = TappedNode(real_node, config), Metrics()
     api = HttpApi(config, backend=node, dispatch=node.dispatched.append, now=clock, metrics=metrics, limits=limits)
     await api.bind()
-    api.serve(real_node or Node(replace(config, etcd=()), a_member(), random.Random(1), now()))
+    api.serve(node.core)
     served = Served(api, node, metrics)
     try:
         yield served
@@ -360,19 +300,34 @@ def a_member() -> Member:
     return Member("n1", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", epoch=1)
 
 
+def _a_new_node(settings: Settings) -> Node:
+    return Node(replace(settings, etcd=()), a_member(), random.Random(1), _before(now(), START_STEPS))
+
+
+def _before(moment: Instant, steps: int) -> Instant:
+    return Instant(moment.monotonic_s - steps / 10, moment.unix_ms - 100 * steps)
+
+
+def _start(node: Node) -> None:
+    """Start a node in the past, because a new cluster waits a while for others."""
+    moment = now()
+    node.handle(Started(), _before(moment, START_STEPS))
+    for steps in range(START_STEPS, -1, -1):
+        _catch_up(node, _before(moment, steps))
+    assert node.readiness() == ()
+
+
+def _catch_up(node: Node, moment: Instant) -> None:
+    while node.deadline() <= moment.monotonic_s:
+        node.handle(TimerFired(), moment)
+
+
 def a_lonely_node(memory: int = 1 << 24, **values: Any) -> Node:
     """A real node without etcd or peers: it owns everything."""
-    moment = now()
-    past = [Instant(moment.monotonic_s - ago / 10, moment.unix_ms - 100 * ago) for ago in range(50, 0, -1)]
-    node = Node(Settings(id="n1", etcd=(), memory=memory, **values), a_member(), random.Random(1), past[0])
-    node.handle(Started(), past[0])
-    for then in (*past, moment):  # A new cluster waits a while for others.
-        node.handle(TimerFired(), then)
-        while node.deadline() <= then.monotonic_s:
-            node.handle(TimerFired(), then)
-    assert node.readiness() == ()
+    node = _a_new_node(Settings(id="n1", memory=memory, **values))
+    _start(node)
     return node
 
 
 def stored(served: Served, key: bytes, size: int) -> None:
-    served.node.records[key] = pack_record(served.node.clock.stamp(now().unix_ms), bytes(size))
+    served.node.put(key, bytes(size))

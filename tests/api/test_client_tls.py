@@ -135,7 +135,7 @@ async def test_plaintext_is_served_only_while_tls_is_optional(files, mode, statu
         assert (await (await served.connect()).ask("PUT", "/kv/k", bytes(100_000))).status == status
         assert await (await connect(served, files)).is_usable()
         plain = served.security.metrics()["zephyr_plaintext_connections"]
-        assert len(served.node.records) == plain == (mode == "optional")
+        assert len(served.node.stored_keys()) == plain == (mode == "optional")
 
 
 @on_uvloop

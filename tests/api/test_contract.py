@@ -7,7 +7,7 @@ from email.utils import format_datetime
 from urllib.parse import quote_from_bytes, unquote_to_bytes
 
 import pytest
-from http_served import FakeNode, a_lonely_node, now
+from http_served import TappedNode, now
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -644,8 +644,10 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     answers = Requests(Settings(id="n1", request_timeout=2.0))
     write = answers.write_request("PUT", Target(b"/kv/a", query))
     write.value = bytes(value_bytes)
-    commands = Commands(Settings(id="n1", value_max=64 << 20), FakeNode(), now, Metrics(), Pauses())
-    commands.node = a_lonely_node()
+    node = TappedNode()
+    node.decide = lambda _request: Outcome()
+    commands = Commands(Settings(id="n1", value_max=64 << 20), node, now, Metrics(), Pauses())
+    commands.node = node.started()
     commands.submit(commands.admission.new_caller(commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s
 

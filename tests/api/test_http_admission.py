@@ -134,7 +134,7 @@ async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
         refused = await hasty.answer()
         assert (refused.status, refused.problem, refused.headers["retry-after"]) == (429, "too-many-bodies", "1")
         assert (await hasty.ask("PUT", "/kv/small", b"v")).status == 201
-        assert b"slowed" not in served.node.records
+        assert b"slowed" not in served.node.stored_keys()
         first.close()
         assert (await slowed.answer()).status == 201
         second.send(b"x")

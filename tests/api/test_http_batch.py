@@ -11,7 +11,7 @@ from urllib.parse import quote_from_bytes
 import structlog
 from http_served import on_both_loops, serving, stored, until
 
-from zephyr.protocol.model import Failure, Outcome, ScanRequest
+from zephyr.protocol.model import Explanation, Failure, Outcome, ReplicaState, ScanRequest
 from zephyr.ring.slots import key_slot
 
 
@@ -102,7 +102,7 @@ async def test_a_listing_goes_on_from_its_cursor_at_every_node():
         keys = {b"k/%d" % number for number in range(10)} | {b"k\xff\x00", b"other"}
         for key in keys:
             stored(served, key, 1)
-        other.node.records = served.node.records
+            stored(other, key, 1)
         clients = [await served.connect(), await other.connect()]
         seen: list[str] = []
         target = "/scan?prefix=k&limit=3"
@@ -119,8 +119,8 @@ async def test_a_listing_goes_on_from_its_cursor_at_every_node():
             target = f"/scan?prefix=k&limit=3&cursor={page['cursor']}"
         assert sorted(seen) == sorted(quote_from_bytes(key, safe="") for key in keys - {b"other"})
         assert (await clients[0].ask("HEAD", "/scan?prefix=&cursor=")).status == 200
-        assert served.node.scanned[-1] == ScanRequest(
-            b"", 90, served.node.scanned[-1].cursor, served.node.scanned[-1].timeout_s
+        assert served.node.asked[-1] == ScanRequest(
+            b"", 90, served.node.asked[-1].cursor, served.node.asked[-1].timeout_s
         )
 
 
@@ -129,6 +129,15 @@ async def test_a_key_is_explained():
     async with serving() as served:
         client = await served.connect()
         tag = (await client.ask("PUT", "/kv/a/b%00", b"value")).headers["etag"]
+        [own] = json.loads((await client.ask("GET", "/cluster/explain/a/b%00")).body)["replicas"]
+        assert (own["node"], own["state"], own["version"]) == ("n1", "value", tag.strip('"'))
+        assert (await client.ask("HEAD", "/cluster/explain/x")).status == 200
+        version = bytes.fromhex(own["version"])
+        replicas = (
+            ReplicaState("n2", "value", version, 1234, is_in_sync=True, is_owner=True, hinted=()),
+            ReplicaState("n1", "unreachable", b"", 0, is_in_sync=False, is_owner=False, hinted=("n3", "n4")),
+        )
+        served.node.decide = lambda request: Explanation(request.key, key_slot(request.key), ("n2", "n3"), replicas)
         answer = await client.ask("GET", "/cluster/explain/a/b%00?whatever")
         assert answer.headers["cache-control"] == "no-store"
         assert json.loads(answer.body) == {
@@ -143,7 +152,7 @@ async def test_a_key_is_explained():
                  "level": False, "expires_unix_ms": None, "hinted": ["n3", "n4"], "type": None, "size_bytes": None},
             ],
         }  # fmt: skip
-        assert (await client.ask("HEAD", "/cluster/explain/x")).status == 200
+        served.node.decide = lambda request: Explanation(request.key, 0, (), (), Failure.OVERLOADED, "enough is asked")
         refused = await client.ask("GET", "/cluster/explain/refused")
         assert (refused.status, json.loads(refused.body)["detail"]) == (429, "enough is asked")
 

@@ -15,7 +15,7 @@ from dataclasses import replace
 
 import pytest
 import structlog
-from http_served import DEADLINE_S, QUICK, Client, FakeNode, Served, now, on_both_loops, serving, stored, until
+from http_served import DEADLINE_S, QUICK, Client, Served, TappedNode, now, on_both_loops, serving, stored, until
 from steady_loops import SteadyAsyncio, SteadyUvloop
 from waiting import NEVER_S
 
@@ -581,7 +581,7 @@ def test_random_misbehaviour_leaves_nothing_behind(seed, loop_factory, caplog):
 
 @on_both_loops
 async def test_before_the_node_is_there_only_the_process_answers():
-    node, metrics = FakeNode(), Metrics()
+    node, metrics = TappedNode(), Metrics()
     config = Settings(id="n1", http="127.0.0.1:0")
     api = HttpApi(config, backend=node, dispatch=node.dispatched.append, now=now, metrics=metrics)
     await api.bind()

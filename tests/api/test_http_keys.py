@@ -15,8 +15,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from zephyr.api.limits import FLUSH_TIMEOUT_S
-from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
-from zephyr.store.record import ValueType, pack_record, type_extension
+from zephyr.protocol.model import Failure, FlushRequest, Instant, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.store.record import ValueType, type_extension
 
 
 @on_both_loops
@@ -33,7 +33,7 @@ async def test_a_value_is_written_read_replaced_and_deleted():
         assert found.headers["cache-control"] == "no-cache"
         assert found.headers["x-content-type-options"] == "nosniff"
         assert found.headers["x-zephyr-coordinator"] == "n1"
-        assert found.headers["x-zephyr-replicas"] == "2/3"
+        assert found.headers["x-zephyr-replicas"] == "1/1"
         assert found.headers["date"].endswith(" GMT")
         assert "server" not in found.headers
         replaced = await client.ask("POST", "/kv/a?ttl=90", b"two")
@@ -91,7 +91,7 @@ async def test_the_path_is_never_normalised():
             await client.ask("PUT", paths[0], key)
             for path in paths:
                 assert (await client.ask("GET", path)).body == key, path
-        assert set(served.node.records) == set(spellings)
+        assert served.node.stored_keys() == set(spellings)
 
 
 @on_both_loops
@@ -102,8 +102,8 @@ async def test_raw_bytes_beyond_ascii_are_the_key_or_refused():
             client.send(b"PUT /kv/" + raw + b" HTTP/1.1\r\nHost: h\r\nContent-Length: 1\r\n\r\nx")
             answer = await client.answer()
             assert answer.status in {201, 400}
-            assert list(served.node.records) == ([raw] if answer.status == 201 else [])
-            served.node.records.clear()
+            assert list(served.node.stored_keys()) == ([raw] if answer.status == 201 else [])
+            served.node.forget()
 
 
 @pytest.mark.parametrize("loop_factory", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"])
@@ -136,17 +136,16 @@ async def test_all_keys_with_a_prefix_are_removed_as_of_a_deletion_that_owners_a
         for key in ("a%2F1", "a%2F2", "b"):
             await client.ask("PUT", f"/kv/{key}", b"value")
         answer = await client.ask("DELETE", "/kv/?prefix=a%2F&timeout=60")
-        [request] = served.node.flushed
-        deletion = served.node.asked[-1]
+        deletion, request = served.node.asked[3:]
         assert (deletion.key, deletion.value) == (b"a/\0", None)
         assert request.prefix == b"a/"
         assert FLUSH_TIMEOUT_S < request.timeout_s <= 60, "what is left of the 60 s, and not of the default"
         assert (answer.status, json.loads(answer.body)) == (
             200, {"prefix": "a%2F", "flushed": True, "version": request.version.hex()},
         )  # fmt: skip
-        assert list(served.node.records) == [b"b"]
+        assert list(served.node.stored_keys()) == [b"b"]
         assert (await client.ask("DELETE", "/kv/?prefix=")).status == 200
-        assert served.node.records == {}
+        assert served.node.stored_keys() == set()
 
 
 @on_both_loops
@@ -169,8 +168,10 @@ async def test_a_flush_that_cannot_be_done_says_so_and_removes_nothing():
             node.flush_objection = lambda _prefix, _now, failure=failure: Outcome(failure, "because")
             answer = await client.ask("DELETE", "/kv/?prefix=a")
             assert (answer.status, answer.problem, answer.headers["retry-after"]) == (status, problem, wait_s)
-        assert served.node.asked == served.node.flushed == []
+        assert served.node.asked == []
         del node.flush_objection
+        decide, late = served.node.decide, Outcome(Failure.UNKNOWN, "n3 may still answer with older values")
+        served.node.decide = lambda request: late if isinstance(request, FlushRequest) else decide(request)
         answer = await client.ask("DELETE", "/kv/?prefix=late")
         assert (answer.status, answer.problem) == (504, "flush-unconfirmed")
         assert "n3 may still answer" in json.loads(answer.body)["detail"]
@@ -237,7 +238,7 @@ async def test_a_key_of_1024_bytes_fits_in_its_longest_spelling():
     async with serving() as served:
         client = await served.connect()
         assert (await client.ask("PUT", "/kv/" + "%6b" * 1024, b"x")).status == 201
-        assert list(served.node.records) == [b"k" * 1024]
+        assert list(served.node.stored_keys()) == [b"k" * 1024]
 
 
 @on_both_loops
@@ -289,11 +290,11 @@ async def test_a_conditional_write_is_made_where_its_condition_is_met():
         assert (await client.ask("GET", "/kv/a")).headers["etag"] == tag
         assert await write("PUT", "/kv/b", If_Match="*") == 412
         assert await write("DELETE", "/kv/b", If_Match="*") == 412
-        assert set(served.node.records) == {b"a"}
+        assert served.node.stored_keys() == {b"a"}
         for method, target, status in (("PUT", "/kv/a", 204), ("PATCH", "/kv/a?ttl=9", 204), ("DELETE", "/kv/a", 204)):
             tag = (await client.ask("GET", "/kv/a")).headers["etag"]
             assert await write(method, target, If_Match=f'"x", {tag}', If_None_Match='"y"') == status
-        assert served.node.records == {}
+        assert served.node.stored_keys() == set()
 
 
 @on_both_loops
@@ -454,7 +455,7 @@ async def test_owners_for_which_another_node_keeps_a_write_are_named():
 
 async def test_a_redis_hash_is_not_served_as_bytes_and_can_be_overwritten():
     async with serving() as served:
-        served.node.records[b"a"] = pack_record(bytes(16), b"fields", extensions=type_extension(ValueType.HASH))
+        served.node.put(b"a", b"fields", extensions=type_extension(ValueType.HASH))
         client = await served.connect()
         refused = await client.ask("GET", "/kv/a")
         assert (refused.status, refused.problem) == (409, "wrong-type")

@@ -6,12 +6,12 @@ import json
 import random
 from typing import Any
 
-from http_served import FakeNode, a_lonely_node, a_member, now, on_both_loops, serving
+from http_served import a_lonely_node, a_member, now, on_both_loops, serving
 
 from zephyr.api.http import openapi
 from zephyr.config import Settings
 from zephyr.node import Node
-from zephyr.protocol.model import WriteRequest
+from zephyr.protocol.model import ReadRequest
 from zephyr.store.record import record_version
 
 
@@ -91,7 +91,7 @@ async def test_every_key_can_be_explained():
             answer = await client.ask("GET", f"/cluster/explain/{spelling}")
             assert answer.status == 200, spelling
             assert json.loads(answer.body)["replicas"][0]["state"] == "value", spelling
-            served.node.records.clear()
+            served.node.forget()
 
 
 async def test_a_path_longer_than_any_page_is_refused_before_it_is_routed():
@@ -158,7 +158,7 @@ async def test_metrics_count_what_was_answered():
             assert line in lines, answer.body.decode()
 
 
-def test_a_stored_version_is_the_tag_that_clients_see():
-    node = FakeNode()
-    outcome = node.decide(WriteRequest(b"a", b"v"))
-    assert record_version(node.records[b"a"]) == outcome.version
+async def test_a_stored_version_is_the_tag_that_clients_see():
+    async with serving() as served:
+        tag = (await (await served.connect()).ask("PUT", "/kv/a", b"v")).headers["etag"]
+        assert tag == f'"{record_version(served.node.decide(ReadRequest(b"a")).record).hex()}"'

@@ -77,8 +77,8 @@ async def test_keys_and_entity_tags_survive_a_proxy(program, tmp_path):
     ):
         for spelling in SPELLINGS:
             answer = await client.ask("PUT", f"/kv/{spelling}", b"value")
-            assert (answer.status, list(served.node.records)) == (201, [unquote_to_bytes(spelling)]), spelling
-            served.node.records.clear()
+            assert (answer.status, list(served.node.stored_keys())) == (201, [unquote_to_bytes(spelling)]), spelling
+            served.node.forget()
         await client.ask("PUT", "/kv/a", b"value" * 100, Content_Type="text/plain")
         async with connected(port) as other:
             other.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\nAccept-Encoding: gzip\r\nConnection: close\r\n\r\n")

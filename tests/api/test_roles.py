@@ -62,7 +62,7 @@ async def test_every_route_admits_exactly_its_roles_and_shows_no_secret(files):
                 assert paths[route][method.lower()]["x-role"] == needed
             target = route.format(key="k", id="n9") + ("?prefix=p" if route == "/kv/" else "")
             for role, headers in (sender for sender in senders for _ in range(2)):
-                before = len(served.node.asked), len(served.node.scanned), len(served.node.dispatched)
+                before = len(served.node.asked), len(served.node.dispatched)
                 if (method, route) == ("GET", "/debug/events") and role != "none":
                     await follow(served, role)  # A stream is the last response of its connection.
                     continue
@@ -72,7 +72,7 @@ async def test_every_route_admits_exactly_its_roles_and_shows_no_secret(files):
                     assert answer.status not in (401, 403, 500), (method, route, role)
                 else:
                     assert answer.status == (401 if role == "none" else 403), (method, route, role)
-                    assert before == (len(served.node.asked), len(served.node.scanned), len(served.node.dispatched))
+                    assert before == (len(served.node.asked), len(served.node.dispatched))
 
 
 async def follow(served, role):

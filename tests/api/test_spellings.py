@@ -78,7 +78,7 @@ async def test_a_plus_is_a_space_in_a_query_and_a_plus_in_a_path():
         for key in ("user%20Ann:1", "user+Ann:1"):
             await client.ask("PUT", f"/kv/{key}", b"v")
         assert (await client.ask("DELETE", "/kv/?" + urlencode({"prefix": "user Ann"}))).status == 200
-        assert list(served.node.records) == [b"user+Ann:1"]
+        assert list(served.node.stored_keys()) == [b"user+Ann:1"]
 
 
 async def test_ttl_none_is_no_ttl_also_when_the_headers_are_known():

@@ -1,4 +1,4 @@
-"""Feeds bytes to the real HTTP server over a connection in memory. A dict stands in for the cluster."""
+"""Feeds bytes to the real HTTP server over a connection in memory. Its node is real, and has no peers."""
 
 from __future__ import annotations
 
@@ -7,10 +7,11 @@ import atexit
 import functools
 import re
 
-from api.http_served import FakeNode, a_lonely_node, now
+from api.http_served import TappedNode, now
 
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
+from zephyr.protocol.model import FlushRequest
 from zephyr.telemetry.metrics import Metrics
 
 HEAD = re.compile(rb"HTTP/1\.1 \d{3} [\w' -]*(?=\r\n).*?(?=\r\n\r\n)", re.DOTALL)
@@ -67,20 +68,23 @@ async def exchange(api: HttpApi, *pieces: bytes) -> list[int]:
 
 
 @functools.cache
-def server() -> tuple[asyncio.AbstractEventLoop, HttpApi, FakeNode]:
-    loop, backend = asyncio.new_event_loop(), FakeNode()
+def server() -> tuple[asyncio.AbstractEventLoop, HttpApi, TappedNode]:
+    loop, backend = asyncio.new_event_loop(), TappedNode()
     atexit.register(loop.close)
     api = HttpApi(Settings(id="n1"), backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics())
-    api.serve(a_lonely_node())
+    api.serve(backend.started())
     loop.run_until_complete(api.pages.start())
     return loop, api, backend
 
 
-async def converse(api: HttpApi, backend: FakeNode, data: bytes) -> bool:
+async def converse(api: HttpApi, backend: TappedNode, data: bytes) -> bool:
     escaped: list[dict] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: escaped.append(context))
     # Forget earlier inputs, so that a finding can be reproduced from its own file.
-    backend.__init__()
+    if any(isinstance(request, FlushRequest) for request in backend.asked):
+        backend.__init__()  # A node remembers flushes.
+        api.serve(backend.started())
+    backend.forget()
     statuses = await exchange(api, data)
     await exchange(api, data[: len(data) // 2], data[len(data) // 2 :])
     await exchange(api, b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -102,7 +106,7 @@ def request(line: bytes, *headers: bytes, body: bytes = b"") -> bytes:
 PUT = request(b"PUT /kv/a?ttl=1h30m&w=all&sloppy=true", b"Content-Length: 1", body=b"1")
 HTTP_SEEDS = [
     PUT,
-    PUT + request(b"GET http://h/kv/%61?r=2&timeout=1+s", b'If-None-Match: W/"a", "%b-gzip"' % (b"0" * 32)),
+    PUT + request(b"GET http://h/kv/%61?r=1&timeout=1+s", b'If-None-Match: W/"a", "%b-gzip"' % (b"0" * 32)),
     PUT + request(b"PATCH /kv/a?ttl=none", b"If-Match: *", b"X-Zephyr-Trace: 1") + request(b"DELETE /kv/a"),
     request(
         b"PUT /kv/a", b"Content-Type: a/b", b"Content-Encoding: gzip, br", b'Cache-Control: private, max-age="60"',

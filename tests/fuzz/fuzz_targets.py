@@ -18,7 +18,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 import msgpack
-from api.http_served import FakeNode
+from api.http_served import TappedNode, now
 from fuzz_http import HTTP_SEEDS, http
 from fuzz_redis_commands import COMMAND_SEEDS, redis_commands
 from fuzz_resp import RESP_SEEDS, resp
@@ -59,19 +59,21 @@ from zephyr.updates.codec import decode_outcome, decode_update
 REQUESTS = Requests(config.Settings(id="n1"))
 RESPONSES = Responses(config.Settings(id="n1"))
 MEMBER = Member("n1", "127.0.0.1:1", "[::1]:2", "localhost:3", epoch=1, zone="a")
+NODE = TappedNode()
 RING_VERSION = bytes(RING_VERSION_BYTES)
 SETTING_OF_KIND = {spec.kind: name for name, spec in config.SPECS.items()}
 
 
 def batch(data: bytes) -> bool:
-    operations, backend = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0), FakeNode()
+    operations = JsonBatch(REQUESTS, Target(b"/batch", b""), 2.0)
+    NODE.forget()
     try:
         operations.read(data)
     except RefusedError:
         return False
     while not operations.batch.is_complete:
         for index, request in enumerate(operations.batch.due(0)):
-            operations.batch.take(index, backend.decide(request))
+            operations.batch.take(index, NODE.submit(request, now(), print))
     rows = json.loads(operations.response(RESPONSES).body)
     assert len(rows) == len(json.loads(data, parse_int=float))
     return all(row["status"] < 400 for row in rows)
