@@ -31,6 +31,7 @@ def ad_hoc(play, *needs: Fault, is_etcds: bool = False) -> Scenario:
     return Scenario("ad-hoc", "", frozenset(needs), play, is_etcds=is_etcds)
 
 
+@pytest.mark.thorough
 def test_a_killed_node_is_known_at_once_and_out_after_the_grace():
     report = play(SCENARIOS["kill-one"], replace(PLAN, repetitions=2))
     assert report.has_converged
@@ -59,6 +60,7 @@ def test_a_silent_node_is_out_when_its_lease_is_over_at_the_latest(name):
         assert item.failed == 0
 
 
+@pytest.mark.thorough
 def test_an_etcd_that_is_away_changes_no_ring():
     report = play(SCENARIOS["kill-etcd"])
     assert report.has_converged
@@ -101,6 +103,7 @@ def test_a_fault_lasts_as_long_as_requested():
     assert seen == [pytest.approx(20.0, abs=0.1)]
 
 
+@pytest.mark.thorough
 def test_a_condition_that_misses_the_limit_is_named_and_ends_the_run():
     said = []
     plan = Plan(repetitions=3, limit_s=2.0, hold_s=None, seed=4)

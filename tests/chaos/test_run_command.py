@@ -29,6 +29,7 @@ def run_command(capfd):
 SIMULATED = ("--driver", "simulator", "-n", "3", "--seed", "1")
 
 
+@pytest.mark.thorough
 def test_a_table_has_a_row_a_repetition_and_the_percentiles(run_command):
     code, out, err = run_command("run", "kill-one", *SIMULATED, "--repeat", "2")
     assert code == 0
@@ -45,6 +46,7 @@ def test_a_table_has_a_row_a_repetition_and_the_percentiles(run_command):
     assert err.splitlines()[0] == "kill-one: 3 simulated nodes, seed 1"
 
 
+@pytest.mark.thorough
 def test_progress_has_a_line_for_each_node_whenever_it_shows_something_else(run_command):
     _, out, err = run_command("run", "kill-one", *SIMULATED)
     victim = out.splitlines()[1].split("\t")[1]
@@ -72,6 +74,7 @@ def test_json_is_the_document_and_etcd_has_nothing_to_be_unroutable(run_command)
     assert document["p50"]["back_s"] == document["p99"]["back_s"] == repetition["back_s"] > 0
 
 
+@pytest.mark.thorough
 def test_views_that_do_not_agree_in_time_are_exit_code_1(run_command):
     code, out, err = run_command("run", "kill-one", *SIMULATED, "--limit", "2s")
     assert code == 1

@@ -15,7 +15,7 @@ from tools.sweep.small import small_cases
 from zephyr.installation import IS_COMPILED
 
 SEED = int(os.environ.get("ZEPHYRCACHE_SWEEP_SEED", "0"))
-QUICK_STEP = 13
+QUICK_STEP = 37
 PARTS = [("absent",), ("packed",), ("many",), None]
 """The sizes of data of each test, and then all others. Tests can run side by side."""
 

@@ -27,6 +27,7 @@ async def test_a_thousand_keys_of_random_bytes_are_read_back_through_every_node(
             assert await cluster.request(node, "GET", path_of(key)) == (200, value)
 
 
+@pytest.mark.thorough
 async def test_a_killed_node_is_evicted_from_every_ring_and_fails_no_request(start_cluster, figure, under_load):
     cluster = await start_cluster(5, "--lease-ttl", NEVER, "--evict-after", "2s")
     victim, survivors = cluster.nodes[1], [node for node in cluster.nodes if node.id != "n2"]
@@ -150,6 +151,7 @@ async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(
     await until(lambda: "etcd-unreachable" in node.log.read_text())
 
 
+@pytest.mark.thorough
 async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
     cluster = await start_cluster(3, "--evict-after", "2s", etcd=False)
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"value"))[0] == 201

@@ -287,6 +287,7 @@ def change_the_middle(connection, kind, number):
     return contents(connection)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("change", [generation, change_the_middle])
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_collection_that_keeps_changing_is_copied_in_one_of_its_states(direction, copy, between_pages, kind, change):

@@ -254,6 +254,7 @@ def test_a_taken_port_is_one_line_and_nothing_is_started(start_demo, tmp_path, b
     assert list(tmp_path.iterdir()) == []
 
 
+@pytest.mark.thorough
 def test_a_node_that_cannot_start_is_named_with_its_reason_and_its_log_is_kept(start_demo, tmp_path, base_port):
     # A package of the same name, found first, that ends at once.
     fake = tmp_path / "fake"

@@ -173,6 +173,7 @@ async def test_a_lease_revoked_by_hand_is_replaced_and_the_node_is_back(start_cl
     assert await serves(cluster)
 
 
+@pytest.mark.thorough
 async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     await etcdctl(cluster.etcd, "del", PREFIX + "n2")
@@ -181,6 +182,7 @@ async def test_a_registration_deleted_by_hand_is_there_again_at_once(start_clust
     await cluster.wait_rings(["n1", "n2", "n3"], WAIT_MAX_S)
 
 
+@pytest.mark.thorough
 async def test_garbage_under_the_prefix_is_shown_and_stops_nobody(start_cluster, figure):
     cluster = await start_cluster(2)
     for key, value in (
@@ -358,6 +360,7 @@ async def test_after_sixty_seconds_without_etcd_it_is_usable_within_five(start_c
     assert await ring_changes(cluster) == changes
 
 
+@pytest.mark.thorough
 async def test_an_etcd_that_is_killed_and_restarted_is_used_again_at_once(start_cluster, figure):
     cluster = await start_cluster(3)
     changes = await ring_changes(cluster)

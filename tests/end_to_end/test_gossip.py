@@ -76,6 +76,7 @@ async def test_all_know_of_a_killed_process_at_once_and_of_its_next_life(start_c
     await until_all_say(cluster, "n3", "alive")
 
 
+@pytest.mark.thorough
 async def test_a_terminated_node_has_left_and_is_not_called_dead(start_cluster):
     cluster = await start_cluster(3, "--log-format", "json", etcd=False)
     assert await asyncio.to_thread(cluster.nodes[2].terminate) == 0
@@ -119,6 +120,7 @@ async def test_a_node_whose_event_loop_is_blocked_accuses_nobody(start_cluster):
     assert accusations == []
 
 
+@pytest.mark.thorough
 async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start_cluster, tmp_path):
     keyring = tmp_path / "keyring"
     old, new = (base64.b64encode(os.urandom(32)).decode() for _ in range(2))
@@ -144,6 +146,7 @@ async def test_keys_are_rotated_under_a_live_cluster_without_a_member_lost(start
     assert deaths(cluster) == []
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("count", "etcd"), [(3, True), (3, False), (1, False)], ids=["etcd", "gossip", "alone"])
 async def test_of_two_processes_with_one_id_the_first_stays_however_often_the_other_one_starts(
     start_cluster, tmp_path, count, etcd

@@ -24,6 +24,7 @@ def test_info_and_the_log_name_the_build_that_runs():
     assert (info["version"], info["build"]) == (started["version"], started["build"]) == (__version__, BUILD)
 
 
+@pytest.mark.thorough
 def test_without_lua_a_node_serves_and_its_scripts_say_why_they_are_off():
     port = free_port()
     with (

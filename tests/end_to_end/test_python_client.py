@@ -54,6 +54,7 @@ async def test_conditions_and_counters(cache):
     assert [await cache.incr("k"), await cache.incr("k", -10)] == [8, -2]
 
 
+@pytest.mark.thorough
 async def test_many_keys_may_exceed_every_limit_of_a_batch(cache):
     values = {b"many:%d" % number: bytes(1 << 20 if number < 18 else number % 3) for number in range(1100)}
     await cache.set_many(values, ttl="1h")

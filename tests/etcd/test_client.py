@@ -144,6 +144,7 @@ async def test_a_compacted_start_revision_ends_the_watch_with_the_reason(etcd, d
     assert ended == EtcdWatchEnded(1, "compacted at revision 4")
 
 
+@pytest.mark.thorough
 async def test_a_watch_that_falls_behind_a_compaction_ends_with_the_reason(etcd, dialogue):
     lease = await dialogue.ask(GrantLease(int(NEVER_S)), LeaseGranted)
     await dialogue.ask(TransactKey("register", KEY, b"value", lease.lease_id, 0), EtcdTransactionDone)

@@ -604,6 +604,7 @@ def test_arbitrary_fields_raise_nothing_but_wire_errors(kind, fields, several):
         open_quietly(envelope("n2"), plain_with([4, 1], head=(*fields[:4],), kind=packet_kind))
 
 
+@pytest.mark.thorough
 @given(
     several=st.lists(messages, min_size=1, max_size=3),
     sync=syncs,

@@ -30,6 +30,7 @@ def nodes(tmp_path):
         yield started
 
 
+@pytest.mark.thorough
 async def test_the_cluster_port_redirects_and_scans_its_own_slots_and_the_other_stays_standalone(nodes):
     port, owners = min(nodes), []
 
@@ -103,6 +104,7 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
     assert (await ask(first, "CLUSTER SLOTS")).startswith("-CLUSTERDOWN")
 
 
+@pytest.mark.thorough
 async def test_a_node_that_stops_names_a_peer(nodes):
     port = min(nodes)
     nodes[port].signal(signal.SIGTERM)

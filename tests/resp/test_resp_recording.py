@@ -23,7 +23,9 @@ async def check(redis, run, theirs):
         assert line == expected, step
 
 
-@pytest.mark.parametrize("name", RUNS)
+@pytest.mark.parametrize(
+    "name", [name if name == "small-resp3" else pytest.param(name, marks=pytest.mark.thorough) for name in RUNS]
+)
 async def test_random_commands_get_the_recorded_replies(redis, name):
     await check(redis, RUNS[name], recorded(name))
 

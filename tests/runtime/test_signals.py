@@ -15,6 +15,7 @@ runpy.run_module("zephyr", run_name="__main__")
 """
 
 
+@pytest.mark.thorough
 def test_repeated_sigterms_do_not_abort_the_drain():
     with node("--shutdown-delay", "500ms") as process:
         block_until(lambda: get(process.http, "/readyz")[0] == 200)
@@ -47,6 +48,7 @@ def test_a_sighup_during_the_start_is_handled_afterwards():
         assert process.poll() is None
 
 
+@pytest.mark.thorough
 def test_a_key_file_that_hangs_holds_up_neither_requests_nor_the_exit(tmp_path):
     keys = tmp_path / "keys"
     keys.write_bytes(base64.b64encode(os.urandom(32)))

@@ -63,6 +63,7 @@ def answered(url: str, method: str = "GET", body: bytes | None = None) -> tuple[
         return 0, b""
 
 
+@pytest.mark.thorough
 def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp_path):
     ports = [free_port() for _ in range(10)]
     http, peer, gossip = (f"127.0.0.1:{ports[offset]}" for offset in (0, 4, 7))

@@ -36,6 +36,7 @@ def test_a_suspected_member_is_an_owner_and_is_sent_requests(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
     stranger = Member("n9", "n9:80", "n9:79", "n9:99", 1)
     etcd, first = cluster.simulation.etcd, cluster.node("n1")
@@ -49,6 +50,7 @@ def test_a_registered_node_that_nobody_hears_is_not_added(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_dead_member_is_sent_nothing_and_leaves_the_ring(cluster):
     cluster.simulation.crash("n2")
     cluster.wait(PROCESS_GONE_S)
@@ -133,6 +135,7 @@ def test_many_members_that_die_together_are_removed_in_a_few_changes(count, left
 # --- not registered -----------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place(cluster):
     cluster.simulation.etcd.delete(cluster.node("n1").etcd.mirror.keyspace.member("n3"))
     cluster.wait(5)
@@ -140,6 +143,7 @@ def test_a_member_whose_registration_is_lost_registers_again_and_keeps_its_place
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_member_that_cannot_register_keeps_its_place(cluster):
     cluster.cut_from_etcd("n3")
     cluster.wait(SETTINGS.lease_ttl + 3)
@@ -164,6 +168,7 @@ def test_a_node_cut_from_etcd_alone_learns_from_its_peers_that_a_member_was_remo
     assert set(map(tuple, cluster.rings().values())) == {("n1", "n2", "n3", "n4")}
 
 
+@pytest.mark.thorough
 def test_a_minority_removes_a_majority_that_died_once_its_leases_have_ended(cluster):
     for node_id in IDS[2:]:
         cluster.simulation.crash(node_id)

@@ -19,6 +19,7 @@ def test_leases_that_all_end_at_once_change_no_ring(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_away", [True, False])
 def test_a_wiped_etcd_gets_the_ring_back(cluster, is_away):
     if is_away:
@@ -88,6 +89,7 @@ def test_the_older_cluster_wins_over_a_ring_that_began_in_the_wiped_etcd(cluster
     assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 1
 
 
+@pytest.mark.thorough
 def test_an_etcd_that_refuses_to_write_changes_nothing_and_a_restarted_member_keeps_its_place(cluster):
     cluster.simulation.etcd.is_read_only = True
     cluster.write_all(b"value")
@@ -153,6 +155,7 @@ def test_a_node_that_joins_while_etcd_is_away_coordinates_and_owns_data_when_it_
     assert cluster.change_counts()["n1"] == cluster.changes["n1"] + 1
 
 
+@pytest.mark.thorough
 def test_a_member_that_dies_while_etcd_is_away_keeps_its_place_until_etcd_is_back(cluster):
     cluster.etcd_fails()
     cluster.wait(5)

@@ -147,6 +147,7 @@ def test_hints_for_a_dead_owner_go_to_the_node_that_takes_its_place(cluster):
 # --- comparisons --------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_repair_sends_at_most_twice_the_bytes_that_differed(monkeypatch):
     """A fifth of 500 values of 1 kB was rewritten while one owner was cut off, and its hints expired."""
     cluster = Cluster(hint_window=0.5)

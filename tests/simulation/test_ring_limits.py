@@ -41,6 +41,7 @@ def test_a_rolling_restart_without_etcd_changes_the_replication_factor():
     assert sum(cluster.node(item).store.items for item in IDS) == 4 * len(cluster.keys)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("settings", "advice"), [({}, "every member"), ({"etcd": ()}, "zephyr upgrade finish")])
 def test_a_node_says_once_that_the_ring_has_another_replication_factor(settings, advice):
     cluster = Cluster(**settings)

@@ -81,6 +81,7 @@ def test_the_first_node_stays_when_a_member_restarts_and_hears_of_the_other_one_
     assert world.all_call("n3")
 
 
+@pytest.mark.thorough
 def test_a_newcomer_with_a_taken_id_is_never_an_owner(world):
     world.pause("n3", SLOW_S)
     other, states = world.start_other(), set()
