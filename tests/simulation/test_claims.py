@@ -1,6 +1,7 @@
 """The claims of the data plane hold under random faults, and break under them without one of its safeguards."""
 
 import concurrent.futures
+import functools
 import os
 from dataclasses import dataclass
 
@@ -106,11 +107,14 @@ def play_mutated(mutant: Mutant, seed: int) -> Played:
         return play_seed(seed)
 
 
+play_whole = functools.cache(play_seed)
+
+
 def broken_by(mutant: Mutant, seed: int) -> tuple[str, ...]:
     """Return the checks of a mutant that are red in a seed with it, and green without it."""
     played = play_mutated(mutant, seed)
     red = [item.name for item in played.report.red if item.name in mutant.checks] if played.report else []
-    whole = play_seed(seed).report if red else None
+    whole = play_whole(seed).report if red else None
     return tuple(name for name in red if whole is not None and whole.verdict(name).colour == "green")
 
 
@@ -121,8 +125,7 @@ def assert_it_is_found(mutant: Mutant) -> None:
     pytest.fail(f"no seed up to {SEEDS_OF_MUTANT_MAX} turned red")
 
 
-@pytest.mark.chaos
-@pytest.mark.timeout(900)  # The first seed does it, or the core has changed: then others are looked at.
+@pytest.mark.thorough
 @pytest.mark.parametrize("name", MUTANTS)
 def test_a_claim_breaks(name):
     assert_it_is_found(MUTANTS[name])

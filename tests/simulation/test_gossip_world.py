@@ -11,7 +11,7 @@ from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, Gossip
 from zephyr.chaos.simulate import PLANS, cases, replay_command
 
 PLAN_SEEDS = (
-    pytest.param(4, marks=[pytest.mark.thorough, pytest.mark.timeout(400)]),
+    pytest.param(4, marks=pytest.mark.thorough),
     pytest.param(1000, marks=[pytest.mark.chaos, pytest.mark.timeout(1800)]),
 )
 """Pure computation; the bounds are for a run that hangs, on any machine."""
