@@ -11,6 +11,7 @@ import msgspec
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
+from zephyr.protocol import features
 from zephyr.protocol.model import Member, NodeId
 from zephyr.protocol.versions import needs_version
 from zephyr.ring.record import ClusterShape, RingRecord
@@ -26,7 +27,7 @@ def agreed_shape(record: RingRecord, etcd: EtcdMembership | None, present: Mappi
     if etcd is not None:
         registrations = etcd.registrations
         wanted = {ClusterShape(*registrations[item].shape) if item in registrations else None for item in record.ids}
-    elif record.cluster_version > 1:
+    elif record.cluster_version >= features.GROWING_MESSAGES:
         wanted = {_announced(present[item]) if item in present else None for item in record.ids}
     else:
         return record.shape
@@ -40,8 +41,8 @@ def difference(record: RingRecord, own: Settings) -> str:
     if not record.places or (own.replicas, own.virtual_nodes) == (ring.replicas, ring.virtual_nodes):
         return ""
     advice = "it changes when every member has the new values"
-    if not own.etcd and record.cluster_version == 1:
-        advice = needs_version(2, "with --etcd none, a change")
+    if not own.etcd and record.cluster_version < features.GROWING_MESSAGES:
+        advice = needs_version(features.GROWING_MESSAGES, "with --etcd none, a change")
     return (
         f"--replicas {own.replicas} and --virtual-nodes {own.virtual_nodes} are not in effect, because the ring "
         f"has {ring.replicas} and {ring.virtual_nodes}; {advice}"

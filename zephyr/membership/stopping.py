@@ -24,9 +24,10 @@ from typing import Final, NamedTuple
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.comeback import majority
+from zephyr.protocol import features
 from zephyr.protocol.model import ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.versions import needs_version
-from zephyr.ring.absence import ABSENCE_VERSION, Absence, Life
+from zephyr.ring.absence import Absence, Life
 from zephyr.ring.record import RingRecord
 from zephyr.ring.ring import Ring
 
@@ -34,8 +35,6 @@ PATIENCE_SHARE: Final = 0.25
 """Share of the time after the shutdown delay in which a node waits for a better way to stop."""
 LAST_CHANCE_SHARE: Final = 0.6
 """The same if data is at stake. The rest of the time is for saving."""
-STOPS_AT_ANY_STEP: Final = 4
-"""Members that know this cluster version can stop during a change of the ring, or an earlier full stop."""
 
 
 class Plan(NamedTuple):
@@ -66,7 +65,7 @@ def no_place(record: RingRecord | None, node_id: NodeId) -> str:
     """Return why a member has no place that it could keep, even in a full stop. Empty if it has one."""
     if record is None or node_id not in record.holder_ids:
         return "it has no place in the ring"
-    return needs_version(ABSENCE_VERSION, "keeping a place") if record.cluster_version < ABSENCE_VERSION else ""
+    return needs_version(features.ABSENCES, "keeping a place") if record.cluster_version < features.ABSENCES else ""
 
 
 def has_heir(cluster: Cluster, view: ClusterView) -> bool:
@@ -162,14 +161,14 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     record = cluster.record
     if record is None or not record.places:
         return cluster.no_ring_detail()
-    if record.cluster_version < ABSENCE_VERSION:
-        return needs_version(ABSENCE_VERSION, "a full stop")
+    if record.cluster_version < features.ABSENCES:
+        return needs_version(features.ABSENCES, "a full stop")
     has_exited = cluster.proposer.orders.has_exited
     rows = [row for row in _members(record, view) if not row.is_restarting and not has_exited(row.member.id)]
     if not rows or are_all_stopping(cluster, view):
         return "all members have stopped already"
     is_plain = record.step == "settled" and record.full_stop is None
-    if not is_plain and any(row.member.version_max < STOPS_AT_ANY_STEP for row in rows):
+    if not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows):
         what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
         return f"{what}: try again when zephyr health --cluster passes"
     if obstacle := cluster.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):

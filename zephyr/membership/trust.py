@@ -22,6 +22,7 @@ from zephyr.etcd.lease import EtcdMembership, absent_max_s
 from zephyr.gossip.discovery import LOST_SEED_PING_INTERVAL_S
 from zephyr.gossip.swim import Swim
 from zephyr.membership.proposals import FIRST_RING_WAIT_S
+from zephyr.protocol import features
 from zephyr.protocol.events import Effect, Note, Stop
 from zephyr.protocol.identity import CLUSTER_IDS_MAX, ClusterId, Identity
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Instant, TimelineEntry
@@ -75,7 +76,7 @@ class Trust:
         if record is None:
             is_open = not ids and (self._swim.size > 1 or not self._before(self._seeds_first_until_s, now))
         else:  # Packets of version 1 do not show that they come through --join.
-            is_open = version == 1 or self._before(self._founding_until_s, now)
+            is_open = version < features.CLUSTER_ID or self._before(self._founding_until_s, now)
         registered = [] if etcd is None else [item.member.version_max for item in etcd.registrations.values()]
         return Identity(
             version=version,
@@ -88,7 +89,8 @@ class Trust:
     def admits(self, offered: RingRecord) -> bool:
         """Return whether to consider a record that a peer has sent."""
         identity = self._swim.identity
-        return identity.admits((offered.cluster_id,)) or (offered.cluster_version == 1 and identity.admits_version_1)
+        has_no_id = offered.cluster_version < features.CLUSTER_ID
+        return identity.admits((offered.cluster_id,)) or (has_no_id and identity.admits_version_1)
 
     def refuse(self, offered: RingRecord, now: Instant) -> list[Effect]:
         """Count a record of another cluster, and report the first of a series."""

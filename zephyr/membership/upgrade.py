@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from math import inf
 from typing import Literal, NamedTuple, TypeAlias
 
+from zephyr.protocol import features
 from zephyr.protocol.model import Instant, MemberView, NodeId, Registration
 from zephyr.ring.record import RingRecord
 
@@ -59,7 +60,7 @@ def upgrade_status(
     """
     members = tuple(row for row in rows if row.in_ring or row.gossip not in ("dead", "left"))
     version = 1 if record is None else record.cluster_version
-    cluster_id = record.cluster_id if record is not None and version > 1 else ""
+    cluster_id = record.cluster_id if record is not None and version >= features.CLUSTER_ID else ""
     target = max(version, wanted or max((row.member.version_max for row in members if row.member.peer), default=1))
     state: UpgradeState
     if record is not None and target == version:
@@ -108,7 +109,10 @@ class Upgrade:
         """Keep the higher cluster version of two records that have met. Only an operator goes beyond it."""
         if loser.cluster_version > winner.cluster_version and not _is_false_start(loser, winner, now):
             self.order(now, loser.cluster_version)
-        elif loser.cluster_version == 1 < winner.cluster_version and loser.cluster_id == winner.cluster_id:
+        elif (
+            loser.cluster_version < features.CLUSTER_ID <= winner.cluster_version
+            and loser.cluster_id == winner.cluster_id
+        ):
             self._rival = loser
 
     def above_rival(self, record: RingRecord) -> RingRecord | None:

@@ -15,9 +15,9 @@ from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.node.control import ControlPlane
 from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
+from zephyr.protocol import features
 from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
 from zephyr.protocol.model import Instant
-from zephyr.protocol.operations import Vouch
 from zephyr.protocol.pages import SlotPart
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
@@ -153,7 +153,7 @@ class SavedState:
             return "it has become older than --tombstone-grace"
         if self.state != "loaded" or not self._has_place(record):
             return ""
-        if not transfers.calls.supports(Vouch):
+        if not transfers.calls.has(features.ABSENCES):
             return f"the ring record has cluster version {transfers.calls.cluster_version()}"
         if not transfers.clock.observe(version_after(departure.saved_unix_ms), now.unix_ms):
             return "this machine's clock was set back, so expired values would return"

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Final, TypeAlias
 
-VERSION: Final = 3
-"""The cluster version that has publish/subscribe."""
 NAME_BYTES_MAX: Final = 1024
 """Limit of a channel or a pattern."""
 COUNTED_NAMES_MAX: Final = 500

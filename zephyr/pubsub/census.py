@@ -10,6 +10,7 @@ from typing import Annotated, Final
 from msgspec import DecodeError, Meta
 from msgspec.msgpack import Decoder, encode
 
+from zephyr.protocol import features
 from zephyr.protocol.calls import Later
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import SHARED_BYTES_MAX
@@ -129,12 +130,7 @@ class Census:
     def _ask_peers(self, request_id: int, request: CensusRequest, own: Outcome, now_s: float) -> Outcome | None:
         """Return the outcome if no peer has a part in it."""
         question, peers = CountSubscribers(request.kind, request.pattern, request.names), self._peers
-        if (
-            own.failure is not None
-            or request.is_local
-            or not peers.epochs
-            or not peers.calls.supports(CountSubscribers)
-        ):
+        if own.failure is not None or request.is_local or not peers.epochs or not peers.calls.has(features.PUBSUB):
             return own
         if len(self._open) >= CENSUSES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)

@@ -19,6 +19,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.model import Instant, NodeId
 from zephyr.protocol.operations import Farewell
@@ -107,7 +108,7 @@ class Parting:
         for node_id in peers.epochs:
             if self._outbox.is_sending_to(node_id) or self._inbox.is_delivering:
                 is_done = False
-            elif peers.calls.supports(Farewell):
+            elif peers.calls.has(features.FAREWELLS):
                 if node_id not in self._has_answered:
                     self._has_answered[node_id] = False
                     heads = self._outbox.own_head(now_s), *self._inbox.recent_heads(now_s)

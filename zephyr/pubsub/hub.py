@@ -16,6 +16,7 @@ from math import inf
 from typing import Final
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import Effect
 from zephyr.protocol.limits import memory_shares
@@ -32,7 +33,6 @@ from zephyr.protocol.model import (
     SubscribeRequest,
 )
 from zephyr.protocol.operations import AskStreams, CountSubscribers, Done, Farewell, PassPosts, Receivers, Streams
-from zephyr.protocol.posts import VERSION
 from zephyr.protocol.versions import needs_version
 from zephyr.pubsub.census import Census
 from zephyr.pubsub.deliveries import Deliveries
@@ -116,8 +116,8 @@ class Hub:
     @property
     def version_objection(self) -> str:
         """The error if the cluster is known to have an older version. Otherwise empty."""
-        is_older = self._peers.has_ring and not self._peers.calls.supports(PassPosts)
-        return needs_version(VERSION, "publish/subscribe") if is_older else ""
+        is_older = self._peers.has_ring and not self._peers.calls.has(features.PUBSUB)
+        return needs_version(features.PUBSUB, "publish/subscribe") if is_older else ""
 
     def owe(self) -> str:
         """Note a write that may be followed by messages, until `settle`. Return the error if it must not begin."""

@@ -33,7 +33,6 @@ BUSY: Final = "BUSYKEY Target key name already exists."
 STATE_PASSED: Final = "no owner of the source key has that value any longer"
 LEND: Final = b"lend"
 """It begins a block, and runs before any change of its round. So its state is one that the round has read."""
-LEND_VERSION: Final = 4
 _STRING_TAG: Final = b"Zs"
 _KINDS_BY_TAG: Final = {kind.tag: kind for kind in KINDS.values()}
 _DAMAGED: Final = "ERR DUMP payload version or checksum are wrong"

@@ -13,6 +13,7 @@ from importlib.resources import files
 from typing import Any, Final
 
 from zephyr.installation import HAS_LUA
+from zephyr.protocol import features
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.declaration import Words
 from zephyr.redis.replies import (
@@ -102,8 +103,9 @@ class Interpreter:
 
     def start(self, words: Words, memory_bytes: int, cluster_version: int) -> None:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
-        if self._has_libraries != (cluster_version >= 3):  # A script gets the same result from owners of release 0.2.
-            self._has_libraries = cluster_version >= 3
+        has_libraries = cluster_version >= features.FULL_SCRIPTS
+        if self._has_libraries != has_libraries:  # A script gets the same result from owners of release 0.2.
+            self._has_libraries = has_libraries
             self._host["offer_libraries"](self._has_libraries)
         script, keys_end = self.compile(words[1]), 3 + int(words[2])
         if len(words) > PIECE_ITEMS:
@@ -180,7 +182,7 @@ class Interpreter:
 
     def _failure(self, problem: str, line: int) -> Error:
         if not self._has_libraries and (lacked := _LACKS_LIBRARY.search(problem)):
-            problem += f" ({needs_version(3, lacked[1])})"
+            problem += f" ({needs_version(features.FULL_SCRIPTS, lacked[1])})"
         return Error(f"{problem} script: {script_sha(self._text).decode()}, on @user_script:{line}.")
 
     def _resume(self) -> Any:

@@ -10,6 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.limits import step_bytes_max
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.collection import Collection, Kind, Members, Ranked
@@ -30,8 +31,6 @@ PAGE_BYTES_MAX: Final = 512 << 10
 PENDING_MEMBERS_MAX: Final = 256
 PENDING_BYTES_MAX: Final = 256 << 10
 """Limits of the changes that a command leaves for the next one to make in the body, without a pause."""
-CUT_VERSION: Final = 4
-"""The cluster version from which a step may remove a range by its ranks."""
 
 
 class Growth:
@@ -124,7 +123,7 @@ class LargeMembers(Ranked):
 
     def _lengthen_step(self, more_bytes: int) -> None:
         if self._growth is None:
-            raise LimitError(f"ERR {needs_version(3, 'a large collection')}")
+            raise LimitError(f"ERR {needs_version(features.LARGE_COLLECTIONS, 'a large collection')}")
         self.changed_bytes += more_bytes
         self._growth.check_step(self.changed_bytes)
 
@@ -193,7 +192,7 @@ class LargeMembers(Ranked):
         self._use(body)
 
     def cutting(self, start: int, stop: int) -> Work[None]:
-        """Remove a range of ranks, at a few bytes of the step. It needs `CUT_VERSION`."""
+        """Remove a range of ranks, at a few bytes of the step. It needs `features.CUTS`."""
         body = self._current()
         cut = pack_cut(start, stop, body.span(start, stop))
         self._lengthen_step(len(cut))

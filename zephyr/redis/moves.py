@@ -25,12 +25,13 @@ from collections.abc import Callable, Generator
 from typing import Final, TypeAlias
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.limits import copy_s
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import BUSY, LEND, LEND_VERSION, STATE_PASSED, dump, reference_to
+from zephyr.redis.dumps import BUSY, LEND, STATE_PASSED, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
 from zephyr.redis.requests import request_for, watch_condition
 from zephyr.store.entry import unpack_entry
@@ -125,7 +126,7 @@ class Move:
         """Read the old key and write the new one. Start again if the owners no longer have the state that was read."""
         for attempts_left in range(ATTEMPTS_MAX - 1, -1, -1):
             yield from self._read()
-            if is_head(self._record) and self._cluster_version >= LEND_VERSION:
+            if is_head(self._record) and self._cluster_version >= features.LENDING:
                 yield from self._borrow([])
             if self._content is None:
                 return
@@ -195,7 +196,7 @@ class Move:
                 if deleted.failure is not Failure.PRECONDITION:
                     _succeeded(deleted)
                     return
-            may_take = self._cluster_version >= LEND_VERSION or self._may_dump(copied)
+            may_take = self._cluster_version >= features.LENDING or self._may_dump(copied)
             if may_take:
                 yield from self._take(copied)
             else:
@@ -207,15 +208,15 @@ class Move:
                 raise CommandError("another client has removed the new key meanwhile, and may have its content too")
             if may_take:
                 return
-        raise CommandError(needs_version(LEND_VERSION, "renaming a key of this size while it keeps changing"))
+        raise CommandError(needs_version(features.LENDING, "renaming a key of this size while it keeps changing"))
 
     def _may_dump(self, content: Content) -> bool:
         """Return whether DUMP will succeed, with room for the key to grow meanwhile."""
-        return self._cluster_version >= 2 and content.size_bytes <= self._settings.value_max // 2
+        return self._cluster_version >= features.REDIS_UPDATES and content.size_bytes <= self._settings.value_max // 2
 
     def _take(self, copied: Content) -> Steps:
         """Delete the old key and learn what it held, in one update. Write that, unless it is the copied state."""
-        if self._cluster_version >= LEND_VERSION:
+        if self._cluster_version >= features.LENDING:
             yield from self._borrow([[b"del", key_name(self._old)]])
         else:
             yield from self._dump_and_delete()

@@ -13,10 +13,11 @@ from __future__ import annotations
 from itertools import chain
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.collection import PIECE_BYTES_MAX, PIECE_MEMBERS_MAX, SCORE_BYTES, Ranked
 from zephyr.redis.draft import Draft
-from zephyr.redis.large import CUT_VERSION, LargeMembers, empty_large
+from zephyr.redis.large import LargeMembers, empty_large
 from zephyr.redis.members import rank_pieces
 from zephyr.redis.packed import PackedRanked
 from zephyr.redis.replies import ITEM_BYTES, LimitError, packed_bytes
@@ -45,7 +46,7 @@ def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
         key.keep_only(PackedRanked(members.kind, left, ITEM_BYTES + sum(map(packed_bytes, left))))
     elif not isinstance(members, LargeMembers) or members.changed_bytes + removed_bytes <= NAMED_BYTES_MAX:
         yield from _removing(key, members, start, stop)
-    elif key.cluster_version >= CUT_VERSION:
+    elif key.cluster_version >= features.CUTS:
         yield from members.cutting(start, stop)
         key.shrank(stop - start)
     else:
@@ -55,7 +56,7 @@ def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
             else:
                 yield from _removing(key, members, start, stop)
         except LimitError as limit:
-            raise LimitError(f"{limit} ({needs_version(CUT_VERSION, 'removing any range')})") from None
+            raise LimitError(f"{limit} ({needs_version(features.CUTS, 'removing any range')})") from None
 
 
 def _removing(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:

@@ -8,7 +8,8 @@ from __future__ import annotations
 import re
 from typing import Final
 
-from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, VERSION, Post
+from zephyr.protocol import features
+from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Post
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError, Error, Reply, TooLargeError, error_of
@@ -51,7 +52,7 @@ def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:
     if not posts and not may_publish(script[1], script):
         return Error("ERR a script that calls PUBLISH must have that word in its text, or as an argument")
     try:
-        key.require(VERSION, "PUBLISH")
+        key.require(features.PUBSUB, "PUBLISH")
         posts.append(post_of(call, key.value_max))
     except CommandError as error:
         return error_of(error)

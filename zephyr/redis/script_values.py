@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from zephyr.installation import HAS_LUA
+from zephyr.protocol import features
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, Typed, double_text, one_line
@@ -74,7 +75,7 @@ class Copier:
         if type(text := value[b"ok"]) is bytes:
             return one_line(self.word(text))
         if type(number := value[b"double"]) in (int, float):
-            return float(number) if self._key.cluster_version >= 3 else double_text(float(number))
+            return float(number) if self._key.cluster_version >= features.FULL_SCRIPTS else double_text(float(number))
         if type(text := value[b"big_number"]) is bytes:
             return self._typed(b"(", self.word(text).replace(b"\r", b" ").replace(b"\n", b" "))
         if lua_type(inner := value[b"verbatim_string"]) == "table":
@@ -98,4 +99,4 @@ class Copier:
     def _typed(self, marker: bytes, value: Reply) -> Reply:
         """Nodes of release 0.2 cannot pass the types on, so until the upgrade has finished, clients get RESP2's."""
         reply = Typed(marker, value)
-        return reply if self._key.cluster_version >= 3 else reply.plain()
+        return reply if self._key.cluster_version >= features.FULL_SCRIPTS else reply.plain()

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import ExplainRequest, Explanation, Instant, NodeId, ReplicaState, RingVersion
 from zephyr.protocol.operations import Explain, KeyState
@@ -59,7 +60,7 @@ def serve_explain(context: Context, request: Explain, _version: RingVersion, now
     version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
     if record_is_tombstone(record):
         return KeyState("tombstone", version, expires_unix_ms, *role)
-    if context.calls.cluster_version() < 2:  # A node of version 1 refuses a reply with more fields.
+    if not context.calls.has(features.GROWING_MESSAGES):  # A node of version 1 refuses a reply with more fields.
         return KeyState("value", version, expires_unix_ms, *role)
     size_bytes = body_bytes(record) if is_head(record) else len(record) - record_value_at(record)
     return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)

@@ -8,8 +8,9 @@ docs/write-protocol.md has the whole rule.
 
 from __future__ import annotations
 
+from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, WriteRequest
-from zephyr.protocol.operations import Recall, RepairRecord, call_of
+from zephyr.protocol.operations import RepairRecord, call_of
 from zephyr.replication.jobs import Job
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
@@ -47,7 +48,7 @@ class PlainWrite(Write):
         context, placement, facts = self.context, self.placement, Write.facts(self, now)
         has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
         facts.is_plain = True
-        facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.supports(Recall)
+        facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.has(features.RECALL)
         facts.restamps = self._restamps
         facts.is_informed = self._is_informed
         facts.has_same_owners = placement.has_writers_of(self._stamped_by)

@@ -25,6 +25,7 @@ from functools import partial
 from typing import Final, TypeAlias
 
 from zephyr.config import SLOTS
+from zephyr.protocol import features
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ScanCursor, ScanPage, ScanRequest, Version
@@ -58,10 +59,10 @@ def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
     slot, after_key, rank = request.cursor
     end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else SLOTS)
     question = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
-    if cluster_version >= 2:
+    if cluster_version >= features.DATABASES:
         question.database, question.value_type = request.database, request.value_type
         question.is_counting = request.is_counting and not request.prefix and request.value_type is None
-    if cluster_version < 3:
+    if cluster_version < features.RANKED_SCANS:
         question.after_key = b"" if rank else after_key  # Keys may come twice then, but none is left out.
     elif after_key and not rank:
         question.end = slot + 1

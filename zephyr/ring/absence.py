@@ -12,8 +12,6 @@ from zephyr.config import MEMBERS_MAX
 from zephyr.protocol.member import EPOCH_MAX, Id, Zone
 from zephyr.protocol.model import Member, NodeId
 
-ABSENCE_VERSION: Final = 3
-"""The first cluster version with absences."""
 _GRACE_MAX_S: Final = 30 * 86400
 
 

@@ -52,6 +52,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import asdict, replace
 
 from zephyr.config import HASH_VERSION, KEY_BYTES_MAX, MEMBERS_MAX
+from zephyr.protocol import features
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
 from zephyr.protocol.keys import (
     ALL_DATABASES,
@@ -66,7 +67,7 @@ from zephyr.protocol.limits import (
 )
 from zephyr.protocol.member import Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
-from zephyr.ring.absence import ABSENCE_VERSION, Absence
+from zephyr.ring.absence import Absence
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
 from zephyr.ring.unknown_fields import Layout, keep_unknown
 
@@ -183,7 +184,8 @@ class RingRecord:
     @cached_property
     def version(self) -> RingVersion:
         """The version, which identifies and orders records."""
-        rank = b"" if self.cluster_version == 1 else bytes([_CLUSTER_VERSION_BASE + self.cluster_version])
+        is_ranked = self.cluster_version >= features.CLUSTER_ID
+        rank = bytes([_CLUSTER_VERSION_BASE + self.cluster_version]) if is_ranked else b""
         return (
             (_CREATED_MAX - self.created_unix_ms).to_bytes(6, "big")
             + rank
@@ -297,7 +299,7 @@ class RingRecord:
 
     def can_hold(self, mark: FlushMark) -> bool:
         """Return whether the cluster version has such flush marks. Release 0.1 would apply any to database 0."""
-        return self.cluster_version > 1 or not mark.database
+        return self.cluster_version >= features.DATABASES or not mark.database
 
     def amend(self, by: NodeId, why: str, orders: Orders) -> RingRecord:
         """Return the record of the same ring and step with other orders."""
@@ -306,7 +308,7 @@ class RingRecord:
     def with_absence(self, by: NodeId, why: str, absence: Absence | None) -> RingRecord:
         """Return the record with another absence, or without one. A full stop settles the ring of the `holders`."""
         assert self.step == "settled" or (absence is not None and absence.is_full_stop)
-        assert self.cluster_version >= ABSENCE_VERSION
+        assert self.cluster_version >= features.ABSENCES
         places, shape, _ = self.holders
         settled = dataclasses.replace(self, places=places, shape=shape, step="settled", former=None)
         return _written(dataclasses.replace(settled, number=self.number + 1, by=by, why=why, absence=absence))
@@ -325,7 +327,7 @@ def first_record(
     """Return the first record of a cluster. Cluster version 1 cannot store `cluster_id`."""
     number = 1
     new = tuple(replace(place, since=number) for place in places)
-    if cluster_version == 1 or not cluster_id:
+    if cluster_version < features.CLUSTER_ID or not cluster_id:
         cluster_id = _derived_id(created_unix_ms)
     return _written(
         RingRecord(
@@ -344,7 +346,8 @@ def decode_record(text: bytes) -> RingRecord:
         found = _read(text)
     except RecursionError:
         raise ValueError("JSON of too many levels") from None
-    if (found.cluster_version > 1) != bool(found.cluster_id) or found.hash_version <= _fence(found.cluster_version):
+    needs_id = found.cluster_version >= features.CLUSTER_ID
+    if needs_id != bool(found.cluster_id) or found.hash_version <= _fence(found.cluster_version):
         raise ValueError(f"cluster_id or hash_version does not fit cluster version {found.cluster_version}")
     if (found.step == "settled") != (found.before is None):
         raise ValueError(f"step {found.step!r} does not fit the ring before")
@@ -376,7 +379,7 @@ def cluster_version_of(version: RingVersion) -> int:
 def _check_absence(found: _RecordText) -> None:
     if found.away is None:
         return
-    if found.cluster_version < ABSENCE_VERSION or found.step != "settled":
+    if found.cluster_version < features.ABSENCES or found.step != "settled":
         raise ValueError("an absence that does not fit the cluster version or the step")
     listed = tuple(place.id for place in found.members if found.away.is_full_stop or place.id in found.away.ids)
     if found.away.ids != listed:
@@ -395,7 +398,7 @@ def _derived_id(created_unix_ms: int) -> str:
 
 def _fence(cluster_version: int) -> int:
     """Return what the text adds to the hash version, to stop nodes of release 0.1."""
-    return int(cluster_version > 1)
+    return int(cluster_version >= features.CLUSTER_ID)
 
 
 def _written(draft: RingRecord) -> RingRecord:
@@ -410,7 +413,8 @@ def _written(draft: RingRecord) -> RingRecord:
         **asdict(shape), members=members, created=draft.created_unix_ms, number=draft.number, step=draft.step,
         by=draft.by, why=why, before=before, drained=orders.drained,
         flushes=tuple([_FlushText.of(mark) for mark in orders.flushes]),
-        cluster_version=draft.cluster_version, cluster_id=draft.cluster_id if draft.cluster_version > 1 else "",
+        cluster_version=draft.cluster_version,
+        cluster_id=draft.cluster_id if draft.cluster_version >= features.CLUSTER_ID else "",
         away=draft.absence,
     )  # fmt: skip
     text = msgspec.json.encode(fields)

@@ -14,6 +14,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from zephyr.config import Settings
+from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
@@ -248,14 +249,14 @@ class Updater:
         """Return the working copy for an update in the round with this version."""
         cluster_version = self._cluster_version()
         draft = Draft(entry, now_unix_ms, self._value_max, request.seed, cluster_version)
-        draft.growth = self._growth if cluster_version >= 3 else None
+        draft.growth = self._growth if cluster_version >= features.LARGE_COLLECTIONS else None
         draft.state, draft.borrowed = version, request.borrowed
         return draft
 
     def block_run(self, draft: Draft, request: UpdateRequest) -> BlockRun:
         """Return the run of an update's commands. Before cluster version 3, peers may read only short frames."""
         run = BlockRun(draft, request.commands, self._scripts)
-        run.single_bytes_max = self._reply_bytes_max if draft.cluster_version >= 3 else 0
+        run.single_bytes_max = self._reply_bytes_max if draft.cluster_version >= features.LONG_FRAMES else 0
         return run
 
     def note_slow(self, request: UpdateRequest) -> None:
