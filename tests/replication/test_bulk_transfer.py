@@ -51,7 +51,7 @@ def count(traffic: Counter, operation: int, payload: tuple) -> None:
 
 def fetch(receiver: Side, source: Side, ranges=None, between=lambda: None) -> Counter:
     """Fetch ranges or all occupied slots, and count what travels."""
-    transfer = Transfer(receiver.transfers, lambda _slot: True, is_refetch=True)
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots.update(dict.fromkeys(ranges or source.store.occupied_slots()))
     traffic = Counter()
     while transfer.slots:
@@ -238,7 +238,7 @@ RECORD = pack_record(version_after(UNIX_MS), b"v")
 )
 def test_a_malformed_page_changes_nothing(page):
     receiver = side("n1")
-    transfer = Transfer(receiver.transfers, lambda _slot: True, is_refetch=True)
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
     transfer.request()
     with pytest.raises(ValidationError):

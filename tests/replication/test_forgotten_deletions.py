@@ -35,7 +35,7 @@ def test_a_slow_page_brings_all_but_the_deleted_key(cluster_version, others):
     receiver = Side("n2", ghosts=GHOSTS, cluster_version=cluster_version)
     for key in DELETED, KEPT:
         source.put(key, b"old")
-    transfer = Transfer(receiver.transfers, lambda _slot: True, is_refetch=True)
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
     slow = answer(source, transfer)
     tombstone = source.put(DELETED, None, second=1)

@@ -32,7 +32,7 @@ def test_a_full_node_keeps_no_ghost_of_a_listed_version_that_it_would_refuse(ver
     side, slot = Side("n1", memory=1 << 20), key_slot(b"key")
     for number in range(300):
         side.put(b"%d" % number, bytes(4000))
-    transfer = Transfer(side.transfers, lambda _: True, is_refetch=version == VERSION_ZERO)
+    transfer = Transfer(side.transfers, lambda _: True, is_needed=version == VERSION_ZERO)
     transfer.slots[slot] = None
     transfer.request()
     page = PullPage(((b"key", version),), 1, b"", RING_ONE, b"", (0,))

@@ -294,7 +294,7 @@ def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_
         evictor, slot = cluster.sides[cluster.owners(key)[1]].store, key_slot(key)
         version = evictor.get(slot, key, UNIX_MS)[:16]
         evictor.drop_slot(slot)
-        evictor.apply(slot, key, pack_record(version, b"", expires_unix_ms=UNIX_MS), UNIX_MS - 1, fetched=True)
+        evictor.apply(slot, key, pack_record(version, b"", expires_unix_ms=UNIX_MS), UNIX_MS - 1, is_needed=True)
         evictor.expire(UNIX_MS + 1000, 1)
     cluster.dead["n5"] = True
     cluster.change("n1", "n2", "n3", "n4")

@@ -18,9 +18,9 @@ KEYS = [b"{one slot}%d" % number for number in range(50)]
 SLOT = key_slot(KEYS[0])
 
 
-def fetch(receiver: Side, source: Side, *slots: int, is_refetch: bool = True) -> list[tuple[Operation, int]]:
+def fetch(receiver: Side, source: Side, *slots: int, is_needed: bool = True) -> list[tuple[Operation, int]]:
     """Fetch slots, and return each question with the bytes of keys and records that came."""
-    transfer = Transfer(receiver.transfers, lambda _slot: True, is_refetch=is_refetch)
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=is_needed)
     transfer.slots.update(dict.fromkeys(slots))
     pages = []
     while transfer.slots:
@@ -62,7 +62,7 @@ def test_of_two_that_differ_in_a_few_keys_only_those_records_travel():
 def test_a_deletion_travels_to_one_that_missed_it():
     source, receiver = pair()
     source.put(KEYS[0], None, second=5)
-    fetch(receiver, source, SLOT, is_refetch=False)
+    fetch(receiver, source, SLOT, is_needed=False)
     assert receiver.value(KEYS[0]) is None
     assert record_is_tombstone(receiver.store.stored(SLOT, KEYS[0]))
 
@@ -90,14 +90,14 @@ def test_a_full_receiver_takes_newer_versions_of_what_it_has_and_nothing_else():
         assert receiver.store.current(SLOT, key, UNIX_MS) == (None, just_below(version))
 
 
-@pytest.mark.parametrize("is_refetch", [True, False])
-def test_an_evicted_value_comes_back_only_to_a_new_owner(is_refetch):
+@pytest.mark.parametrize("is_needed", [True, False])
+def test_an_evicted_value_comes_back_only_to_a_new_owner(is_needed):
     source, receiver = pair()
     record = source.store.stored(SLOT, KEYS[0])
     receiver.store.drop_slot(SLOT)
     receiver.store._ghosts.add(SLOT, hash_key(KEYS[0]), record[:16])
-    fetch(receiver, source, SLOT, is_refetch=is_refetch)
-    assert (receiver.value(KEYS[0]) is not None) is is_refetch
+    fetch(receiver, source, SLOT, is_needed=is_needed)
+    assert (receiver.value(KEYS[0]) is not None) is is_needed
     assert receiver.value(KEYS[1]) is not None
 
 
@@ -161,7 +161,7 @@ def test_keys_of_another_form_are_refused(keys):
 
 
 def test_an_answer_of_another_form_raises_an_error():
-    transfer = Transfer(Side("n1").transfers, lambda _slot: True, is_refetch=True)
+    transfer = Transfer(Side("n1").transfers, lambda _slot: True, is_needed=True)
     transfer.slots[SLOT] = None
     transfer.request()
     page = ((), 1, b"", bytes(16), b"")

@@ -185,10 +185,10 @@ def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()
     (fetched, later), _ = following_heads(node, 2, now)
-    node.store.apply(key_slot(KEY), KEY, fetched, now.unix_ms, cold=True)
+    node.store.apply(key_slot(KEY), KEY, fetched, now.unix_ms, is_copy=True)
     node.rebalancing._has_fetched = True
     node.rebalancing.follow_bodies()
-    node.store.apply(key_slot(KEY), KEY, later, now.unix_ms, cold=True)
+    node.store.apply(key_slot(KEY), KEY, later, now.unix_ms, is_copy=True)
     assert node.rebalancing.missing_bodies() == [KEY]
     node.store.bodies.apply(KEY, record_value(fetched))
     assert KEY in node.store.bodies.lacking

@@ -55,9 +55,11 @@ class Cache:
             assert not are_read or self.get(key)
         return keys
 
-    def copy(self, key, record, used_ms, *, fetched=True):
+    def copy(self, key, record, used_ms, *, is_needed=True):
         slot = key_slot(key)
-        return self.store.apply(slot, key, record, self.now_ms, cold=True, fetched=fetched, used_ms=used_ms).applied
+        return self.store.apply(
+            slot, key, record, self.now_ms, is_copy=True, is_needed=is_needed, used_ms=used_ms
+        ).applied
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -133,7 +135,7 @@ def test_only_a_fetched_copy_in_use_returns_over_its_ghost(policy):
     record = cache.put(b"key")
     cache.fill(ROOM + 50)
     assert cache.store.ghost(key_slot(b"key"), b"key") == record[:16]
-    assert not cache.copy(b"key", record, cache.now_ms, fetched=False)
+    assert not cache.copy(b"key", record, cache.now_ms, is_needed=False)
     assert not cache.copy(b"key", record, None)
     assert not cache.copy(b"key", record, 0)
     assert cache.copy(b"key", record, cache.now_ms)
@@ -229,7 +231,7 @@ def test_a_copy_without_room_outdates_all_earlier_versions_of_its_key(is_deleted
     cache.fill(2 * ROOM)
     cache.put(b"key", 0, tombstone=is_deleted)
     older, newest = cache.record(), cache.record()
-    assert not cache.copy(b"key", newest, None, fetched=False)
+    assert not cache.copy(b"key", newest, None, is_needed=False)
     assert not cache.store.apply(slot, b"key", older, cache.now_ms).applied
     assert not cache.store.lacks(slot, b"key", newest[:16]), "anti-entropy would fetch it in each round"
     assert cache.store.refused == 1

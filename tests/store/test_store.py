@@ -51,8 +51,8 @@ class Writer:
         return pack_record(self.clock.stamp(at_ms), b"", tombstone=True)
 
 
-def put(store: Store, key: bytes, record: bytes, at_ms: int, *, cold: bool = False):
-    return store.apply(key_slot(key), key, record, at_ms, cold=cold)
+def put(store: Store, key: bytes, record: bytes, at_ms: int, *, is_copy: bool = False):
+    return store.apply(key_slot(key), key, record, at_ms, is_copy=is_copy)
 
 
 def get(store: Store, key: bytes, at_ms: int) -> bytes | None:
@@ -100,7 +100,7 @@ def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
             latest = newest[key]
             standing, mark = store.current(key_slot(key), key, now_ms)
             known = record_version(standing) if standing is not None else mark
-            applied = put(store, key, record, now_ms, cold=rng.random() < 0.5)
+            applied = put(store, key, record, now_ms, is_copy=rng.random() < 0.5)
             if applied.applied and record_version(record) < record_version(latest) and key not in dropped:
                 assert known < record_version(record), "the store refuses all that is older than what it knows"
                 grace_ends_ms = version_unix_ms(record_version(latest)) + GRACE_MS
@@ -212,8 +212,8 @@ def test_a_deleted_expired_or_evicted_value_does_not_come_back_through_repair(en
         put(store, b"{tag}filler-%d" % number, writer.value(now_ms, bytes(100), ttl_ms=10_000), now_ms)
     assert get(store, b"{tag}victim", now_ms) is None
     store.expire(now_ms + 20_000, 10_000)
-    for cold in (True, False):
-        again = put(store, b"{tag}victim", old, now_ms + 20_000, cold=cold)
+    for is_copy in (True, False):
+        again = put(store, b"{tag}victim", old, now_ms + 20_000, is_copy=is_copy)
         assert not again.applied
         assert again.newest >= record_version(old)
     assert get(store, b"{tag}victim", now_ms + 20_000) is None
@@ -230,7 +230,7 @@ def test_forgotten_deletions_and_ghosts_say_nothing_about_other_keys():
     store.expire(START_MS + 5000, 1000)
     assert store.tombstones < 50
     assert store.current(key_slot(b"{tag}missed"), b"{tag}missed", START_MS + 5000) == (None, VERSION_ZERO)
-    assert put(store, b"{tag}missed", missed, START_MS + 5000, cold=True).applied
+    assert put(store, b"{tag}missed", missed, START_MS + 5000, is_copy=True).applied
     store.check_invariants()
 
 
@@ -261,7 +261,9 @@ def test_a_tombstone_goes_after_its_grace_and_leaves_its_version():
     assert store.expire(START_MS + GRACE_MS - 1, 10) == 0
     assert store.expire(START_MS + GRACE_MS, 10) == 1
     assert store.tombstones == 0
-    assert not put(store, b"key", missed, START_MS + GRACE_MS, cold=True).applied, "another owner missed the deletion"
+    assert not put(store, b"key", missed, START_MS + GRACE_MS, is_copy=True).applied, (
+        "another owner missed the deletion"
+    )
     store.check_invariants()
 
 
@@ -278,7 +280,7 @@ def test_repair_inserts_at_the_cold_end_and_stops_at_high_water():
     store, writer = make(memory=100_000), Writer()
     number = 0
     while not (
-        applied := put(store, b"cold-%d" % number, writer.value(START_MS, bytes(100)), START_MS, cold=True)
+        applied := put(store, b"cold-%d" % number, writer.value(START_MS, bytes(100)), START_MS, is_copy=True)
     ).full:
         number += 1
     assert not applied.applied
@@ -382,12 +384,12 @@ def test_a_value_that_another_owner_evicted_is_taken_from_an_owner_that_still_ha
     assert other.ghost(slot, b"key") == record_version(evicted)
     store.remember_ghosts(slot, other.slot_ghosts(slot))
     assert not put(store, b"key", older, START_MS).applied
-    assert put(store, b"key", evicted, START_MS, cold=True).applied
+    assert put(store, b"key", evicted, START_MS, is_copy=True).applied
     store.check_invariants()
 
 
 def fetch(store: Store, key: bytes, record: bytes, at_ms: int):
-    return store.apply(key_slot(key), key, record, at_ms, cold=True, fetched=True)
+    return store.apply(key_slot(key), key, record, at_ms, is_copy=True, is_needed=True)
 
 
 def test_an_evicted_or_expired_entry_is_fetched_again_but_none_older_than_a_known_version():
@@ -397,7 +399,7 @@ def test_an_evicted_or_expired_entry_is_fetched_again_but_none_older_than_a_know
     put(store, b"{a}3", writer.tombstone(START_MS), START_MS)
     store.expire(START_MS + 2000, 10)
     assert store.ghost(key_slot(b"{a}"), b"{a}1") == record_version(expired)
-    assert not put(store, b"{a}1", expired, START_MS, cold=True).applied
+    assert not put(store, b"{a}1", expired, START_MS, is_copy=True).applied
     assert fetch(store, b"{a}1", expired, START_MS).applied
     assert not fetch(store, b"{a}1", older, START_MS).applied
     assert not fetch(store, b"{a}3", expired, START_MS).applied
@@ -462,12 +464,12 @@ def test_a_full_store_takes_from_repair_what_is_no_larger_and_drops_what_it_woul
     put(store, b"a", writer.value(START_MS, bytes(100)), START_MS)
     put(store, b"b", writer.value(START_MS, bytes(100)), START_MS)
     number = 0
-    while not put(store, b"cold-%d" % number, writer.value(START_MS, bytes(100)), START_MS, cold=True).full:
+    while not put(store, b"cold-%d" % number, writer.value(START_MS, bytes(100)), START_MS, is_copy=True).full:
         number += 1
-    assert put(store, b"a", writer.value(START_MS, b"x" * 100), START_MS, cold=True).applied
+    assert put(store, b"a", writer.value(START_MS, b"x" * 100), START_MS, is_copy=True).applied
     assert get(store, b"a", START_MS) == b"x" * 100
     larger = writer.value(START_MS, bytes(1000))
-    refused = put(store, b"b", larger, START_MS, cold=True)
+    refused = put(store, b"b", larger, START_MS, is_copy=True)
     assert (refused.applied, refused.full) == (False, True)
     assert get(store, b"b", START_MS) is None, "a miss, and nothing outdated"
     assert put(store, b"b", larger, START_MS).applied, "the write itself may come after a repair that was quicker"
@@ -542,7 +544,7 @@ def test_a_record_older_than_a_flush_mark_is_refused_and_a_newer_one_stays(is_sw
         flushed.sweep()
     store, key = flushed.store, b"a/1"
     slot = key_slot(key)
-    for options in ({}, {"cold": True}, {"cold": True, "fetched": True}):
+    for options in ({}, {"is_copy": True}, {"is_copy": True, "is_needed": True}):
         applied = store.apply(slot, key, flushed.old[key], START_MS, **options)
         assert (applied.applied, applied.newest) == (False, flushed.mark.version), options
     assert put(store, key, flushed.writer.value(START_MS, b"new"), START_MS).applied

@@ -53,9 +53,7 @@ class AntiEntropy:
         self._examined: dict[NodeId, Examined] = {}
         self._comparison: Comparison | None = None
         """The comparison with the current member, once it has begun."""
-        self._transfer = Transfer(
-            rebalancing.transfers, rebalancing.owns, is_refetch=False, holders=rebalancing.holders
-        )
+        self._transfer = Transfer(rebalancing.transfers, rebalancing.owns, is_needed=False, holders=rebalancing.holders)
         """The ranges to fetch from the current member."""
         self._taken_before = self._postponed_before = 0
         """The counts of `TransferContext` when the transfer got these ranges."""

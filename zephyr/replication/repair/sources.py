@@ -41,7 +41,7 @@ class Source(Transfer):
     def __init__(
         self, transfers: TransferContext, owns: Callable[[int], bool], holders: Holders, node_id: NodeId
     ) -> None:
-        super().__init__(transfers, owns, is_refetch=True, holders=holders)
+        super().__init__(transfers, owns, is_needed=True, holders=holders)
         self.source = node_id
         self.later: set[int] = set()
         """Slots in which the member waits for its turn."""

@@ -29,7 +29,7 @@ class _Listing(Transfer):
     """The versions that one member still has to list. It stores nothing."""
 
     def __init__(self, transfers: TransferContext, holders: Holders, node_id: NodeId) -> None:
-        super().__init__(transfers, lambda _slot: False, is_refetch=False, holders=holders)
+        super().__init__(transfers, lambda _slot: False, is_needed=False, holders=holders)
         self.source = node_id
         self.caller = PacedCaller(transfers.calls, pacing.CENSUS)
 

@@ -134,7 +134,7 @@ class UseReports:
         for key, record in request.pairs if version >= self._rebalancing.version else ():
             slot = key_slot(key)
             if self._rebalancing.owns(slot) and not self._transfers.history.is_kept_out(key, record, now.unix_ms):
-                self._transfers.take(slot, key, record, now, is_refetch=True, used_ms=now.unix_ms)
+                self._transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
         return Done()
 
 
