@@ -13,6 +13,8 @@ from zephyr.protocol.model import NodeId
 
 NOTICED_WITHIN_S = 8.0
 """Time in which a subscriber gets a message or is disconnected, without the pauses of its node."""
+DELIVERED_WITHIN_S = 1.0
+"""The same without any fault."""
 
 
 @dataclass(eq=False)
@@ -76,9 +78,10 @@ def check_messages(
     """
     names = ("at most once", "message order", "no silent loss", "after the write", *["undisturbed"] * is_healthy)
     once, order, loss, after, *undisturbed = verdicts = [Verdict(name) for name in names]
+    within_s = DELIVERED_WITHIN_S if is_healthy else NOTICED_WITHIN_S
     for subscription in subscriptions:
         _check_received(subscription, once, order)
-        _check_missing(subscription, messages, faults, order, loss)
+        _check_missing(subscription, messages, faults, order, loss, within_s=within_s)
         after.judged += len(subscription.received)
         for sent in subscription.too_early:
             after.add(f"{subscription} got {sent.name} before its write")
@@ -100,8 +103,9 @@ def _check_received(subscription: Subscription, once: Verdict, order: Verdict) -
 
 
 def _check_missing(
-    subscription: Subscription, messages: Sequence[Sent], faults: Sequence[Fault], order: Verdict, loss: Verdict
-) -> None:
+    subscription: Subscription, messages: Sequence[Sent], faults: Sequence[Fault], order: Verdict, loss: Verdict,
+    *, within_s: float,
+) -> None:  # fmt: skip
     received, last = {*subscription.received}, {sent.connection: sent.number for sent in subscription.received}
     pauses = [fault for fault in faults if fault.fault == "pause" and subscription.node_id in fault.nodes]
     for sent in messages:
@@ -113,7 +117,7 @@ def _check_missing(
         if sent.number < last.get(sent.connection, 0):
             order.add(f"{subscription} got a later message of its connection, but not {sent.name}")
         since_s = sent.completed_s if sent.outcome == "ok" else sent.invoked_s
-        due_s = since_s + NOTICED_WITHIN_S
+        due_s = since_s + within_s
         for pause in pauses:
             if pause.at_s <= due_s and pause.until_s > since_s:
                 due_s += pause.until_s - max(pause.at_s, since_s)
@@ -128,7 +132,7 @@ def _check_undisturbed(messages: Sequence[Sent], subscriptions: Sequence[Subscri
         if subscription.dropped_for and not subscription.may_be_dropped:
             verdict.add(f"{subscription} was disconnected: {subscription.dropped_for}")
     for sent in messages:
-        if sent.outcome == "fail" and sent.may_be_refused:
+        if sent.outcome == "fail" and sent.may_be_refused and not sent.is_owed:
             continue
         if sent.outcome != "ok" or sent.receivers != deliveries[sent]:
             verdict.add(f"{sent.name} ({sent.outcome}) counted {sent.receivers} of {deliveries[sent]} receivers")

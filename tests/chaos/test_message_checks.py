@@ -29,6 +29,7 @@ def red(*, faults=(), is_healthy=False, **fields):
         ({"received": [ONE], "ended_s": 11, "faults": [Fault("pause", ("n2",), 3, 6, "")]}, ["no silent loss"]),
         ({"received": [ONE, TWO], "too_early": [ONE]}, ["after the write"]),
         ({"received": [ONE], "ended_s": 3, "is_healthy": True}, ["undisturbed"]),
+        ({"received": [ONE], "ended_s": 4, "is_healthy": True}, ["no silent loss", "undisturbed"]),
         ({"received": [ONE, TWO], "dropped_for": "n2 has stopped", "is_healthy": True}, ["undisturbed"]),
         ({"received": [ONE, TWO], "dropped_for": "stopping", "may_be_dropped": True, "is_healthy": True}, []),
     ],

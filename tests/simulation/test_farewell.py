@@ -65,14 +65,14 @@ def test_a_subscriber_stays_while_a_machine_with_two_processes_restarts():
     assert not any("handing-off" in line for line in cluster.log)
 
 
-@pytest.mark.parametrize(("before", "after"), [(1, 2), (2, 5)])
-def test_a_subscriber_stays_when_the_old_members_cease_to_be_a_majority(before, after):
-    cluster = Cluster(nodes=before)
+def test_a_subscriber_stays_when_the_majority_needs_a_new_member_that_has_yet_to_answer():
+    cluster = Cluster(nodes=1)
     cluster.subscribe("n1")
-    for number in range(before, after):
-        cluster.start(f"n{number + 1}")
-    assert publish_until(cluster, "n1", lambda: cluster.now_s > 8) == cluster.heard
-    assert len(cluster.nodes["n1"].node.view.owners) == after
+    cluster.drops = lambda _caller, _effect: len(cluster.nodes["n1"].node.view.owners) == 1
+    cluster.start("n2")
+    cluster.wait(4)
+    assert (cluster.publish("n2", b"joined"), cluster.heard) == (1, [b"joined"])
+    assert cluster.nodes["n1"].node.view.owners == ("n1", "n2")
 
 
 @WAYS
@@ -184,18 +184,19 @@ def return_at_once(cluster):
     cluster.start("n3")
 
 
-@pytest.mark.parametrize("stage", [Stage.OPEN, Stage.PARTING])
-def test_a_witness_that_restarts_takes_no_knowledge_with_it(stage):
+@pytest.mark.parametrize(("stage", "is_confirmed"), [(Stage.OPEN, True), (Stage.PARTING, False)])
+def test_a_witness_that_restarts_takes_no_knowledge_with_it(stage, is_confirmed):
     cluster = cut_off_from_n2()
     cluster.drops = lambda caller, effect: caller == "n1" or (caller, effect.node_id) == ("n2", "n1")
     while cluster.nodes["n3"].node.hub.parting.stage is not stage:
-        cluster.wait(0.001)
+        cluster.wait(0.0001)
+    cluster.pause("n1", 0.7)  # So n3 stays until n2 no longer waits for n1.
     result = cluster.submit("n2", PublishRequest([(CHANNEL, b"news", b"unseen")]))
     return_at_once(cluster)
-    cluster.drops = lambda caller, effect: {caller, effect.node_id} == {"n1", "n2"}
+    cluster.drops = lambda caller, effect: "n2" in (caller, effect.node_id)
     cluster.wait(4)
-    assert cluster.outcomes[result].failure is None
-    assert [reason.endswith("has not arrived") for reason in cluster.heard] == [True]
+    assert (cluster.outcomes[result].failure is None) == is_confirmed
+    assert [reason.endswith("has not arrived") for reason in cluster.heard] == [True] * is_confirmed
 
 
 def test_a_node_that_has_just_returned_tells_no_publisher_that_nobody_subscribes():

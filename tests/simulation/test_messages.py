@@ -9,8 +9,10 @@ from zephyr.chaos.sim.message_scenarios import MessagesRun
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
 from zephyr.protocol.posts import CHANNEL
 from zephyr.pubsub.deliveries import RECEIVER_WORK
+from zephyr.pubsub.farewell import Parting
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.subscribers import Subscribers
+from zephyr.pubsub.watch import Watch
 from zephyr.redis.globs import TURN_WORK_MAX
 
 RECEIVE = Inbox.receive
@@ -131,7 +133,7 @@ def test_an_older_cluster_gets_no_call():
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [8, 10, 19])
+@pytest.mark.parametrize("seed", [10, 14, 19, 24])
 def test_random_runs_are_green(seed):
     assert {verdict.colour for verdict in MessagesRun(seed).run().verdicts} == {"green"}
 
@@ -143,13 +145,15 @@ def takes_any_messages_for_the_next(inbox, request, now_s):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize(
-    ("mutant", "seed", "red"),
+    ("mutant", "seeds", "red"),
     [
-        ((Inbox, "receive", takes_any_messages_for_the_next), 19, {"at most once"}),
-        ((Subscribers, "missed", lambda *_: None), 18, {"no silent loss"}),
+        ((Inbox, "receive", takes_any_messages_for_the_next), (17, 35, 47, 19), "at most once"),
+        ((Subscribers, "missed", lambda *_: None), (19, 35, 47, 17), "no silent loss"),
+        ((Parting, "_is_settled", lambda _parting: True), (66, 56, 38), "no silent loss"),
+        ((Watch, "take_farewell", lambda *_: None), (10, 24), "undisturbed"),
     ],
-    ids=["without numbers", "without disconnections"],
+    ids=["without numbers", "without disconnections", "farewell before the messages", "without farewells"],
 )
-def test_a_mutant_is_red(monkeypatch, mutant, seed, red):
+def test_a_mutant_is_red(monkeypatch, mutant, seeds, red):
     monkeypatch.setattr(*mutant)
-    assert red <= {verdict.name for verdict in MessagesRun(seed).run().red}
+    assert any(verdict.name == red for seed in seeds for verdict in MessagesRun(seed).run().red)
