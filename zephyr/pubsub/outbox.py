@@ -243,13 +243,9 @@ class Outbox:
                 request.counts[number - request.first] += counts[number - first]
 
     def _count_promises(self) -> None:
-        self.quiet_until_s = -inf
-        promising: list[NodeId] = []
-        for reader in sorted(self._readers.values(), key=lambda item: -item.quiet_until_s):
-            promising.append(reader.node_id)
-            if self._peers.is_majority(promising):
-                self.quiet_until_s = reader.quiet_until_s
-                return
+        """The only member of a ring needs one promise too, so that it is not quiet for ever."""
+        promises = {node_id: reader.quiet_until_s for node_id, reader in self._readers.items()}
+        self.quiet_until_s = min(self._peers.majority_until_s(promises), max(promises.values(), default=-inf))
 
     def _end_requests(self, now_s: float) -> None:
         while self._requests:
