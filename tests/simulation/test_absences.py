@@ -9,9 +9,9 @@ import pytest
 
 from tests.simulation.simulated_cluster import IDS, Cluster, values
 from zephyr.chaos.sim.simulator import Simulation
-from zephyr.membership.comeback import UNRECORDED
 from zephyr.protocol.events import Started, StateFound, StateSaved, StopRequested
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, WriteRequest
+from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
 
 THREE = IDS[:3]

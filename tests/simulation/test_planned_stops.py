@@ -1,11 +1,15 @@
 """Stopping and starting in good order loses nothing, at any moment. `zephyr.chaos.operate` plays all orders."""
 
+from itertools import product
+
 import pytest
 from test_restored_entries import KEY, OTHER, Restarts
 
-from zephyr.protocol.events import DrainRequested, StopRequested
+from zephyr.node import shutdown
+from zephyr.protocol.events import Departure, DrainRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
 from zephyr.replication.repair import saved_pages
+from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
 
 thorough = pytest.mark.thorough
@@ -31,6 +35,12 @@ class Stops(Restarts):
         self.simulation.break_watches()
         if is_up:
             self.simulation.etcd.restart(self.simulation.now_s)
+
+    def all_copy(self):
+        return all(item.node.record and item.node.record.step == "copy" for item in self.simulation.nodes.values())
+
+    def all_have_exited(self):
+        return not any(map(self.simulation.is_running, self.simulation.nodes))
 
     def fill(self):
         for key in KEYS:
@@ -137,6 +147,54 @@ def test_an_owner_without_its_file_does_not_stand_in_for_the_absent_one():
     assert (cluster.read(KEY), cluster.read(b"written meanwhile")) == (b"new", b"value")
 
 
+@thorough
+def test_such_an_owner_keeps_what_is_written_meanwhile_through_any_number_of_restarts():
+    cluster = Stops()
+    cluster.stop_all()
+    del cluster.simulation.files["n1"]
+    cluster.begin("n1", "n2")
+    cluster.fill()
+    for _ in range(2):
+        cluster.stop("n1", "n2")
+        cluster.begin("n1", "n2")
+    cluster.start("n3")
+    assert [cluster.get(key) for key in KEYS] == KEYS
+
+
+def owned_by_the_last_two(cluster):
+    return [key for key in KEYS if {"n4", "n5"} <= set(cluster.node("n1").ring.owners(key_slot(key)))]
+
+
+@thorough
+def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_turn_the_ring_back():
+    cluster = Stops(5, etcd=(), join=tuple(f"n{number}:79" for number in range(1, 6)), restart_grace=6.0)
+    cluster.fill()
+    deleted = owned_by_the_last_two(cluster)
+    cluster.stop_all()
+    cluster.begin("n1", "n2", "n3", wait_s=12)
+    for key in deleted:
+        cluster.write(key, None)
+    cluster.stop("n1", "n2", "n3")
+    cluster.begin("n4", "n5")
+    assert cluster.get(deleted[0], "n4") is Failure.UNAVAILABLE
+    cluster.start("n1", "n2", "n3")
+    assert [cluster.get(key) for key in KEYS] == [None if key in deleted else key for key in KEYS]
+
+
+@thorough
+def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
+    cluster = Stops(5)
+    cluster.fill()
+    deleted = owned_by_the_last_two(cluster)
+    cluster.set_etcd(is_up=False)
+    cluster.stop("n4")
+    cluster.stop("n5")
+    for node_id, key in product(["n1", "n2", "n3"], deleted):  # As after a deletion with w=1 that is forgotten.
+        cluster.node(node_id).store.drop_slot(key_slot(key))
+    cluster.begin("n4", "n5", wait_s=5)
+    assert {cluster.read(key) for key in deleted} == {None}
+
+
 # --- a second stop --------------------------------------------------------------------------------------
 
 
@@ -153,6 +211,23 @@ def test_restarts_while_an_owner_is_away_lose_nothing(stops):
     assert cluster.get(OTHER) == b"since"
     cluster.start("n3")
     assert (cluster.read(KEY), cluster.read(OTHER)) == (b"new", b"since")
+
+
+@thorough
+@pytest.mark.parametrize("version", [3, 4])
+def test_files_of_release_0_3_outlast_restarts_of_others_and_serve_by_majority(version, monkeypatch):
+    monkeypatch.setattr(Stops, "version_max", version)
+    cluster = Stops()
+    cluster.fill()
+    with monkeypatch.context() as release:
+        release.setattr(shutdown, "Departure", lambda *fields: Departure(*fields[:-1]))
+        cluster.stop_all()
+    cluster.begin("n1")
+    stop = cluster.node("n1").full_stop.stop
+    cluster.stop("n1")
+    cluster.begin("n1", "n2")
+    assert (cluster.node("n1").full_stop.stop == stop) == (version == 3)
+    assert [cluster.get(key) for key in [*KEYS, b"never written"]] == [*KEYS, None]
 
 
 @thorough
@@ -227,9 +302,22 @@ def test_a_full_stop_during_a_slow_ring_change_loses_nothing(change, stop):
     cluster.fill()
     cluster.simulation.copy_s = 30.0
     change(cluster)
-    cluster.until(
-        lambda: all(item.node.record and item.node.record.step == "copy" for item in cluster.simulation.nodes.values())
-    )
+    cluster.until(cluster.all_copy)
     stop(cluster)
-    cluster.until(lambda: not any(map(cluster.simulation.is_running, cluster.simulation.nodes)))
+    cluster.until(cluster.all_have_exited)
     cluster.assert_all_return()
+
+
+@thorough
+def test_a_join_begins_again_although_etcd_has_missed_the_stop():
+    cluster = Stops(4)
+    cluster.fill()
+    cluster.simulation.copy_s = 30.0
+    join(cluster)
+    cluster.until(cluster.all_copy)
+    cluster.set_etcd(is_up=False)
+    by_signal(cluster)
+    cluster.until(cluster.all_have_exited)
+    cluster.set_etcd(is_up=True)
+    cluster.assert_all_return()
+    assert list(cluster.node("n5").record.ids) == cluster.ids

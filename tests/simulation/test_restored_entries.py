@@ -12,7 +12,7 @@ from zephyr.chaos.sim.restart_scenarios import RestartsRun
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS
 from zephyr.protocol.events import StopRequested
-from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.replication.repair import restore, witness
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import record_value
@@ -23,10 +23,13 @@ KEY, OTHER = b"key", b"other"
 class Restarts:
     """A cluster with state folders, whose nodes remember about 110 deletions. All have old values of two keys."""
 
+    version_max = CLUSTER_VERSION_MAX
+
     def __init__(self, count=3, **settings):
         self.ids = [f"n{number}" for number in range(1, count + 1)]
         settings = {"state_dir": "state", "shutdown_delay": 0.5, "memory": 128 << 10, **settings}
         self.simulation = Simulation(1, settings=replace(SETTINGS, **settings))
+        self.simulation.version_max = self.version_max
         self.simulation.tick_etcd(0.5, 600)
         self.start(*self.ids)
         for key in KEY, OTHER:

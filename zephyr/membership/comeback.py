@@ -21,12 +21,11 @@ from typing import Final, Literal, NamedTuple
 from zephyr.config import Settings
 from zephyr.protocol.events import Departure
 from zephyr.protocol.model import Instant, NodeId
+from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.record import RingRecord, decode_record
 
 AHEAD_MAX_MS: Final = 60_000
 """A file from further in the future has an unknown age."""
-UNRECORDED: Final = "unrecorded"
-"""Stands for the identity of a stop that no record shows."""
 
 
 class Outlook(NamedTuple):
@@ -75,13 +74,14 @@ class Comeback:
     def newest(self, record: RingRecord) -> RingRecord:
         """Return the file's record of a full stop if this one lacks nothing but that stop. Otherwise return this one.
 
-        etcd has such a record if it was down at the stop, or if it comes from a backup.
+        etcd has such a record if it was down at the stop, or if it comes from a backup. An earlier full stop may also
+        come from the file of a member that did not return from it in time.
         """
         saved = self.full_stop
         if saved is None or saved.version < record.version:
             return record
-        is_same = saved.cluster_id == record.cluster_id and saved.holders[:2] == record.holders[:2]
-        return saved if is_same else record
+        is_earlier = record.full_stop is not None or saved.holders[:2] == record.holders[:2]
+        return saved if is_earlier and saved.cluster_id == record.cluster_id else record
 
     def observe(self, record: RingRecord) -> None:
         """Follow a record that this node has adopted."""
@@ -124,9 +124,9 @@ def _is_of_last_life(departure: Departure, saved: RingRecord, record: RingRecord
     """
     if record.absence is None or (named := record.absence.epoch_of(departure.node_id)) is None:
         return not departure.stop and departure.epoch > 0 and record.version == saved.version
-    if not departure.epoch:
-        return record.absence.stop == departure.stop
-    return named <= departure.epoch and record.shape == saved.holders.shape
+    # Release 0.3 wrote no epoch, but the record of its stop names the process.
+    epoch = departure.epoch or (saved.absence.epoch_of(departure.node_id) if saved.absence and departure.stop else None)
+    return epoch is not None and named <= epoch and record.shape == saved.holders.shape
 
 
 def _is_kept(node_id: NodeId, last: RingRecord, record: RingRecord) -> bool:

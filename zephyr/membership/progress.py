@@ -24,7 +24,9 @@ ASK_ONCE_PAUSE_S = 0.5
 """Least time between two rounds that `ask_once` causes."""
 _COUNT_BYTES = 4
 
-Watcher: TypeAlias = Literal["founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop"]
+Watcher: TypeAlias = Literal[
+    "founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop", "restore"
+]
 
 
 class Report(NamedTuple):

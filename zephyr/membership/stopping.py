@@ -86,6 +86,8 @@ def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -
         return Plan(obstacle="the ring is changing", patience=1.0)
     if obstacle := no_place(record, settings.id):
         return Plan(obstacle=obstacle)
+    if _must_keep_stop(cluster):
+        return Plan(obstacle="members are away since the last full stop, and may run release 0.3")
     rows = _members(record, view)
     going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
     staying = [row for row in rows if row not in going and not row.is_restarting]
@@ -168,7 +170,9 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     if not rows or are_all_stopping(cluster, view):
         return "all members have stopped already"
     is_plain = record.step == "settled" and record.full_stop is None
-    if not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows):
+    if _must_keep_stop(cluster) or (
+        not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows)
+    ):
         what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
         return f"{what}: try again when zephyr health --cluster passes"
     if obstacle := cluster.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
@@ -178,6 +182,13 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     if unsaved := [row for row in rows if row.member.id in record.holder_ids and not machine_of(row.member)]:
         return f"without --state-dir, the data of {_ids(unsaved)} would be lost"
     return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(cluster, view, rows))
+
+
+def _must_keep_stop(cluster: Cluster) -> bool:
+    """Return whether a full stop must stay as it is, because release 0.3 uses its file only in the very same one."""
+    record = cluster.record
+    is_standing = record is not None and record.full_stop is not None and bool(cluster.absences.away)
+    return is_standing and record is not None and record.cluster_version < features.STOPS_AT_ANY_STEP
 
 
 def _members(record: RingRecord, view: ClusterView) -> list[MemberView]:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from math import inf
 
 from zephyr.config import SLOTS, Settings
+from zephyr.membership.absences import ASK_FIRST_S, ASK_MAX_S
 from zephyr.membership.comeback import majority, may_vote
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.node.control import ControlPlane
@@ -17,14 +18,16 @@ from zephyr.node.status import StateFileStatus
 from zephyr.node.timeline import note
 from zephyr.protocol import features
 from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant
 from zephyr.protocol.pages import SlotPart
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.witness import IN_FILE
 from zephyr.ring.record import RingRecord, decode_record
 from zephyr.ring.transition import AnyRing
 from zephyr.store.pages import slot_parts
-from zephyr.store.record import CLOCK_DRIFT_MAX_MS, version_after, version_unix_ms
+from zephyr.store.record import CLOCK_DRIFT_MAX_MS, VERSION_BYTES, version_after, version_unix_ms
 from zephyr.store.state_file import StateReader, StateWriter
 
 
@@ -41,6 +44,8 @@ class SavedState:
         self._restore = restore
         self._reader: StateReader | None = None
         self._is_saving = False
+        self.is_ring_in_doubt = False
+        """Whether the others may have gone on without the members that are back. Only their own files gave the ring."""
         self._dropped = ""
         """Why unchecked pages were dropped, for people."""
         self._ends_s = inf
@@ -53,12 +58,17 @@ class SavedState:
 
         A value in a file says that its node has acknowledged no later deletion. That is known of the slots that are
         whole, and of the unchecked pages of a current file. Of any other slot, this node may have fetched a value whose
-        deletion it has lost, unless the value is newer than this node's part in the slot.
+        deletion it has lost, unless the value is newer than this node's part in the slot, or than a value in its file.
         """
         rebalancing, store, own_id = self._rebalancing, self._rebalancing.transfers.store, self._settings.id
         last, leftover, self._is_saving = decode_record(departure.record), self._restore.halt(), True
         is_current = self._control.comeback.outlook.last is not None
         since_ms = rebalancing.changed_unix_ms + CLOCK_DRIFT_MAX_MS
+        versions = self._restore.pages.keys.versions
+
+        def is_vouched_for(key: Key, found: bytes) -> bool:
+            is_in_file = versions is not None and versions.statement(key, found[:VERSION_BYTES]) == IN_FILE
+            return is_in_file or version_unix_ms(found) > since_ms
 
         def is_whole(slot: int) -> bool:
             is_known = rebalancing.is_whole(slot) if leftover.is_complete else rebalancing.is_in_sync(slot)
@@ -69,7 +79,7 @@ class SavedState:
                 yield from leftover.of(slot)
             if not store.is_blank(slot) and own_id in ring.owners(slot) and not is_whole(slot):
                 for part in slot_parts(store, slot):
-                    yield part.only({key for key, found in part.entries.items() if version_unix_ms(found) > since_ms})
+                    yield part.only({key for key, found in part.entries.items() if is_vouched_for(key, found)})
 
         has_ring = record is not None and record.holders == last.holders
         return StateWriter(departure, store, is_whole, range(SLOTS if has_ring else 0), more)
@@ -139,7 +149,20 @@ class SavedState:
                 effects.append(SpendState())
             effects += self._carry_out(row.decision, refusal, now)
             self.state = row.following
+        if self.is_ring_in_doubt:
+            self._ask_for_ring(record, now)
         return effects
+
+    def _ask_for_ring(self, record: RingRecord | None, now: Instant) -> None:
+        """End the doubt when most members use this ring. One of them would have known of a later one."""
+        progress, own_id = self._control.cluster.progress, self._settings.id
+        if record is not None and record.full_stop is not None and self.state != "used":
+            others = [progress.report(item).ring_version == record.version for item in record.ids if item != own_id]
+            if 2 * (sum(others) + 1) <= len(record.ids):
+                progress.watch("restore", len(self._control.links.living), ASK_FIRST_S, ASK_MAX_S, now)
+                return
+        self.is_ring_in_doubt = False
+        progress.unwatch("restore")
 
     def _has_place(self, record: RingRecord | None) -> bool:
         return record is not None and record.owner_place(self._settings.id) is not None
@@ -197,10 +220,11 @@ class SavedState:
     def _begin_check(self) -> None:
         outlook, reader, restore = self._control.comeback.outlook, self._reader, self._restore
         assert reader is not None
-        loaded, slots = reader.finish(), reader.whole_slots
-        if loaded.departure is not None and not loaded.departure.epoch and not loaded.problem:
-            slots = restore.pages.listed_slots  # Release 0.3 saved only whole slots, and did not list them.
         if outlook.last is not None:
-            self._rebalancing.resumed.update(slots)
+            # Release 0.3 listed no slots. Its files vote only if nothing was acknowledged since their full stop, and
+            # all that can be fetched after one has witnesses.
+            is_unlisted = bool(outlook.stop) and reader.departure is not None and not reader.departure.epoch
+            self._rebalancing.resumed.update(range(SLOTS) if is_unlisted else reader.whole_slots)
         reader.whole_slots = set()
+        self.is_ring_in_doubt = self._control.etcd is None and bool(outlook.stop)
         restore.begin(outlook.stop, majority(outlook.last) if outlook.stop and outlook.last is not None else 0)

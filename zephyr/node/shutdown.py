@@ -159,13 +159,18 @@ class Shutdown:
         known, record, own = self._record, self._control.cluster.record, self._settings.id
         if record is not None and record is not known:
             had_place, self._record = known is not None and known.place(own) is not None, record
-            self._is_dropped |= had_place and record.full_stop is not None and record.place(own) is None
+            self._is_dropped |= had_place and record.place(own) is None and self._is_stopping_now(record.full_stop)
         elif self.state == "running" and self._order is None:
             return []
         if now.monotonic_s >= self._due_s and self.state in _LOOKING:
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S
             self._plan = self._look(now)
         return self._follow_table(now)
+
+    def _is_stopping_now(self, stop: Absence | None) -> bool:
+        """Return whether a full stop names a process that still runs. Otherwise it is from before this node's start."""
+        others = self._control.swim.statuses().values()
+        return stop is not None and any(item.is_live and stop.stops(item.member) for item in others)
 
     def _look(self, now: Instant) -> Plan | None:
         cluster, view, order = self._control.cluster, self._rings.view, self._order
@@ -291,7 +296,9 @@ class Shutdown:
             case "announce stop":
                 return self._announce("stopping", now)
             case "announce leave":
-                return self._explain("handing-off", now) + self._announce("leaving", now)
+                return self._explain("handing-off", "this node cannot keep its place", now) + self._announce(
+                    "leaving", now
+                )
             case "propose":
                 return self._propose(now)
             case "finish writes":
@@ -299,7 +306,8 @@ class Shutdown:
             case "retire":
                 control.ownership.retire()
                 control.cluster.proposer.hurry()  # The ring of a full stop has waited for this.
-                return [] if self._is_recorded else self._explain("saving-unrecorded", now)
+                lead = "the ring record does not show this stop"
+                return [] if self._is_recorded else self._explain("saving-unrecorded", lead, now)
             case "save":
                 return self._save(now)
             case "leave":
@@ -314,14 +322,14 @@ class Shutdown:
         swim = self._control.swim
         return swim.update(replace(swim.member, state=state), now)
 
-    def _explain(self, kind: str, now: Instant) -> list[Effect]:
-        """Note why a node with a state folder cannot keep its place."""
+    def _explain(self, kind: str, lead: str, now: Instant) -> list[Effect]:
+        """Note why a node with a state folder has no record that keeps its place."""
         if not self._can_save():
             return []
         plan, cluster = self._plan, self._control.cluster
         obstacle = self._lasting_obstacle() if plan is None else plan.obstacle if plan.record is None else ""
         obstacle = obstacle or cluster.objection() or "etcd did not accept the record"
-        return [note(now, kind, self._settings.id, f"this node cannot keep its place: {obstacle}")]
+        return [note(now, kind, self._settings.id, f"{lead}: {obstacle}")]
 
     def _propose(self, now: Instant) -> list[Effect]:
         plan = self._plan
@@ -335,8 +343,9 @@ class Shutdown:
         return self._control.amend(plan.record, now)
 
     def _save(self, now: Instant) -> list[Effect]:
-        record, absence, member = self._rings.record, self._own_absence(), self._control.swim.member
+        record, member = self._rings.record, self._control.swim.member
         if record is None or not self._can_save() or no_place(record, member.id):
             return []
+        absence = record.full_stop or self._own_absence()
         self._is_saving, stop = True, "" if absence is None else absence.stop
         return [SaveState(Departure(member.id, record.cluster_id, stop, record.text, now.unix_ms, member.epoch))]

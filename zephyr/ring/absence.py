@@ -12,6 +12,8 @@ from zephyr.config import MEMBERS_MAX
 from zephyr.protocol.member import EPOCH_MAX, Id, Zone
 from zephyr.protocol.model import Member, NodeId
 
+UNRECORDED: Final = "unrecorded"
+"""Stands for the identity of a stop that no record shows."""
 _GRACE_MAX_S: Final = 30 * 86400
 
 

@@ -54,18 +54,23 @@ class Forgotten:
 
     def without_outdated(self, parts: list[SlotPart], count: int) -> list[SlotPart]:
         """Return the parts without the entries that are older than a ghost forgotten after this `count`."""
-        assert self.knows_since(count)
         if count == self.count:
             return parts
-        listed = bytes(self._listed[(count - self.count) * _GHOST_BYTES :])
         versions: dict[bytes, Version] = {}
+        self.collect(versions, count)
+        return [without_older(part, versions) for part in parts]
+
+    def collect(self, versions: dict[bytes, Version], count: int) -> None:
+        """Add the ghosts that were forgotten after this `count` to the highest versions by the hashes of their keys."""
+        assert self.knows_since(count)
+        listed = bytes(self._listed[len(self._listed) - (self.count - count) * _GHOST_BYTES :])
         for at in range(0, len(listed), _GHOST_BYTES):
             key_hash = listed[at : at + _HASH_BYTES]
             versions[key_hash] = max(listed[at + _HASH_BYTES : at + _GHOST_BYTES], versions.get(key_hash, b""))
-        return [_without_older(part, versions) for part in parts]
 
 
-def _without_older(part: SlotPart, versions: dict[bytes, Version]) -> SlotPart:
+def without_older(part: SlotPart, versions: dict[bytes, Version]) -> SlotPart:
+    """Return a part without the entries that are older than the versions from `collect`."""
     older = {
         key
         for key, found in part.entries.items()

@@ -14,9 +14,11 @@ from msgspec import ValidationError
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAGE_KEYS_MAX
+from zephyr.protocol.model import Version
 from zephyr.protocol.pages import SlotPart, pack_page, unpack_page
 from zephyr.replication.repair.witness import NEWER, SAVED_VERSION_BYTES, SavedKeys, SavedVersions, waiting_rows
 from zephyr.ring.slots import key_slot
+from zephyr.store.forgotten import without_older
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.pages import check_parts
@@ -56,8 +58,6 @@ class SavedPages:
         """The last one is checked first, so that the allocator can return its memory."""
         self.waiting: list[Page] = []
         self.keys = SavedKeys()
-        self.listed_slots: set[int] = set()
-        """The slots of which the versions have anything."""
         self._store = store
         self._versions_bytes = 0
         self._bodies: dict[bytes, int] = {}
@@ -95,7 +95,6 @@ class SavedPages:
         if versions is not None:
             for part in page.parts():
                 versions.add(part)
-                self.listed_slots.add(part.slot)
             self._versions_bytes += count * SAVED_VERSION_BYTES
             self._store.memory.restored_bytes += count * SAVED_VERSION_BYTES
 
@@ -151,7 +150,7 @@ class SavedPages:
     def forget_versions(self) -> None:
         """End the file's time as a witness."""
         self._store.memory.restored_bytes -= self._versions_bytes
-        self.keys.versions, self._versions_bytes, self.listed_slots = None, 0, set()
+        self.keys.versions, self._versions_bytes = None, 0
 
     def drop_all(self) -> None:
         """Drop all that is left of the file."""
@@ -171,11 +170,13 @@ class Leftover:
         self._pages = deque(sorted(pages.due + pages.waiting, key=lambda page: page.number))
         self._parts: deque[SlotPart] = deque()
         self._is_empty = not self._pages
+        self._forgotten: dict[bytes, Version] = {}
+        self._forgotten_count = 0
 
     @property
     def is_complete(self) -> bool:
         """Whether the node knows all that it has refuted. Without versions, it relies on the store's memory."""
-        return self._versions is not None or self._is_empty or self._store.forgotten.knows_since(0)
+        return self._versions is not None or self._is_empty or self._store.forgotten.knows_since(self._forgotten_count)
 
     def of(self, slot: int) -> Iterator[SlotPart]:
         """Yield the parts of a slot. The slots must ascend from call to call."""
@@ -190,9 +191,10 @@ class Leftover:
     def _unrefuted(self, part: SlotPart) -> SlotPart:
         store, versions, kept = self._store, self._versions, set[Key]()
         if versions is None:
-            if not store.forgotten.knows_since(0):
+            if not self.is_complete:
                 return SlotPart(part.slot, {})
-            part = store.forgotten.without_outdated([part], 0)[0]
+            store.forgotten.collect(self._forgotten, self._forgotten_count)
+            self._forgotten_count, part = store.forgotten.count, without_older(part, self._forgotten)
         for key, record in part.entries.items():
             version = record[:VERSION_BYTES]
             is_newest = (store.stored(part.slot, key) or b"") < version and store.mark(part.slot, key) <= version

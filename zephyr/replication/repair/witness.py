@@ -8,7 +8,8 @@ a value of its key. That value may be older than the saved one, because a deleti
     outdated            any owner knows a newer version, be it a value, a tombstone, a ghost or a flush mark
     kept                an owner that is in sync is a witness. This node would fetch a value from it anyway
     kept                after a full stop, the files of a majority of the last owners are witnesses. One of them would
-                        have taken part in any write or deletion that a majority acknowledged
+                        have taken part in any write or deletion that a majority acknowledged. If the stop was not
+                        recorded, an owner may have stayed up, and files do not count against it
     waiting             otherwise, while an owner is absent. This node then does not count for reads of the key
     unconfirmed         otherwise
 
@@ -27,6 +28,7 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.protocol.operations import Vouch, Vouched
 from zephyr.protocol.pages import SlotPart
+from zephyr.ring.absence import UNRECORDED
 from zephyr.ring.slots import key_slot
 from zephyr.store.ranges import key_hash_bytes
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
@@ -38,6 +40,8 @@ NOTHING: Final = 0
 IN_FILE: Final = 1
 IN_SYNC: Final = 2
 NEWER: Final = 3
+STAYED_WITHOUT: Final = 4
+"""The owner is in sync without a file, and has no value. Only said after an unrecorded stop."""
 
 SAVED_VERSION_BYTES: Final = 32
 """Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
@@ -138,8 +142,10 @@ def testify(
             statements.append(NEWER)
         elif is_current and record and not record_is_tombstone(record):
             statements.append(IN_SYNC)
+        elif file is not None:
+            statements.append(file.statement(key, version))
         else:
-            statements.append(NOTHING if file is None else file.statement(key, version))
+            statements.append(STAYED_WITHOUT if is_current and request.stop == UNRECORDED else NOTHING)
     return Vouched(bytes(statements))
 
 
@@ -149,16 +155,17 @@ def weigh(answers: list[bytes], number: int, files_needed: int) -> int:
     `number` is the value's position in the other owners' answers. `files_needed` includes this node's file, and is 0 if
     files do not count.
     """
-    files, is_held = 1, False
+    files, is_held, is_vetoed = 1, False, False
     for answer in answers:
         said = answer[number]
         if said == NEWER:
             return NEWER
         is_held = is_held or said == IN_SYNC
+        is_vetoed = is_vetoed or said == STAYED_WITHOUT
         files += said == IN_FILE
     if is_held:
         return IN_SYNC
-    return IN_FILE if 0 < files_needed <= files else NOTHING
+    return IN_FILE if 0 < files_needed <= files and not is_vetoed else NOTHING
 
 
 def _hash(key: Key) -> bytes:
