@@ -190,6 +190,7 @@ def test_an_absence_lasts_until_every_member_has_heard_of_the_return():
     assert cluster.kept_places()
 
 
+@pytest.mark.thorough
 def test_a_node_that_stays_away_is_removed_after_the_grace_time_and_a_newcomer_waits_for_that():
     cluster = Saving()
     cluster.stop("n3")
@@ -200,6 +201,7 @@ def test_a_node_that_stays_away_is_removed_after_the_grace_time_and_a_newcomer_w
     assert values(cluster, "n4") == {b"old"}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("cause", "staying"),
     [
@@ -219,6 +221,7 @@ def test_any_other_departure_ends_the_absence_at_once(cause, staying):
     assert values(cluster, "n1") == {b"old"}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("pause_s", [0, 5, *(pytest.param(item, marks=thorough) for item in (1, DELAY_S + 0.01))])
 def test_a_scale_down_from_five_to_three_loses_no_key(pause_s):
     cluster = Saving(IDS)
@@ -276,6 +279,7 @@ def test_processes_of_one_machine_hand_off_if_they_share_slots():
     assert cluster.log("would lack a quorum")
 
 
+@pytest.mark.thorough
 def test_processes_of_one_machine_go_together_and_are_ready_together():
     zones = {item: {"zone": item} for item in THREE} | {item: {"machine": "m", "zone": "m"} for item in ONE_MACHINE}
     cluster = Saving(IDS, own_settings=zones)
@@ -357,6 +361,7 @@ def test_the_owners_of_a_busy_key_stop_with_the_same_version(seed):
     assert None not in held
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("is_wiped", [False, True])
 def test_a_full_stop_needs_etcd_neither_at_the_signal_nor_its_data_at_the_start(is_wiped):
     cluster = Saving()
@@ -386,6 +391,7 @@ def test_a_file_does_not_take_over_another_cluster():
     assert "from cluster id" in cluster.node("n1").comeback.outlook.reason
 
 
+@pytest.mark.thorough
 def test_a_node_that_never_returns_holds_the_others_up_for_the_grace_time():
     cluster = Saving()
     cluster.stop(*THREE)
@@ -458,6 +464,7 @@ def test_an_operator_stops_all_members():
     assert sorted(cluster.headers) == THREE
 
 
+@pytest.mark.thorough
 def test_members_that_hold_may_be_replaced_one_by_one_however_long_it_takes():
     cluster = Saving()
     cluster.order_stop(hold=True)

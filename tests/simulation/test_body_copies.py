@@ -111,6 +111,7 @@ def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_
     assert status() == OK
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("has_missed_all", [False, True])
 def test_a_full_stop_keeps_a_collection_whose_newest_head_has_no_body(has_missed_all):
     """The writer has died, or timed out, before any owner could acknowledge that head."""

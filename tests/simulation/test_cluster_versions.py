@@ -82,6 +82,7 @@ def test_the_version_rises_only_on_request_and_when_every_member_is_alive_and_up
     assert cluster.read_all("n3") == []
 
 
+@pytest.mark.thorough
 @with_and_without_etcd
 @pytest.mark.parametrize("old", OLDER)
 def test_an_old_node_in_a_finished_cluster_exits_and_changes_no_ring(settings, old):
@@ -170,6 +171,7 @@ def test_an_old_node_that_was_cut_off_during_the_upgrade_exits_when_it_returns(o
     assert (cluster.rings()["n1"], versions(cluster)) == (IDS[:4], {NEWEST})
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("news", [{"step": "verify"}, {"cluster_version": NEWEST + 1, "members": {}}])
 def test_a_record_of_a_newer_release_freezes_the_ring_and_is_never_replaced(cluster, news):
     cluster.write_all(b"value")

@@ -50,6 +50,7 @@ def test_a_token_is_taken_once_and_no_request_fails():
     take_tokens(Scene())
 
 
+@pytest.mark.thorough
 def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
     scene = Scene()
     scene.simulation.clock_offsets_ms.update({node_id: 2 * number for number, node_id in enumerate(IDS)})
@@ -257,6 +258,7 @@ def test_an_uncontested_write_needs_no_round():
     assert sum(scene.updates(node_id).rounds.update_count for node_id in IDS) == 20
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("prefix", [KEY, b"other"])
 def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix):
     scene, results = Scene(), []

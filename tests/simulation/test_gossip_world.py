@@ -40,6 +40,7 @@ def test_an_ended_process_is_known_to_all_within_half_a_second(scenario, nodes):
     assert values(f"{scenario},nodes={nodes}")["all_s"] < 0.5
 
 
+@pytest.mark.thorough
 def test_a_run_goes_on_after_the_death_for_as_long_as_asked():
     text = "crash,nodes=10,lasts_s=30.0"
     assert values(text) == values("crash,nodes=10")

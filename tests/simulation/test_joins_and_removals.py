@@ -389,6 +389,7 @@ def test_without_etcd_the_dead_leave_and_both_sides_of_a_split_serve():
 # --- drained members ----------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_a_drained_member_hands_its_data_over_and_goes_on_to_coordinate(cluster):
     cluster.write_all(b"new")
     cluster.drain("n4", by="n2")

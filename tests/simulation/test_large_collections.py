@@ -327,6 +327,7 @@ def test_dump_gives_only_what_restore_takes():
     assert "--value-max" in scene.run(scene.outsider, [b"dump", KEY])[0].text
 
 
+@pytest.mark.thorough
 def test_one_step_changes_a_bounded_amount_but_may_remove_any_range(scene):
     for batch in range(9):
         names = [b"%d-%d" % (batch, number) + bytes(99_000) for number in range(10)]

@@ -137,6 +137,7 @@ class Other:
         self.reply, self.request = self.request(), None
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
     keys = Keys(version, form)
@@ -149,6 +150,7 @@ def test_a_collector_gets_each_update_once_under_a_steady_stream(version, form):
         assert stop() == collected + keys.count(old)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("version", [3, 4])
 def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_that_gets_an_error(version):
     keys = Keys(version, value_max=1024)
@@ -187,6 +189,7 @@ def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
     assert copy.finish() == reply
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename(version, form):
     keys = Keys(version, form)
@@ -219,6 +222,7 @@ def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_err
     assert found == {("OK", 0, 0), (NO_SUCH_KEY, 0, 0)}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_no_failure_of_a_step_empties_both_keys_and_after_a_write_it_is_unknown(version, form):
     keys, found = Keys(version, form), set()

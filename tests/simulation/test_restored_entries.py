@@ -226,6 +226,7 @@ def test_a_write_that_one_file_has_beats_the_older_value_of_the_majority(value):
     assert cluster.read(KEY) == value
 
 
+@pytest.mark.thorough
 def test_a_deletion_holds_that_one_file_has_missed_and_the_others_have_forgotten():
     cluster = Restarts()
     cluster.write_without(["n3"], None)

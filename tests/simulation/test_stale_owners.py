@@ -75,6 +75,7 @@ def test_a_long_lease_confirms_no_node_that_is_cut_off():
     assert cluster.stale_reads("n3", 1.0) == 0
 
 
+@pytest.mark.thorough
 def test_a_node_that_missed_its_own_removal_and_return_refetches_its_data():
     cluster = Cluster(lease_ttl=60.0).started()  # It stays registered.
     remove_while_cut_off(cluster)
@@ -112,6 +113,7 @@ def test_a_write_that_one_owner_missed_survives_when_the_other_two_are_replaced_
     assert len(found) > 80
 
 
+@pytest.mark.thorough
 def test_a_write_by_an_older_ring_reaches_every_owner_of_the_newer_one(cluster):
     cluster.keys = [b"key-%d" % number for number in range(200)]
     exchange = cluster.node("n1").exchange

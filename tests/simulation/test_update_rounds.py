@@ -88,6 +88,7 @@ def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     assert scene.value() == 4
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("cluster_version", [2, 3])
 def test_a_patch_succeeds_amid_puts(cluster_version):
     scene = Scene()
@@ -114,6 +115,7 @@ def test_a_put_outlasts_many_rounds():
     assert [scene.held(owner, KEY) for owner in scene.owners(KEY)].count(b"1") >= 2
 
 
+@pytest.mark.thorough
 def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     scene = Scene()
     for node_id in IDS:
@@ -147,6 +149,7 @@ def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
     assert scene.value() == 30
 
 
+@pytest.mark.thorough
 def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
     scene = Scene()
     for passes in (PASSES_MIN, 2 * PASSES_MIN, 4 * PASSES_MIN):
@@ -187,6 +190,7 @@ def count_during_stalls(scene, stalls, stall_s, period_s):
     return prompt
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("period_s", [0.25, 0.29])
 def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s):
     scene = Scene()
@@ -201,6 +205,7 @@ def passed_over(scene):
     return [entry.detail for node_id in IDS for entry in scene.node(node_id).timeline if entry.kind == "owner-unfit"]
 
 
+@pytest.mark.thorough
 def test_an_owner_that_is_late_because_it_is_busy_is_not_passed_over():
     scene = Scene()
     scene.node(scene.first).handle(LoopWorked(0.9), scene.simulation.instant())
@@ -211,6 +216,7 @@ def test_an_owner_that_is_late_because_it_is_busy_is_not_passed_over():
     assert scene.unfit() == [scene.first]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("turn_s", [0.08, 0.2])
 def test_no_owner_is_passed_over_when_a_load_slows_all_nodes(turn_s):
     scene, results = Scene(), []
@@ -233,6 +239,7 @@ def test_no_owner_is_passed_over_when_a_load_slows_all_nodes(turn_s):
     assert {scene.ended(result).failure for result in results} == {None}
 
 
+@pytest.mark.thorough
 def test_an_owner_is_not_passed_over_for_rare_stalls():
     scene = Scene()
     count_during_stalls(scene, 4, 0.3, 2)

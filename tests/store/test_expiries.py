@@ -54,6 +54,7 @@ def test_each_of_a_few_values_expires_at_its_expiry(ttl_ms: int):
         assert values.expire(START_MS + ttl_ms + number) == 1
 
 
+@pytest.mark.thorough
 def test_of_many_values_few_have_expired_and_few_are_examined_for_each_that_expires():
     values, count, shares = Values(), 5000, []
     for number in range(count):

@@ -191,6 +191,7 @@ def test_the_log_and_past_states_stay_within_their_share_and_end():
     store.check_invariants()
 
 
+@pytest.mark.thorough
 def test_a_full_store_makes_room_for_a_body_in_slices_before_it_arrives():
     store, writer = make_store(2 << 20), Writer()
     for number in range(20_000):
