@@ -3,9 +3,8 @@
 The code cannot be copied, least of all compiled. A state of a node is therefore a sequence of inputs, which a new node
 replays when a reaction is not in the memo yet.
 
-Two sequences count as one state if they consist of the same inputs, have caused the same outputs, and leave the same
-entry and the same timer. That is an assumption about the code, and saves most of the work: two acknowledgements in
-either order are one state. `is_exact` does without it, and the tests compare the results.
+An answer is *idle* if no request waits for it, and it causes no output. The third acknowledgement of a write usually
+is. Sequences that differ only in the places of idle answers count as one state.
 """
 
 from __future__ import annotations
@@ -217,16 +216,14 @@ class NodeState:
     content: Content
     inputs: tuple[tuple[Input, float], ...] = ()
     """One of the sequences that lead here, with the monotonic second of each input."""
-    seen: frozenset[object] = frozenset()
-    """The inputs and the outputs."""
+    idle: frozenset[Input] = frozenset()
+    """The idle answers among them."""
     now_s: float = BEGIN_S
     deadline_s: float = inf
     owed: tuple[Message, ...] = ()
     call_count: int = 0
     """Number of calls that it has sent."""
     reactions: dict[tuple[Input, float], Reaction] = field(default_factory=dict)
-    idle_answers: dict[Message, bool] = field(default_factory=dict)
-    """The results of `Memo.is_idle`."""
 
 
 class Reaction(NamedTuple):
@@ -235,12 +232,14 @@ class Reaction(NamedTuple):
     state: NodeState
     sent: tuple[Message, ...]
     ended: tuple[Call, ...]
+    is_idle: bool
 
 
 class Memo:
-    """The states and messages that have occurred so far. Cases can share it."""
+    """The states and messages that have occurred so far."""
 
     def __init__(self, *, is_exact: bool = False) -> None:
+        """If it `is_exact`, no answer counts as idle."""
         self._is_exact = is_exact
         self._messages: dict[tuple[object, ...], Message] = {}
         self._states: dict[object, NodeState] = {}
@@ -268,14 +267,6 @@ class Memo:
         timed = given, max(state.now_s, now_s)
         return state.reactions.get(timed) or state.reactions.setdefault(timed, self._run(state, *timed))
 
-    def is_idle(self, state: NodeState, answer: Message) -> bool:
-        """Return whether no request waits for an answer, and it causes no output. Its moment then does not matter."""
-        if answer not in state.idle_answers:
-            following, sent, ended = self.react(state, answer, state.now_s)
-            is_quiet = not (self._is_exact or sent or ended) and following.content == state.content
-            state.idle_answers[answer] = is_quiet and not self._shell(state).awaits(answer, state.now_s)
-        return state.idle_answers[answer]
-
     def _shell(self, state: NodeState) -> Shell:
         last, shell = self._shells.pop(state.setup.node_id, (None, None))
         if shell is None or last is not state:
@@ -285,21 +276,18 @@ class Memo:
         return shell
 
     def _run(self, state: NodeState, given: Input, now_s: float) -> Reaction:
-        setup, shell = state.setup, self._shell(state)
+        shell = self._shell(state)
         shell.feed(given, now_s)
-        following = NodeState(
-            setup,
-            shell.checked_content(now_s),
-            (*state.inputs, (given, now_s)),
-            state.seen.union(
-                [(given, now_s, state.content) if isinstance(given, str) else given], shell.sent, shell.ended
-            ),
-            now_s,
-            shell.deadline(),
-            tuple(shell.owed.values()),
-            state.call_count + sum(not message.is_answer for message in shell.sent),
+        sent, ended, content = tuple(shell.sent), tuple(shell.ended), shell.checked_content(now_s)
+        is_quiet = not (sent or ended or self._is_exact) and content == state.content
+        is_idle = False
+        if is_quiet and isinstance(given, Message) and given.is_answer:
+            is_idle = not self._shell(state).awaits(given, now_s)
+        inputs, idle = (*state.inputs, (given, now_s)), state.idle | {given} if is_idle else state.idle
+        call_count = state.call_count + sum(not message.is_answer for message in sent)
+        following = self._states.setdefault(
+            (state.setup, tuple(timed for timed in inputs if timed[0] not in idle), idle, now_s),
+            NodeState(state.setup, content, inputs, idle, now_s, shell.deadline(), (*shell.owed.values(),), call_count),
         )
-        past = following.inputs if self._is_exact else following.seen
-        following = self._states.setdefault((setup, past, following.content, now_s, following.deadline_s), following)
-        self._shells[setup.node_id] = following, shell
-        return Reaction(following, tuple(shell.sent), tuple(shell.ended))
+        self._shells[state.setup.node_id] = following, shell
+        return Reaction(following, sent, ended, is_idle)

@@ -66,7 +66,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--reorderings", type=float, help="how often a run may depart from the usual order; inf for every order")
     add("--calls", type=float, help="the bound on retries: after this many calls, a run goes on in one order")
     add("--overtake", action=argparse.BooleanOptionalAction, dest="may_overtake", help="within a connection")
-    add("--exact", action="store_true", help="tell a node's states apart by the order of all its inputs")
+    add("--exact", action="store_true", help="try every order even for answers that nobody waits for")
     add("--cluster-version", type=int, choices=range(3, CLUSTER_VERSION_MAX + 1), default=CLUSTER_VERSION_MAX)
     add("--jobs", type=int, default=os.cpu_count(), help="number of processes")
     add("--replay", type=Path, metavar="FILE", help="play a script")

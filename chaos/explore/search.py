@@ -1,7 +1,7 @@
 """The search: depth first through all steps of a case. It skips equivalent orders in three ways.
 
 - Orders that lead to the same state share all that follows it. So steps at different nodes commute.
-- An answer that nobody waits for arrives at once.
+- An idle answer arrives at once (`zephyr.chaos.explore.nodes`).
 - When all clients have their answers, the remaining messages arrive in one order. Final reads follow each of them.
 """
 

@@ -60,7 +60,7 @@ class Judge:
         calls: list[Call] = []
         while inputs:
             node_id, given = inputs.popleft()
-            nodes[node_id], sent, ended = memo.react(nodes[node_id], given, END_S + 2)
+            nodes[node_id], sent, ended, _ = memo.react(nodes[node_id], given, END_S + 2)
             calls += ended
             for message in sent:
                 arriving = message if message.receiver in nodes else memo.answer(message, UNSENT, ("it has crashed",))

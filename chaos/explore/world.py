@@ -115,7 +115,7 @@ class World:
         """Return an answer that can arrive, and whose moment does not matter."""
         for message in self._arriving(state):
             node = state.nodes[self._places[message.receiver]]
-            if message.is_answer and node is not None and self.memo.is_idle(node, message):
+            if message.is_answer and node is not None and self.memo.react(node, message, state.now_s).is_idle:
                 return message
         return None
 
@@ -172,7 +172,7 @@ class World:
         at = self._places[node_id]
         node = nodes[at]
         assert node is not None
-        node, sent, ended = self.memo.react(node, given, at_s or now_s)
+        node, sent, ended, _ = self.memo.react(node, given, at_s or now_s)
         for call in ended:
             log = self._logged(log, call)
         if fault == "crash":

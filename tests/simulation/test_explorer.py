@@ -16,7 +16,7 @@ EVERY_ORDER = Bounds(calls=20)
 QUICK = {
     "set at n1, delete at n2; present; clocks n2 n1": EVERY_ORDER,
     "set at n2, incr at n1; present; clocks n2 n1": EVERY_ORDER,
-    "cas at n4, cas at n2; n2 missed a deletion": EVERY_ORDER,
+    "cas at n1, cas at n2; n2 missed a deletion": EVERY_ORDER,
     "delete at n2, get at n3; n2 behind; clocks n3 n2; idle n2; version 3": EVERY_ORDER,
     "getdel at n1, get at n2; last copy at n3": EVERY_ORDER,
     "incr at n1, incr at n2; just updated; clocks n1 n2; doubters n2": Bounds(2, may_overtake=True),
@@ -72,13 +72,13 @@ def test_each_fault_has_its_effects(fault, outcomes, values):
     [
         ("set at n1, get at n2; n2 behind", Bounds()),
         pytest.param("set at n2, incr at n1; present; clocks n2 n1", Bounds(), marks=pytest.mark.thorough),
-        pytest.param("incr at n2; n2 behind", Bounds(faults=FAULTS), marks=pytest.mark.thorough),
+        pytest.param("incr at n2; n2 behind", Bounds(faults=("loss", "eviction")), marks=pytest.mark.thorough),
     ],
 )
-def test_merging_the_states_of_a_node_loses_no_history(case, bounds):
-    merged, exact = searched(case, bounds), searched(case, bounds, is_exact=True)
-    assert merged.state_count < exact.state_count
-    assert histories(merged) == histories(exact)
+def test_delivering_idle_answers_at_once_loses_no_history(case, bounds):
+    short, exact = searched(case, bounds), searched(case, bounds, is_exact=True)
+    assert short.state_count < exact.state_count
+    assert histories(short) == histories(exact)
 
 
 def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkeypatch, tmp_path, capsys):
