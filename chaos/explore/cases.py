@@ -34,8 +34,11 @@ STARTS = {
     "n2 missed a deletion": (_TOMBSTONE, _OLD, _TOMBSTONE),
     "last copy at n3": (_GHOST, _GHOST, _VALUE),
     "just updated": (_VALUE, _VALUE, _VALUE),
+    "just promised": (_VALUE, _VALUE, _VALUE),
 }
-"""What the owners hold. In the last start, an `incr` at n1 has just ended, and has left its promises."""
+"""What the owners hold."""
+_PROLOGUES = {"just updated": "incr", "just promised": "cas"}
+"""Start -> the update that has just ended at n1. The `cas` asks for an absent key, so it leaves only promises."""
 
 
 class Operation(NamedTuple):
@@ -45,7 +48,7 @@ class Operation(NamedTuple):
     node_id: NodeId
     name: str
     has_tag: bool
-    """Whether the key had a value at first."""
+    """Whether a `cas` asks for the first value, and not for an absent key."""
 
     @property
     def step(self) -> Step:
@@ -115,7 +118,8 @@ class Case(NamedTuple):
 
     def prologue(self) -> list[Operation]:
         """Return the operations that end before any other begins."""
-        return [Operation(len(self.operations) + 1, "n1", "incr", self.has_value)] * (self.start == "just updated")
+        name = _PROLOGUES.get(self.start)
+        return [] if name is None else [Operation(len(self.operations) + 1, "n1", name, has_tag=False)]
 
     def setups(self) -> list[Setup]:
         """Return the nodes, the owners first."""

@@ -1,6 +1,6 @@
 """The parts of a complete run: their cases and their bounds.
 
-Each part has every combination of operations. A combination runs in several *variants*, which differ in the
+Each part has every combination of its operations. A combination runs in several *variants*, which differ in the
 coordinators, the order of their clocks and the start. There are too many for one run, so each combination takes the
 next ones in turn.
 """
@@ -11,7 +11,7 @@ from itertools import combinations_with_replacement, permutations
 from typing import NamedTuple
 from zlib import crc32
 
-from zephyr.chaos.explore.cases import NAMES, STARTS, Case
+from zephyr.chaos.explore.cases import NAMES, STARTS, Case, parse_case
 from zephyr.chaos.explore.search import Bounds
 from zephyr.chaos.explore.world import FAULTS
 from zephyr.protocol.model import NodeId
@@ -33,6 +33,8 @@ class Part(NamedTuple):
     """How many each combination of operations gets."""
     bounds: Bounds
     names: tuple[str, ...] = NAMES
+    always: tuple[str, ...] = ()
+    """Variants that every run has, because few others show a known kind of bug."""
 
     def cases(self, cluster_version: int = 4) -> list[Case]:
         """Return the cases: the first variant of each combination, then the second, and so on."""
@@ -53,7 +55,7 @@ class Part(NamedTuple):
                 start = starts[(variant % len(orders) + variant // len(orders) + number) % len(starts)]
                 operations = tuple(zip(names, coordinators, strict=True))
                 cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cluster_version))
-        return cases
+        return cases + [parse_case(text)._replace(cluster_version=cluster_version) for text in self.always]
 
 
 def _outsiders(coordinators: tuple[NodeId, ...]) -> list[NodeId]:
@@ -75,10 +77,12 @@ _TRIPLES = (
     Cast(("n2", "n3", "n4"), idle=("n2",)),
     Cast(("n1", "n2", "n4"), doubters=("n2",)),
 )
+_KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
+"""A read finds a write that promises keep out of a majority."""
 
 PARTS = {
-    "pairs": Part(_PAIRS, 18, Bounds(calls=20)),
-    "duels": Part(_DUELS, 2, Bounds(calls=12), ("set", "incr", "cas", "getdel")),
-    "faults": Part(_PAIRS + _DUELS, 4, Bounds(1, 30, FAULTS, may_overtake=True)),
-    "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True)),
+    "pairs": Part(_PAIRS, 8, Bounds(calls=20)),
+    "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
+    "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True)),
+    "triples": Part(_TRIPLES, 8, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
 }

@@ -33,7 +33,7 @@ from zephyr.store.record import (
     version_unix_ms,
 )
 
-_NODES = {node_tag(f"n{number}"): f"n{number}" for number in range(10)}
+_NODES = {node_tag(f"n{number}"): f"n{number}" for number in range(10)} | {version_tag(VERSION_ZERO): "any"}
 
 
 class Replayed(NamedTuple):

@@ -1,0 +1,79 @@
+"""The explorer finds the mutants of the write path among the cases of a complete run. The seeded tests define them."""
+
+import pytest
+import test_claims
+import test_contested_writes
+import test_directed_mutants
+import test_mixed
+import test_update_rounds
+
+from zephyr.chaos.explore.parts import PARTS
+from zephyr.chaos.explore.run import explore
+from zephyr.chaos.explore.scripts import replay
+
+CHANGES = {
+    **{name: [(mutant.owner, mutant.name, mutant.replacement)] for name, mutant in test_claims.MUTANTS.items()},
+    **{name: [mutant[:3]] for name, mutant in test_contested_writes.MUTANTS.items()},
+    **{name: [mutant[:3]] for name, mutant in test_directed_mutants.MUTANTS.items()},
+    **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
+    **test_mixed.MUTANTS,
+}
+FOUND_BY = {
+    "one replica is a quorum": ("pairs", "set get"),
+    "deletes leave nothing": ("pairs", "delete get"),
+    "newer stamps are not noted": ("pairs", "set set"),
+    "a newer digest is not fetched": ("pairs", "incr get"),
+    "a contested write is repeated": ("pairs", "set incr"),
+    "a contested write counts as applied": ("pairs", "set incr"),
+    "a write is repeated although a round took it": ("pairs", "set incr"),
+    "a newer round counts as an overwrite": ("pairs", "set incr"),
+    "a put gives in to updates": ("pairs", "set incr"),
+    "a removal that finds nothing writes nothing": ("pairs", "get getdel"),
+    "replicas promise nothing": ("duels", "incr incr"),
+    "a retry decides again": ("duels", "incr incr"),
+    "a frozen round overwrites anything": ("duels", "incr incr"),
+    "a written round reports a refusal": ("duels", "incr incr"),
+    "an unknown update is offered again": ("faults", "incr incr"),
+    "ghosts are ignored": ("faults", "incr incr"),
+    "reads repair no replica": ("triples", "set get get"),
+    "a read overrides promises at once": ("triples", "set set get", "just promised"),
+    "owners forget what they accepted": ("triples", "set set get"),
+    "owners forget what rounds built on": ("triples", "set set incr"),
+}
+"""Mutant -> a part, the operations that show it, and perhaps the start."""
+OUT_OF_REACH = {
+    "they need a flush, a scan or background repair": [
+        "a flush looks at versions", "a flush ignores other clocks", "a flush spares what was updated since it began",
+        "a frozen round gives up", "a scan needs no quorum", "owners find no differences",
+        "a use report copies a new write",
+    ],
+    "they need another quorum, or the ETag of an update": [
+        "a round takes the default quorum", "every change gets the stored ETag",
+    ],
+    "they cost only time or availability during a fault": [
+        "a declined update fails", "no owner is doubted", "one good probe is enough", "load explains no delay",
+        "load extends no deadline", "owners forward back",
+    ],
+    "from cluster version 3 on, it costs only a retry": ["a newer put is a conflict"],
+}  # fmt: skip
+
+
+def test_each_mutant_is_found_or_has_a_reason():
+    assert sorted(CHANGES) == sorted([*FOUND_BY, *(name for names in OUT_OF_REACH.values() for name in names)])
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", FOUND_BY)
+def test_a_run_fails_with_the_mutant_and_its_script_passes_without(name, monkeypatch):
+    part, (operations, *start) = PARTS[FOUND_BY[name][0]], FOUND_BY[name][1:]
+    cases = [case for case in part.cases() if " ".join(name for name, _ in case.operations) == operations]
+    cases = [case for case in cases if start in ([], [case.start])]
+    cases.sort(key=lambda case: len(case.setups()))  # The cheap ones first.
+    with monkeypatch.context() as changed:
+        for change in CHANGES[name]:
+            changed.setattr(*change)
+        failure = next((result for case in cases if (result := explore(case, part.bounds)).violation), None)
+        assert failure is not None
+        assert failure.violation.startswith("key: "), "a check has found it, and no exception"
+        assert replay(failure.script).violation == failure.violation
+    assert replay(failure.script).violation == ""
