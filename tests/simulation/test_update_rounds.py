@@ -3,6 +3,8 @@
 import pytest
 from test_replication import IDS, Cluster
 
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.simulator import Simulation
 from zephyr.chaos.sim.update_client import UpdateClient
 from zephyr.protocol.events import LoopWorked
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
@@ -12,7 +14,8 @@ from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.dispatch import Update
 from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
 from zephyr.replication.updates.rounds import Proposal, UpdateQueue
-from zephyr.store.record import record_value
+from zephyr.ring.slots import key_slot
+from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater
 
 KEY = b"counter"
@@ -127,6 +130,43 @@ def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
     for verdict in client.verdicts(lambda *_: True):
         assert verdict.violations == []
         assert verdict.judged > 100
+
+
+def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_one_record():
+    scene = Scene()
+    simulation, slow, restarted, rival = scene.simulation, scene.first, scene.second, scene.third
+    scene.ask(slow, increment(quorum="all"))
+    simulation.cuts[slow, rival] = simulation.cuts[rival, slow] = True
+    scene.updates(rival).fitness.unfit.update((slow, restarted))
+    rounds, other_bytes = scene.updates(slow).rounds, 1 << 40
+    rounds.budget.sent_bytes += other_bytes  # The round waits for the budget after its first phase.
+    late = scene.begin(slow, increment())
+    scene.wait(0.2)
+    counts = [scene.finish(rival, increment())]
+    simulation.crash(restarted)
+    simulation.copy_s = 1.0
+    scene.wait(0.3)
+    simulation.start(restarted)
+    scene.wait(0.7)
+    assert late not in simulation.outcomes
+    rounds.release(other_bytes)
+    scene.begin(slow, ReadRequest(b"another key"))  # It ends the turn.
+    scene.wait(2)
+    counts = [record_value(outcome.record) for outcome in (*counts, scene.ended(late)) if outcome.failure is None]
+    assert counts in ([b"2"], [b"2", b"3"])
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "after_s", "is_stored"), [(0, 0, False), (3_600_000, 0, False), (3_600_000, 2, True)]
+)
+def test_a_new_process_refuses_writes_from_before_its_start_but_only_for_one_deadline(ahead_ms, after_s, is_stored):
+    simulation = Simulation(1, settings=SETTINGS)
+    record = pack_record(HybridLogicalClock("n2").stamp(simulation.instant().unix_ms - 10), b"early")
+    simulation.clock_offsets_ms["n1"] = ahead_ms
+    simulation.start("n1")
+    simulation.run_until(after_s)
+    replica = simulation.nodes["n1"].node.coordinator.replica
+    assert replica.write(key_slot(KEY), KEY, record, simulation.instant("n1")).applied is is_stored
 
 
 def test_an_update_whose_answer_is_lost_is_not_offered_again():
