@@ -12,7 +12,16 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.replication.placement import Placement
-from zephyr.replication.write_states import RESTAMPS_MAX, RETRIES_MAX, Facts, OwnerState, Step, is_unseen, next_step
+from zephyr.replication.updates.frozen import FrozenStep, Proposal
+from zephyr.replication.write_states import (
+    RESTAMPS_AGAINST_ROUND_MAX,
+    RESTAMPS_MAX,
+    Facts,
+    OwnerState,
+    Step,
+    is_unseen,
+    next_step,
+)
 
 ASKED, STORED, NEWER_WRITE, NEWER_ROUND = (
     OwnerState[name] for name in ("ASKED", "STORED", "NEWER_WRITE", "NEWER_ROUND")
@@ -28,7 +37,7 @@ FLAGS = ("can_hand_over", "is_informed", "has_same_owners", "has_stray_copies", 
 OF_PLAIN_WRITES = [
     dict(zip(FLAGS, flags, strict=True), is_plain=True, restamps=restamps)
     for flags in product((False, True), repeat=len(FLAGS))
-    for restamps in (RESTAMPS_MAX - 1, RESTAMPS_MAX, RETRIES_MAX)
+    for restamps in (RESTAMPS_MAX - 1, RESTAMPS_MAX, RESTAMPS_AGAINST_ROUND_MAX)
 ]
 FACTS = [
     *[Facts(**fields) for fields in ({}, *OF_PLAIN_WRITES)],
@@ -116,14 +125,16 @@ def check_at_least_once(answers, facts, step):
         is_overwritten = NEWER_WRITE in answers.present and not answers.is_readable
         assert not is_overwritten or facts.is_informed, "a write that had ended before does not win over this one"
     if step is Step.DONE and NEWER_ROUND in answers.present:
-        assert facts.restamps >= RETRIES_MAX
+        assert facts.restamps >= RESTAMPS_AGAINST_ROUND_MAX
 
 
 def check_progress(answers, facts, step):
     assert step is not Step.CONFLICT
     if step in (Step.RESTAMP, Step.RESTAMP_BLINDLY):
         is_against_round = step is Step.RESTAMP_BLINDLY and NEWER_ROUND in answers.present
-        assert facts.restamps < (RETRIES_MAX if is_against_round else RESTAMPS_MAX), "attempts are bounded"
+        assert facts.restamps < (RESTAMPS_AGAINST_ROUND_MAX if is_against_round else RESTAMPS_MAX), (
+            "attempts are bounded"
+        )
     if step is Step.WAIT_BRIEFLY:
         assert facts.may_wait
     if step is Step.HAND_OVER:
@@ -141,7 +152,7 @@ def combinations_of_states(second):
 
 
 def placement_of(second=(), read_need=2):
-    return Placement(Settings(), b"", FIRST, second, majority=2, default_read_need=read_need)
+    return Placement(Settings(), b"", FIRST, second, read_majority=2, default_read_need=read_need)
 
 
 def slow(*values):
@@ -183,3 +194,18 @@ def test_the_order_of_owners_and_of_answers_does_not_matter():
         orders = product(permutations(FIRST), permutations(states))
         steps = {next_step(dict(zip(*order, strict=True)), placement, 2, 0, facts) for order in orders}
         assert len(steps) == 1
+
+
+@pytest.mark.parametrize("had_no_rival", [False, True])
+def test_a_frozen_round_neither_repeats_its_updates_nor_undoes_what_came_later(had_no_rival):
+    base, ballots = b"2", [b"4", b"6"]
+    for found, mark in product([b"", *[b"%d" % number for number in range(1, 8)]], [b"", b"1", b"3", b"5", b"7"]):
+        step = Proposal(base, b"", [], ballots).next_step(found, mark, had_no_rival=had_no_rival)
+        is_untouched = found in ballots or (found == base and mark < ballots[0])
+        assert (step is FrozenStep.DOUBT) == (not is_untouched and not had_no_rival)
+        if step is FrozenStep.WRITE_AGAIN and found not in ballots:
+            assert max(found, mark) < ballots[-1], "nothing newer is overwritten"
+        if step is FrozenStep.SUCCEED:
+            assert found > ballots[-1], "only a newer record makes the write needless"
+        if step is FrozenStep.WRITE_TOMBSTONE:
+            assert mark > ballots[-1] > found

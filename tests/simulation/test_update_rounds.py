@@ -13,7 +13,8 @@ from zephyr.replication.promises import Promises
 from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.dispatch import Update
 from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
-from zephyr.replication.updates.rounds import Proposal, UpdateQueue
+from zephyr.replication.updates.frozen import Proposal
+from zephyr.replication.updates.rounds import UpdateQueue
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater

@@ -37,7 +37,7 @@ from zephyr.ring.record import RingRecord, version_of
 ASK_AGAIN_MIN_S = 0.05
 """Time after a change of the ring at which the other members are asked a second time which ring they use."""
 
-OwnerState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
+OwnershipState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 
 
 class Ownership:
@@ -71,7 +71,7 @@ class Ownership:
         """Time until which the other members confirm the ring. It is computed again when one of its inputs has
         changed."""
 
-    def state(self, now: Instant) -> OwnerState:
+    def state(self, now: Instant) -> OwnershipState:
         """Return the state, for people."""
         if self._is_out:
             return "out"

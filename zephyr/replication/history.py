@@ -22,13 +22,13 @@ from zephyr.store.record import (
 
 GENERATION_VERSIONS_MAX: Final = 8192
 """A table holds between one and two generations. Both tables together take at most 4 MB."""
-CONTESTED_MS: Final = 1000
+FRESH_MS: Final = 1000
 """The coordinator of an older write has decided its fate, or has failed."""
 
 
-def may_be_contested(version: Version, unix_ms: int) -> bool:
+def is_fresh_write(version: Version, unix_ms: int) -> bool:
     """Return whether a version is that of a plain write which its coordinator may still repeat."""
-    return not version_is_of_update(version) and unix_ms - version_unix_ms(version) < CONTESTED_MS
+    return not version_is_of_update(version) and unix_ms - version_unix_ms(version) < FRESH_MS
 
 
 class RecentVersions:
@@ -100,15 +100,15 @@ class History:
     def is_kept_out(self, key: Key, record: bytes, unix_ms: int) -> bool:
         """Return whether a record is a new plain write that a promise keeps out.
 
-        Reads would find a copy of it at a majority, although it may be repeated (`zephyr.replication.plain_writes`).
+        Reads would find a copy of it at a majority, although it may be repeated (docs/write-protocol.md).
         """
         version = record[:VERSION_BYTES]
-        return may_be_contested(version, unix_ms) and self.promises.of(key) > version
+        return is_fresh_write(version, unix_ms) and self.promises.of(key) > version
 
     def note_copy(self, key: Key, record: bytes, unix_ms: int) -> None:
         """Count the stored copy of a new plain write as accepted, if the write itself would have been."""
         version = record[:VERSION_BYTES]
-        if may_be_contested(version, unix_ms) and not self.is_kept_out(key, record, unix_ms):
+        if is_fresh_write(version, unix_ms) and not self.is_kept_out(key, record, unix_ms):
             self.accepted.add(version)
 
     def note_use(self, record: bytes) -> None:

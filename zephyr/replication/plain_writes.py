@@ -2,8 +2,8 @@
 
 An owner turns a write down if it has a newer record, or has promised a higher version to a round. The write may then
 need a higher version, because the other one may have ended before it began. But under a second version it takes effect
-twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts.
-docs/write-protocol.md has the whole rule.
+twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts. Its only
+shortcut is in `begin_here`. docs/write-protocol.md has the whole rule.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class PlainWrite(Write):
     def facts(self, now: Instant) -> Facts:
         """Add the facts that concern only plain writes."""
         context, placement, facts = self.context, self.placement, Write.facts(self, now)
-        has_quorum = len(placement.reachable) >= max(placement.majority, placement.default_read_need)
+        has_quorum = len(placement.reachable) >= max(placement.read_majority, placement.default_read_need)
         facts.is_plain = True
         facts.can_hand_over = has_quorum and not self.request.is_sloppy and context.calls.has(features.RECALL)
         facts.restamps = self._restamps

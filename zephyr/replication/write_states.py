@@ -1,6 +1,7 @@
 """The state machine of a write: what each owner has answered, and what the coordinator does next.
 
-docs/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps.
+docs/write-protocol.md explains the rules. `zephyr.replication.writes` sets the states, and takes the steps. The
+column *acknowledges* is for counting. A write that has met a newer version gets there only by `_overtaken_step`.
 
     state             the owner                                              acknowledges    gets a hint
     ASKED             has not answered yet                                   perhaps
@@ -27,8 +28,8 @@ from zephyr.ring.ring import Owners
 
 RESTAMPS_MAX: Final = 3
 """Limit of new versions for a plain write. Beyond it, the write goes to a round; or counts as overwritten."""
-RETRIES_MAX: Final = 32
-"""Limit of attempts against a newer round. To count as overwritten is no option then, because the round may fail."""
+RESTAMPS_AGAINST_ROUND_MAX: Final = 32
+"""The same where it meets a round and cannot go to one. It cannot count as overwritten, because that round may fail."""
 
 
 class OwnerState(Enum):
@@ -148,11 +149,12 @@ def _overtaken_step(states: States, placement: Placement, facts: Facts, counted:
     if placement.is_majority(acknowledged if facts.is_informed else owners_in(OwnerState.STORED, states)):
         if not meets_round:
             return counted
-        if placement.is_joint_majority(acknowledged) and placement.default_read_need >= placement.majority:
+        if placement.is_joint_majority(acknowledged) and placement.default_read_need >= placement.read_majority:
             return Step.REPAIR
     # 2. There is no round to find out who has seen it.
     if not facts.can_hand_over:
-        return Step.RESTAMP_BLINDLY if facts.restamps < (RETRIES_MAX if meets_round else RESTAMPS_MAX) else counted
+        restamps_max = RESTAMPS_AGAINST_ROUND_MAX if meets_round else RESTAMPS_MAX
+        return Step.RESTAMP_BLINDLY if facts.restamps < restamps_max else counted
     # 3. Nobody can have seen it.
     if is_unseen(states, placement, facts):
         return Step.RESTAMP if facts.restamps < RESTAMPS_MAX else Step.HAND_OVER

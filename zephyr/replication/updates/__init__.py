@@ -5,6 +5,7 @@
     fitness      finds out which owners are alive but unfit
     rounds       runs all waiting updates of a key with one quorum read and one quorum write
     phases       are that read and that write: `Prepare` and `Accept`
+    frozen       tells a round that has already written what to do when it starts again
     deciding     lets a round decide in slices, and keeps its updates waiting meanwhile
     lineage      finds out whether a contested plain write has been applied
     budget       bounds the work and the bytes of all rounds together

@@ -75,7 +75,7 @@ class Prepare(Read):
         version = self.best[:VERSION_BYTES]
         if version <= self._replaced or not Read.repair_owners(self, now):
             return False
-        if self.may_be_contested(version, now) and not self.is_overtaken():
+        if self.is_unsettled(version, now) and not self.is_overtaken():
             self.context.replica.history.note_use(self.best)
         return True
 
