@@ -29,7 +29,7 @@ class World:
             self.nodes[name] = node = SimpleNamespace(
                 member=self.member(name),
                 settings=Settings(redis_cluster_port="1"),
-                calls=SimpleNamespace(supports=bool),
+                calls=SimpleNamespace(has=bool),
                 placement_generation=0,
                 live_owners=lambda _slot: (),
                 readiness=tuple,
