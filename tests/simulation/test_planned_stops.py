@@ -321,3 +321,30 @@ def test_a_join_begins_again_although_etcd_has_missed_the_stop():
     cluster.set_etcd(is_up=True)
     cluster.assert_all_return()
     assert list(cluster.node("n5").record.ids) == cluster.ids
+
+
+@thorough
+def test_a_node_that_still_fetches_saves_what_it_has_acknowledged_itself():
+    cluster = Stops()
+    cluster.simulation.copy_s = 30.0
+    cluster.simulation.crash("n1")
+    cluster.simulation.start("n1")
+    cluster.until(lambda: cluster.node("n1").ownership.until_s > cluster.simulation.now_s)
+    cluster.wait(0.1)
+    cluster.write_without(["n3"], b"new", by="n2")
+    cluster.stop_all()
+    cluster.simulation.copy_s = 0
+    cluster.start(*cluster.ids)
+    assert cluster.read(KEY) == b"new"
+
+
+@thorough
+def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
+    cluster = Stops(etcd=(), join=("n1:79", "n2:79", "n3:79"))
+    cluster.fill()
+    cluster.stop("n1")
+    cluster.stop("n2", "n3")
+    cluster.begin("n1", wait_s=10)
+    assert "its state file names" in cluster.node("n1").readiness()[0]
+    cluster.start("n2", "n3")
+    assert [cluster.get(key) for key in KEYS] == KEYS

@@ -236,6 +236,8 @@ class Cluster:
         """Return what a node without a ring waits for."""
         status = self.etcd.status() if self.etcd is not None else None
         if status is None or status.state != "unreachable":
+            if self.proposer.expects_others and self.record is None:
+                return "waiting for the members that its state file names, for up to --restart-grace"
             return "waiting a moment for other nodes that start now"
         return f"etcd cannot be reached: {status.reason}; retrying (--etcd none runs a cluster without etcd)"
 

@@ -55,6 +55,12 @@ class Comeback:
         saved = self._saved
         return saved if self.outlook.kind == "unknown" and saved is not None and saved.full_stop is not None else None
 
+    @property
+    def expects_others(self) -> bool:
+        """Whether the file shows other members that went on when this node stopped. They may have saved since."""
+        saved = self._saved
+        return self.outlook.kind == "unknown" and saved is not None and saved.full_stop is None and len(saved.ids) > 1
+
     def on_found(self, departure: Departure, now: Instant) -> None:
         """Take note of the file that this node starts with."""
         self._departure, self.outlook = departure, Outlook("unknown")

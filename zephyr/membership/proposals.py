@@ -22,6 +22,7 @@ new owner that dies during a change is removed before the change goes on.
 
 - *First ring.* If no member knows a record, the present nodes make the first ring after `FIRST_RING_WAIT_S`. They also
   do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one.
+  With any other file, it waits for the grace time, because a new cluster would void the files of the others.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The
   present nodes then take over.
 - *Lost record.* If etcd has lost the record or has an older one, it was wiped, or restored from a backup. A member that
@@ -93,6 +94,8 @@ class Proposer:
     ) -> None:  # fmt: skip
         self.saved: RingRecord | None = None
         """The record of the full stop that this node's state file is from."""
+        self.expects_others = False
+        """Whether that file is from another stop, and shows other members."""
         self._absences = absences or Absences(settings.id, progress)
         self._rng = rng
         self._settings = settings
@@ -269,7 +272,10 @@ class Proposer:
         if self._settings.state_dir and record is None and saved is None and not self._founders.issuperset(present):
             self._founders.update(present)
             self._without_ring_s = now.monotonic_s  # A newcomer may have saved a ring, and needs its own wait.
-        if self._before(self._without_ring_s + (FIRST_RING_WAIT_S if saved is None else SAVED_RING_WAIT_S), now):
+        wait_s = FIRST_RING_WAIT_S if saved is None else SAVED_RING_WAIT_S
+        if self.expects_others and record is None:
+            wait_s = max(wait_s, self._settings.restart_grace)
+        if self._before(self._without_ring_s + wait_s, now):
             return None
         if is_asking:
             self._due_s = now.monotonic_s + ANSWER_S

@@ -158,6 +158,7 @@ class ControlPlane:
     def _on_state_found(self, event: StateFound, now: Instant) -> list[Effect]:
         self.comeback.on_found(event.departure, now)
         self.cluster.proposer.saved = self.comeback.full_stop
+        self.cluster.proposer.expects_others = self.comeback.expects_others
         return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:

@@ -30,6 +30,7 @@ class Repair:
 
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
+        self._saves = bool(settings.state_dir)
         self.rebalancing = Rebalancing(settings.id, ring, transfers, value_max=settings.value_max)
         self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
         self.restore = Restore(self.rebalancing)
@@ -97,6 +98,8 @@ class Repair:
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done
+        keys = self.restore.pages.keys
+        keys.acknowledged = (keys.acknowledged or set()) if self._saves and not was_done else None
         self.restore.follow(living)
         if self._checks_file:
             effects = self.restore.poll(living, now)

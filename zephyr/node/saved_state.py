@@ -58,17 +58,18 @@ class SavedState:
 
         A value in a file says that its node has acknowledged no later deletion. That is known of the slots that are
         whole, and of the unchecked pages of a current file. Of any other slot, this node may have fetched a value whose
-        deletion it has lost, unless the value is newer than this node's part in the slot, or than a value in its file.
+        deletion it has lost. So it saves only the keys of its file, and values that were written while it was an owner.
         """
         rebalancing, store, own_id = self._rebalancing, self._rebalancing.transfers.store, self._settings.id
         last, leftover, self._is_saving = decode_record(departure.record), self._restore.halt(), True
         is_current = self._control.comeback.outlook.last is not None
         since_ms = rebalancing.changed_unix_ms + CLOCK_DRIFT_MAX_MS
-        versions = self._restore.pages.keys.versions
+        versions, acknowledged = self._restore.pages.keys.versions, self._restore.pages.keys.acknowledged or set()
 
         def is_vouched_for(key: Key, found: bytes) -> bool:
-            is_in_file = versions is not None and versions.statement(key, found[:VERSION_BYTES]) == IN_FILE
-            return is_in_file or version_unix_ms(found) > since_ms
+            version = found[:VERSION_BYTES]
+            is_in_file = versions is not None and versions.statement(key, version) == IN_FILE
+            return is_in_file or version in acknowledged or version_unix_ms(found) > since_ms
 
         def is_whole(slot: int) -> bool:
             is_known = rebalancing.is_whole(slot) if leftover.is_complete else rebalancing.is_in_sync(slot)

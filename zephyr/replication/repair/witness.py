@@ -45,6 +45,8 @@ STAYED_WITHOUT: Final = 4
 
 SAVED_VERSION_BYTES: Final = 32
 """Memory of an entry in `SavedVersions`: its row, and a share of its bucket."""
+ACKNOWLEDGED_MAX: Final = 32768
+"""They take 4 MB. Later writes are known by their time (`zephyr.node.saved_state`)."""
 _MEMORY_PER_BUCKET_BYTES: Final = 8192
 """With the smallest entries, a bucket has about 50 rows."""
 _HASH_BYTES: Final = GHOST_ROW_BYTES - VERSION_BYTES
@@ -98,13 +100,22 @@ class SavedVersions:
 
 
 class SavedKeys:
-    """What requests must know of this node's state file. Without one, that is nothing."""
+    """What requests must know of this node's state file, and must note for the next one."""
 
     def __init__(self) -> None:
         self.versions: SavedVersions | None = None
         """What the file says to the other owners. None unless they need it."""
+        self.acknowledged: set[Version] | None = None
+        """The first writes that this node has acknowledged while it fetches slots. It may save them in any case."""
         self.waiting: dict[int, dict[int, bytes]] = {}
         """Slot -> number of a page -> `waiting_rows` of its waiting values, or b"" if any key may have one."""
+
+    def note_write(self, key: Key, version: Version) -> None:
+        """Take note of a write that this node acknowledges."""
+        if self.versions is not None:
+            self.versions.note_write(key, version)
+        if self.acknowledged is not None and len(self.acknowledged) < ACKNOWLEDGED_MAX:
+            self.acknowledged.add(version)
 
     def is_waiting(self, slot: int, key: Key, known: Version) -> bool:
         """Return whether a key may have a waiting value that is newer than the version known to the store."""
