@@ -8,23 +8,23 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeAlias
 
 from zephyr.chaos.checks.checkers import Verdict
 from zephyr.chaos.sim.recorded import RecordedSimulation
 from zephyr.protocol.limits import memory_shares
-from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, WriteRequest
+from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, Version, WriteRequest
+from zephyr.redis.requests import replies_for, request_for
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import record_is_tombstone, record_value
+from zephyr.store.record import record_is_tombstone, record_value, record_version
 from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
 
 SLOT_COUNT = 8
 KEYS = tuple(b"ledger/{%d}/%d" % (number % SLOT_COUNT, number) for number in range(40))
+HASHES = frozenset(KEYS[::3])
+"""These have their value in a field, so they are large collections where `--packed-max` is low."""
 CHANGED_SHARE = 0.3
-
-_Asked: TypeAlias = ReadRequest | WriteRequest
 
 
 class Ledger:
@@ -39,6 +39,8 @@ class Ledger:
         self._acknowledged: dict[bytes, bytes | None] = dict.fromkeys(KEYS)
         self._unknown: dict[bytes, set[bytes | None]] = {key: set() for key in KEYS}
         """The values of writes with an unknown outcome since the acknowledged one, and those of that exception."""
+        self._values: dict[Version, bytes | None] = {}
+        """What each acknowledged version has written."""
         self._count = 0
         self._revived, self._lost = Verdict("none-revived"), Verdict("none-lost")
 
@@ -48,13 +50,13 @@ class Ledger:
 
     def fill(self) -> None:
         """Give each key a new value at all its owners."""
-        self._write([WriteRequest(key, self._value(), quorum="all") for key in KEYS])
+        self._write({key: self._value() for key in KEYS}, "all")
 
     def change(self) -> None:
         """Overwrite some keys, and delete some, among them overwritten ones."""
         rng = self._rng
-        self._write([WriteRequest(key, self._value()) for key in KEYS if rng.random() < CHANGED_SHARE])
-        self._write([WriteRequest(key, None) for key in KEYS if rng.random() < CHANGED_SHARE])
+        self._write({key: self._value() for key in KEYS if rng.random() < CHANGED_SHARE})
+        self._write({key: None for key in KEYS if rng.random() < CHANGED_SHARE})
 
     def delete_many(self) -> None:
         """Delete so many other keys that the nodes forget the deletions before them."""
@@ -67,23 +69,26 @@ class Ledger:
         for _, key, value in before & self._missed():
             self._unknown[key].add(value)
 
-    def _missed(self) -> set[tuple[NodeId, bytes, bytes]]:
+    def _missed(self) -> set[tuple[NodeId, bytes, bytes | None]]:
         """Return each running node that has missed a write of a key, with the value that it still serves."""
         simulation = self._simulation
         return {
-            (node_id, key, record_value(record))
+            (node_id, key, value)
             for node_id in filter(simulation.is_running, simulation.nodes)
             for key in KEYS
             if (record := simulation.nodes[node_id].node.store.stored(key_slot(key), key))
             and not record_is_tombstone(record)
-            and record_value(record) != self._acknowledged[key]
+            and (value := self._values.get(record_version(record), record_value(record))) != self._acknowledged[key]
         }
 
-    def read_back(self, *, may_lose: bool) -> None:
+    def read_back(self, *, may_lose: bool, may_fail: bool = False) -> None:
         """Read each key, and judge the answers."""
-        for request, outcome in self._ask([ReadRequest(key) for key in KEYS]):
-            assert outcome.failure is None, f"a read failed although all nodes are in sync: {outcome.detail}"
-            key, value = KEYS[KEYS.index(request.key)], record_value(outcome.record) if outcome.record else None
+        requests = [self._command(key, b"hget") if key in HASHES else ReadRequest(key) for key in KEYS]
+        for key, request, outcome in zip(KEYS, requests, self._ask(requests), strict=True):
+            if outcome.failure is not None:
+                assert may_fail, f"a read failed although enough owners run: {outcome.detail}"
+                continue
+            value = self._found(key, request, outcome)
             expected = self._acknowledged[key]
             verdict = self._lost if value is None else self._revived
             self._revived.judged += 1
@@ -95,25 +100,36 @@ class Ledger:
         self._count += 1
         return b"%d" % self._count
 
-    def _write(self, requests: list[WriteRequest]) -> None:
-        for request, outcome in self._ask(requests):
-            assert isinstance(request, WriteRequest)
-            key = KEYS[KEYS.index(request.key)]
+    def _command(self, key: bytes, name: bytes, *value: bytes) -> Request:
+        return request_for(key, [[name, key, b"value", *value]], self._simulation.settings.value_max)
+
+    def _found(self, key: bytes, request: Request, outcome: Outcome) -> bytes | None:
+        if key not in HASHES:
+            return record_value(outcome.record) if outcome.record else None
+        now_unix_ms, value_max = self._simulation.instant().unix_ms, self._simulation.settings.value_max
+        reply = replies_for(request, [[b"hget", key, b"value"]], outcome, now_unix_ms, value_max)[0]
+        assert reply is None or isinstance(reply, bytes), reply
+        return reply
+
+    def _write(self, values: dict[bytes, bytes | None], quorum: str | None = None) -> None:
+        requests = [
+            self._command(key, b"hset", value) if value is not None and key in HASHES else WriteRequest(key, value)
+            for key, value in values.items()
+        ]
+        for request in requests:
+            request.quorum = quorum
+        for (key, value), outcome in zip(values.items(), self._ask(requests), strict=True):
             if outcome.failure is None:
-                self._acknowledged[key], self._unknown[key] = request.value, set()
+                self._acknowledged[key], self._unknown[key], self._values[outcome.version] = value, set(), value
             elif outcome.failure is Failure.UNKNOWN:
-                self._unknown[key].add(request.value)
+                self._unknown[key].add(value)
 
-    def _ask(self, requests: Iterable[_Asked]) -> list[tuple[_Asked, Outcome]]:
+    def _ask(self, requests: Sequence[Request]) -> list[Outcome]:
         """Send requests through one node that runs, and wait for all outcomes."""
-        simulation, asked = self._simulation, list(requests)
+        simulation = self._simulation
         simulated = simulation.nodes[self._rng.choice(list(filter(simulation.is_running, sorted(simulation.nodes))))]
-        ended: list[tuple[_Asked, Outcome]] = []
-        for request in asked:
-            simulation.submit_then(simulated, request, partial(_end, ended, request))
-        self._wait_until(lambda: len(ended) == len(asked), "a request was never answered")
-        return ended
-
-
-def _end(ended: list[tuple[_Asked, Outcome]], request: _Asked, outcome: Outcome) -> None:
-    ended.append((request, outcome))
+        ended: dict[int, Outcome] = {}
+        for number, request in enumerate(requests):
+            simulation.submit_then(simulated, request, partial(ended.__setitem__, number))
+        self._wait_until(lambda: len(ended) == len(requests), "a request was never answered")
+        return [ended[number] for number in range(len(requests))]

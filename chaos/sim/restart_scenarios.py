@@ -3,7 +3,9 @@
     in an episode     what may happen before all nodes are in sync again
     one node stops    mass deletions, also while it checks its file; another node crashes; its file is lost, damaged or
                       an older one; etcd is wiped; it comes too late; it crashes while it checks
-    all nodes stop    the same, with staggered signals and ordered starts. The others go on without a late node
+    all nodes stop    the same, with staggered signals and ordered starts. The others go on without a late node, or
+                      serve while one stays away. A node has died just before, so that the ring is changing
+    after either      some or all nodes stop once more, at any time after their start
 
 Nodes have so little memory that a mass deletion makes them forget all earlier ones. Two checks judge a run:
 `zephyr.chaos.checks.values` the keys of the workload, and `Ledger` some keys that rest.
@@ -41,6 +43,8 @@ WITHIN_S = 90.0
 SKEWS_MS = (0, 0, 20, 100)
 CHECK_DELAYS_S = (0.0, 0.0, 0.1, 0.3)
 """Time that a page needs, so that things can happen during a check."""
+AGAIN_SHARE = 0.3
+"""Share of the episodes with a second restart."""
 
 
 def node_count(seed: int) -> int:
@@ -120,8 +124,14 @@ class RestartsRun(FaultyCluster):
             self._restart_all()
         else:
             self._restart_one(rng.choice(self.ids))
+        if rng.random() < AGAIN_SHARE:
+            self._restart_again()
         self._wait_for_sync()
-        self._ledger.read_back(may_lose=2 * len(self._lost) >= self._copies)
+        self._ledger.read_back(may_lose=self._may_lose)
+
+    @property
+    def _may_lose(self) -> bool:
+        return 2 * len(self._lost) >= self._copies
 
     def _restart_one(self, node_id: NodeId) -> None:
         simulation, rng = self.simulation, self._rng
@@ -146,14 +156,17 @@ class RestartsRun(FaultyCluster):
         simulation.record("plan", "all restart")
         if rng.random() < 0.5:
             self._change_keys()
-        self._stop(rng.sample(self.ids, len(self.ids)))
+        self._maybe_change_ring()
+        running = list(filter(simulation.is_running, self.ids))
+        self._stop(rng.sample(running, len(running)))
         is_wiped = self._maybe_wipe_etcd()
         for node_id in self.ids:
             if self._spoil_file(node_id, may_be_older=not is_wiped):
                 self._note_lost_file(node_id)
         self._wait(rng.uniform(0.5, 2.0))
         late = rng.sample(self.ids, rng.randrange(1, len(self.ids))) if self.ids[1:] and self._happens(0.2) else []
-        early = [node_id for node_id in self.ids if node_id not in late]
+        away = [rng.choice(self.ids)] if not late and self._copies > 1 and rng.random() < 0.3 else []
+        early = [node_id for node_id in self.ids if node_id not in late + away]
         for node_id in early:
             self._start(node_id)
             self._wait(rng.uniform(0, 1.0))
@@ -164,7 +177,41 @@ class RestartsRun(FaultyCluster):
             self._change_keys()
             for node_id in late:
                 self._start(node_id)
+        for node_id in away:
+            self._stay_away(node_id)
         self._disturb_check(self.ids)
+
+    def _maybe_change_ring(self) -> None:
+        """Perhaps kill a node, and wait until the others have begun to replace it, or a little longer."""
+        simulation = self.simulation
+        if crashed := self._maybe_crash(self.ids if self.ids[1:] else [], 0.3):
+            self._note_lost_file(crashed[0])
+            others = [item.node for item in simulation.nodes.values()]
+            self._wait_until(lambda: any(crashed[0] not in node.view.owners for node in others), "nobody healed")
+            self._wait(self._rng.uniform(0, 0.5))
+
+    def _stay_away(self, node_id: NodeId) -> None:
+        """Read and write while a member is not back from a full stop. Perhaps restart the others. Then start it."""
+        simulation = self.simulation
+        simulation.record("plan", f"{node_id} stays away")
+        self._wait(RESTART_GRACE_S / 4)
+        self._ledger.read_back(may_lose=self._may_lose, may_fail=True)
+        self._ledger.change()
+        if self._rng.random() < AGAIN_SHARE:
+            self._restart_again()
+        self._start(node_id)
+
+    def _restart_again(self) -> None:
+        """Stop all nodes that run, or one of them, before they are in sync. Then start them."""
+        simulation, rng = self.simulation, self._rng
+        self._wait(rng.uniform(0, 1.5))
+        running = list(filter(simulation.is_running, self.ids))
+        node_ids = rng.sample(running, rng.choice((1, len(running))))
+        simulation.record("plan", f"{', '.join(node_ids)} restart again")
+        self._stop(node_ids)
+        for node_id in node_ids:
+            self._start(node_id)
+            self._wait(rng.uniform(0, 0.5))
 
     def _disturb_check(self, restarted: list[NodeId]) -> None:
         for node_id in self._maybe_crash(restarted, 0.15):
