@@ -34,7 +34,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-suites monitoring reference names site check simulate explore chaos etcd-faults convergence containers images bench soak clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -56,6 +56,7 @@ help:
 	@echo "make simulate     run random simulations in virtual time: SCENARIO=$(SCENARIO) SEEDS=2000 NODES=10,100"
 	@echo "                  other scenarios: lifeguard, crash, container, silent, pause, partition, join, idle, plan, claims, mixed, restarts, messages"
 	@echo "make explore      take the write protocol through every order of its messages; ARGS=--help lists the bounds"
+	@echo "make operate      play every sequence of an operator's actions in virtual time: ARGS='--depth 2'"
 	@echo "make chaos        run the tests that take minutes, and the container tests (needs Docker and Compose)"
 	@echo "make etcd-faults  measure the effect of each fault of etcd"
 	@echo "make convergence  measure how soon all views agree after each fault:"
@@ -179,6 +180,9 @@ simulate: $(INSTALLED)
 
 explore: $(INSTALLED)-runtime
 	$(RUN)/python -m zephyr.chaos.explore $(ARGS)
+
+operate: $(INSTALLED)
+	$(RUN)/python -m zephyr.chaos.operate $(ARGS)
 
 chaos: $(INSTALLED) containers
 	$(PYTEST) -m chaos $(ARGS)

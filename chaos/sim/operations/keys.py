@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 from itertools import count
 from typing import Final
 
-from zephyr.chaos.sim.operations.world import MISSED_BY, World, ring_of
+from zephyr.chaos.sim.operations.world import MISSED_BY, World, has_unchecked, ring_of
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import Failure, NodeId, Outcome, ReadRequest, Request, Version, WriteRequest
 from zephyr.redis.requests import replies_for, request_for
@@ -43,7 +43,7 @@ _LARGE: Final = b"large"
 class Excuse(enum.Enum):
     """The reasons that docs/guarantees.md gives for a lost or a stale value."""
 
-    OWNERS_KILLED = "lost: two owners of the key were killed"
+    OWNERS_KILLED = "lost: two owners of the key were killed, or the only one that had it"
     KILL_AND_RESTART = "lost: an owner was killed, and too few of the others kept running or saved the key"
     SPLIT_BRAIN = "lost or stale: without etcd, a node without a file started alone and founded a cluster"
     ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
@@ -68,7 +68,9 @@ class _Key:
     kills: int = 0
     """Holders that were killed since all owners had it."""
     is_weak: bool = False
-    """Whether a kill has left it with fewer holders than a majority of its owners."""
+    """Whether losses have left it with fewer holders than a majority of its owners."""
+    is_gone: bool = False
+    """Whether no owner has it since a kill."""
     has_restarted: bool = False
     """Whether a holder has stopped since all owners had it."""
     stale: set[bytes] = field(default_factory=set)
@@ -98,7 +100,7 @@ class Keys:
     @property
     def is_weak(self) -> bool:
         """Whether kills may excuse a loss."""
-        return any(key.is_weak for key in self._keys.values())
+        return any(key.is_weak and key.kills for key in self._keys.values())
 
     # --- writes -----------------------------------------------------------------------------------------
 
@@ -202,7 +204,7 @@ class Keys:
                 record = node.store.stored(slot, key.name)
                 if record and record_version(record) >= key.version:
                     key.holders.add(node_id)
-                elif key.value is not None and not node.restore.pages_left:
+                elif key.value is not None and not has_unchecked(node):
                     key.holders.discard(node_id)
 
     def note_exit(self, node_id: NodeId) -> None:
@@ -210,16 +212,18 @@ class Keys:
         for key in self._keys.values():
             key.has_restarted |= node_id in key.holders
 
-    def note_kill(self, node_id: NodeId, record: RingRecord | None) -> None:
-        """Take note of a node that is about to be killed. `record` is the newest one."""
+    def note_loss(self, node_id: NodeId, record: RingRecord | None, *, is_kill: bool) -> None:
+        """Take note of a node whose copies no longer count. Without a kill, that excuses nothing."""
         self.follow()
         for key in self._keys.values():
             if node_id in key.holders:
                 key.holders.remove(node_id)
-                key.kills += 1
+                key.kills += is_kill
+                key.has_restarted |= not is_kill
                 owners = self._owners(key, record)
                 key.is_weak |= 2 * len(key.holders.intersection(owners)) <= len(owners)
-                if not key.holders.intersection(owners):
+                if key.kills and not key.holders.intersection(owners):
+                    key.is_gone = True
                     key.stale |= self._stale_values(key)
 
     def note_settled(self, record: RingRecord | None) -> None:
@@ -229,7 +233,7 @@ class Keys:
         for key in self._keys.values():
             owners = self._owners(key, record)
             if owners and key.holders.intersection(in_sync).issuperset(owners):
-                key.kills, key.is_weak, key.has_restarted = 0, False, False
+                key.kills, key.is_weak, key.is_gone, key.has_restarted = 0, False, False, False
 
     def _stale_values(self, key: _Key) -> set[bytes]:
         records = [node.store.stored(key_slot(key.name), key.name) for node in self._world.running().values()]
@@ -281,9 +285,9 @@ class Keys:
             self.excuses.add(Excuse.ONLY_STALE_OWNER)
         elif value is not None:
             raise ViolationError(f"revived: {key.name.decode()} is {value!r}, and not {key.value!r}")
-        elif key.is_weak and key.kills > 1:
+        elif key.is_gone or (key.is_weak and key.kills > 1):
             self.excuses.add(Excuse.OWNERS_KILLED)
-        elif key.is_weak and (key.has_restarted or not key.holders):
+        elif key.is_weak and key.kills and key.has_restarted:
             self.excuses.add(Excuse.KILL_AND_RESTART)
         else:
             raise ViolationError(f"lost: {key.name.decode()}")

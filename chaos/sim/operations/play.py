@@ -27,8 +27,7 @@ from zephyr.chaos.sim.operations.steps import (
     Sequence,
     Step,
 )
-from zephyr.chaos.sim.operations.world import World
-from zephyr.node import Node
+from zephyr.chaos.sim.operations.world import World, has_unchecked
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
@@ -57,7 +56,7 @@ class Play:
         self.sequence = Sequence(cluster)
         self.world = world = World(cluster)
         self.record: RingRecord | None = None
-        """The newest record that any node has used."""
+        """The newest record that a node uses, or the last such."""
         self._moment = SETTLED
         """The moment of the next action."""
         self._release_s = inf
@@ -196,7 +195,7 @@ class Play:
                 for node_id in sorted(node_ids & down):
                     world.launch(node_id)
             case "kill":
-                self.keys.note_kill(step.node_id, self.record)
+                self.keys.note_loss(step.node_id, self.record, is_kill=True)
                 world.end(step.node_id)
                 self._saved[step.node_id] = "killed"
             case "add":
@@ -225,11 +224,11 @@ class Play:
     def _wait(self, lasts_s: float) -> None:
         world = self.world
         world.run_until(world.now_s + lasts_s)
+        if records := [item.node.record for item in world.nodes.values() if item.node.record is not None]:
+            self._note_record(max(records, key=lambda record: record.version))
         for node_id, simulated in list(world.nodes.items()):
             node = simulated.node
-            if node.record is not None and node.record is not self.record:
-                self._note_record(node.record)
-            if self._has_order and node_id not in world.signalled and _is_ordered_to_stop(node):
+            if self._has_order and node_id not in world.signalled and node._shutdown.has_begun:  # noqa: SLF001
                 world.signalled[node_id] = world.now_s
             if simulated.stopped:
                 self._note_exit(node_id, simulated.stopped)
@@ -241,20 +240,26 @@ class Play:
 
     def _note_record(self, record: RingRecord) -> None:
         if record.created_unix_ms not in self._clusters:
-            if self._clusters and not self.sequence.cluster.has_etcd and record.by not in self._with_file:
-                self.keys.is_split = True
+            is_alone = self._with_file.isdisjoint(self.world.running())
+            self.keys.is_split |= bool(self._clusters) and not self.sequence.cluster.has_etcd and is_alone
             self._clusters.add(record.created_unix_ms)
-        if self.record is None or record.version > self.record.version:
-            self.record = record
+        if record.full_stop is not None and self.record is not None and self.record.full_stop is None:
+            for node_id in self.world.ids:
+                node = self.world.running().get(node_id)
+                if node is None or has_unchecked(node):  # It was already away, so its file counts as lost.
+                    self.keys.note_loss(node_id, self.record, is_kill=False)
+        self.record = record
 
     def _note_exit(self, node_id: NodeId, reason: str) -> None:
         world = self.world
         if node_id not in world.signalled:
             raise ViolationError(f"exited: {node_id} by itself: {reason}")
         node = world.nodes[node_id].node
-        self._saved[node_id] = (node.record, node.restore.pages_left > 0, node.rebalancing.is_done)
+        self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
         self.keys.follow()
         self.keys.note_exit(node_id)
+        if node_id not in world.files and node.record is not None and node.record.step == "copy":
+            self.keys.note_loss(node_id, node.record, is_kill=False)  # It has run out of time to hand off.
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
             self._release_s = world.now_s
@@ -327,7 +332,7 @@ class Play:
             words["absent"] = record.absence is not None and node_id in record.absence.ids
         if node is not None:
             words |= {"runs": True, "no-ring": node.record is None, "copies": node.rebalancing.is_copying}
-            words["unchecked"] = node.restore.pages_left > 0
+            words["unchecked"] = has_unchecked(node)
         saved = self._saved.get(node_id)
         if words["file"] or words.get("unchecked"):
             words["killed"] = saved == "killed"
@@ -336,8 +341,3 @@ class Play:
                 words["same-stop"] = last is not None and record is not None and last.absence == record.absence
                 words["same-ring"] = last is not None and record is not None and last.places == record.places
         return " ".join(word for word, holds in words.items() if holds)
-
-
-def _is_ordered_to_stop(node: Node) -> bool:
-    absence = node.full_stop
-    return absence is not None and absence.stops(node.member)

@@ -61,6 +61,11 @@ def ring_of(ids: tuple[NodeId, ...]) -> Ring:
     return ring
 
 
+def has_unchecked(node: Node) -> bool:
+    """Return whether a node holds values of its file that it has neither stored nor dropped."""
+    return node.restore.pages_left > 0 or node.restore.is_waiting
+
+
 class World(Simulation):
     """The machines of one cluster, and its etcd."""
 

@@ -1,0 +1,93 @@
+"""The enumeration of an operator's actions: its named sequences, its shares, and bugs that it must catch."""
+
+import pytest
+
+from zephyr.chaos.sim.operations.keys import Excuse
+from zephyr.chaos.sim.operations.play import Play
+from zephyr.chaos.sim.operations.search import WHOLE, Result, Search, judge, play_branch
+from zephyr.chaos.sim.operations.steps import CLUSTERS, NAMED, SETTLED, Step, parse_sequence
+from zephyr.chaos.sim.operations.world import World
+from zephyr.protocol.events import StateSpent
+from zephyr.replication.repair import restore, witness
+
+# The search copies its process, in which the workers of pytest have a thread.
+pytestmark = pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+
+
+def played(text):
+    sequence = parse_sequence(text)
+    play = Play(sequence.cluster)
+    result = judge(play, lambda: play.play(sequence.steps))
+    assert not result.refusal
+    return result
+
+
+@pytest.mark.parametrize("text", ["3", "4-no-etcd kill:n4 term-all@copy+ start:n1 add@loading"])
+def test_a_sequence_is_written_as_it_is_read(text):
+    assert str(parse_sequence(text)) == text
+
+
+@pytest.mark.parametrize("text", ["", "5", "3 term", "3 stop:n1", "3 stop@noon", "3 stop@loading+"])
+def test_a_text_that_is_no_sequence_is_refused(text):
+    with pytest.raises(ValueError, match=r"neither a cluster|is no step"):
+        parse_sequence(text)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("name", NAMED)
+def test_steps_of_the_manual_lose_nothing(name):
+    result = played(name)
+    assert (result.failure, result.excuses) == ("", set())
+
+
+@pytest.mark.thorough
+def test_two_kills_in_a_row_excuse_a_loss():
+    result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
+    assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
+
+
+@pytest.mark.thorough
+def test_all_shares_together_play_every_sequence():
+    def sequences(share):
+        """Search a world in which each moment has three steps, and no two situations are equal."""
+        search, found = Search(CLUSTERS["3"], share), set()
+
+        def play(branch):
+            for number, action in enumerate(("stop", "add", "term-all")):
+                sequence = branch.sequence.then(Step(action, moment=branch.moment))
+                situations = {moment: (sequence, moment) for moment in ("copy", SETTLED)}
+                if (part := branch.part.piece(number, 3)).overlaps(share):
+                    yield Result(sequence, "", "", frozenset(), situations), part
+
+        for _ in range(3):
+            found |= {result.sequence for result in search.advance(map(play, search.branches))}
+        return found
+
+    shares = [sequences(WHOLE.piece(number, 7)) for number in range(7)]
+    assert len(sequences(WHOLE)) == 3 + 18 + 108
+    assert set().union(*shares) == sequences(WHOLE)
+    assert max(map(len, shares)) < 30
+
+
+@pytest.mark.thorough
+def test_a_small_share_passes():
+    share = WHOLE.piece(0, 400)
+    search, results = Search(CLUSTERS["3"], share), []
+    for _ in range(3):
+        results += search.advance([play_branch(branch, share) for branch in search.branches])
+    assert {len(result.sequence.steps) for result in results} == {1, 2, 3}
+    assert [result.failure for result in results if result.failure] == []
+
+
+@pytest.mark.thorough
+def test_it_is_red_if_a_node_serves_an_unchecked_page(monkeypatch):
+    monkeypatch.setattr(restore, "weigh", lambda *_: witness.IN_SYNC)
+    assert played("3 term:n1").failure.startswith("revived")
+
+
+@pytest.mark.thorough
+def test_it_is_red_if_a_file_outlasts_an_acknowledged_deletion(monkeypatch):
+    sequence = "3 stop start:n1 start:n2 kill:n1 kill:n2"
+    assert played(sequence).failure == ""
+    monkeypatch.setattr(World, "_spend", lambda world, node: world.at(0, lambda: world._handle(node, StateSpent())))
+    assert played(sequence).failure.startswith("revived")
