@@ -46,6 +46,11 @@ def take_tokens(scene):
     assert [outcome for _, outcome in ended if outcome.failure] == []
 
 
+def has_promised(node):
+    """Return whether a round has got a promise. The one that each process inherits does not count."""
+    return bool(node.coordinator.replica.history.promises._young.versions)
+
+
 def test_a_token_is_taken_once_and_no_request_fails():
     take_tokens(Scene())
 
@@ -163,7 +168,7 @@ def test_a_read_does_not_return_a_write_that_promises_keep_out():
     scene = SlowWrite()
     scene.send(b"slow")
     assert scene.finish(scene.first, block([b"set", KEY, b"never", b"xx"])).replies == [None]
-    [free] = [owner for owner in scene.owners(KEY) if not scene.node(owner).coordinator.replica._promises.highest]
+    [free] = [owner for owner in scene.owners(KEY) if not has_promised(scene.node(owner))]
     scene.deliver(free)
     read = scene.begin(free, ReadRequest(KEY))
     scene.wait(0.02)
@@ -201,7 +206,7 @@ def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     scene.send(b"1000")
     scene.deliver(scene.second, scene.third)
     counted = scene.begin(scene.first, increment())
-    scene.until(lambda: scene.node(scene.first).coordinator.replica._promises.highest)
+    scene.until(lambda: has_promised(scene.node(scene.first)))
     scene.held_back[scene.first]()
     assert scene.succeeds()
     scene.wait(0.1)
