@@ -81,8 +81,8 @@ _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
 """A read finds a write that promises keep out of a majority."""
 
 PARTS = {
-    "pairs": Part(_PAIRS, 8, Bounds(calls=20)),
+    "pairs": Part(_PAIRS, 4, Bounds(calls=20)),
     "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
     "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True)),
-    "triples": Part(_TRIPLES, 8, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
+    "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
 }

@@ -54,6 +54,12 @@ def explore(case: Case, bounds: Bounds, *, is_exact: bool = False) -> Result:
     return Result(search.state_count, search.order_count, search.cut_count > 0, cpu_s, violation, script)
 
 
+def _positive(text: str) -> int:
+    if not text.isdecimal() or not int(text):
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive number")
+    return int(text)
+
+
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         "python -m zephyr.chaos.explore", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
@@ -61,14 +67,15 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--part", action="append", choices=PARTS, help="run only this part; may be repeated")
     add("--case", type=parse_case, help="run only this case, as in the first line of a script")
-    add("--variants", type=int, help="variants of each combination of operations; a large number gives all")
-    add("--every", type=int, default=1, metavar="N", help="run only each Nth case")
+    add("--variants", type=_positive, help="variants of each combination of operations; a large number gives all")
+    add("--every", type=_positive, default=1, metavar="N", help="run only each Nth case")
+    add("--offset", type=int, default=0, help="which of each N cases to run; any number, such as that of a commit")
     add("--reorderings", type=float, help="how often a run may depart from the usual order; inf for every order")
     add("--calls", type=float, help="the bound on retries: after this many calls, a run goes on in one order")
     add("--overtake", action=argparse.BooleanOptionalAction, dest="may_overtake", help="within a connection")
     add("--exact", action="store_true", help="try every order even for answers that nobody waits for")
     add("--cluster-version", type=int, choices=range(3, CLUSTER_VERSION_MAX + 1), default=CLUSTER_VERSION_MAX)
-    add("--jobs", type=int, default=os.cpu_count(), help="number of processes")
+    add("--jobs", type=_positive, default=os.cpu_count(), help="number of processes")
     add("--replay", type=Path, metavar="FILE", help="play a script")
     return parser
 
@@ -77,10 +84,12 @@ def _run_part(name: str, options: argparse.Namespace, pool: ProcessPoolExecutor)
     """Print the row of a part, and return its failures."""
     part = PARTS[name]._replace(variants=options.variants or PARTS[name].variants)
     given = {field: value for field in Bounds._fields if (value := getattr(options, field, None)) is not None}
-    cases = [options.case] if options.case else part.cases(options.cluster_version)[:: options.every]
+    share = slice(options.offset % options.every, None, options.every)
+    cases = [options.case] if options.case else part.cases(options.cluster_version)[share]
     results = list(pool.map(partial(explore, bounds=part.bounds._replace(**given), is_exact=options.exact), cases))
     failures = [result for result in results if result.violation]
-    states, orders, cut, cpu_s = map(sum, list(zip(*results, strict=True))[:4])
+    states, orders = sum(result.state_count for result in results), sum(result.order_count for result in results)
+    cut, cpu_s = sum(result.is_cut for result in results), sum(result.cpu_s for result in results)
     print(_ROW.format(name, len(cases), len(failures), f"{states:,}", f"{orders:.2g}", cut, f"{cpu_s:.0f}"), flush=True)
     return failures
 

@@ -102,11 +102,19 @@ def test_an_exception_in_a_node_is_a_failure_with_a_script(monkeypatch):
     assert result.script.splitlines()[1:] == ["#1 begins at n4: set 100", "n4 calls n1: WRITE record=100@0.0/n4"]
 
 
-def test_the_command_prints_a_row_for_each_part_and_refuses_an_unknown_case(capsys):
+def test_the_command_prints_a_row_for_each_part_and_refuses_wrong_arguments(capsys):
     assert main(["--part", "pairs", "--case", "get at n4; absent", "--jobs", "1"]) == 0
     assert capsys.readouterr().out.splitlines()[1].split()[:3] == ["pairs", "1", "0"]
-    with pytest.raises(SystemExit):
-        main(["--case", "put at n4; absent"])
+    for wrong in (["--case", "put at n4; absent"], ["--every", "0"], ["--replay", "no such file"]):
+        with pytest.raises(SystemExit):
+            main(wrong)
+
+
+def test_the_offset_chooses_the_share(capsys):
+    count = len(PARTS["duels"].cases())
+    for offset in (count - 1, count, 2 * count):
+        assert main(f"--part duels --calls 1 --jobs 1 --every {count + 1} --offset {offset}".split()) == 0
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines()[1::2]] == ["1", "0", "1"]
 
 
 def test_enough_variants_give_each_case_once_and_its_text_names_it():
