@@ -246,6 +246,7 @@ class MessagesRun(RandomFaults):
                 continue
             sent = self.messages[effect.text]
             subscription.received.append(sent)
-            needed = min(SETTINGS.replicas, len(sent.ring)) // 2 + 1 if self.is_healthy else 1
+            copies = min(SETTINGS.replicas, len(self.ids) - 1)  # One node may be out of the ring.
+            needed = copies // 2 + 1 if self.is_healthy else 1
             if effect.text in self._scripted and self._holders(effect.text) < needed:
                 subscription.too_early.append(sent)
