@@ -76,8 +76,9 @@ def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_r
     assert (cluster.get(OTHER), cluster.get(b"never written")) == (b"old", None)
     failed = cluster.ask(ReadRequest(KEY))
     assert (failed.failure, "n3 is absent" in failed.detail) == (Failure.UNAVAILABLE, True)
-    status = cluster.node("n1" if value else "n2").status(cluster.simulation.instant()).state_file
-    assert (status.waiting_values, status.waiting_for) == (1, ("n3",))
+    status = cluster.node("n1" if value else "n2").status(cluster.simulation.instant())
+    assert (status.state_file.waiting_values, status.state_file.waiting_for) == (1, ("n3",))
+    assert status.repair.pending_slots == 0
     cluster.start("n3")
     assert cluster.read(KEY) == value
     assert not any(cluster.node(node_id).store.memory.restored_bytes for node_id in cluster.ids)

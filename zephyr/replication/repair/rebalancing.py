@@ -128,11 +128,17 @@ class Rebalancing:
     @property
     def pending(self) -> int:
         """Number of slots that are not in sync, among those examined so far."""
-        return len(self._sources.pending())
+        return len(self._pending_slots())
+
+    def _pending_slots(self) -> set[int]:
+        slots = self._sources.pending()
+        if self.resumed and any(source.was_absent for source in self._sources.members.values()):
+            return {slot for slot in slots if not self.is_in_sync(slot)}
+        return slots
 
     def lacking(self) -> set[int]:
         """Return those slots, and the ones with a large collection that is still on its way."""
-        return self._sources.pending() | {key_slot(key) for key in self.missing_bodies()}
+        return self._pending_slots() | {key_slot(key) for key in self.missing_bodies()}
 
     @property
     def unsent(self) -> int:
