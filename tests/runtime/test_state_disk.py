@@ -302,7 +302,7 @@ async def test_a_disk_that_cannot_flush_leaves_nothing(folder, monkeypatch):
 
 async def test_saving_ends_before_the_drain_timeout_and_keeps_the_beginning(folder):
     disk = await opened(folder)
-    disk.exit_s = monotonic_s() + state_disk.FINISH_S
+    disk.exit_s = monotonic_s() + 1
     assert "--drain-timeout" in await disk.save(itertools.repeat(b"x" * 100))
     await disk.close()
     assert await load(folder) == b"x" * PIECE_BYTES

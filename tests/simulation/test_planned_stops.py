@@ -1,6 +1,7 @@
 """Stopping and starting in good order loses nothing, at any moment. `zephyr.chaos.operate` plays all orders."""
 
 from itertools import product
+from math import inf
 
 import pytest
 from test_restored_entries import KEY, OTHER, Restarts
@@ -349,3 +350,33 @@ def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
     assert "its state file names" in cluster.node("n1").readiness()[0]
     cluster.start("n2", "n3")
     assert [cluster.get(key) for key in KEYS] == KEYS
+
+
+@thorough
+def test_a_member_that_is_being_drained_takes_the_data_of_those_that_stop():
+    cluster = Stops(drain_timeout=20.0)
+    cluster.fill()
+    cluster.simulation.copy_s = 30.0
+    cluster.simulation._handle(cluster.simulation.nodes["n1"], DrainRequested("n1", is_drained=True))
+    cluster.until(cluster.all_copy)
+    cluster.write_without(["n1"], None, by="n2")
+    for node_id in "n2", "n3":
+        cluster.simulation.leave(node_id)
+        cluster.node(node_id).hints.poll = lambda *_: []
+        cluster.node(node_id).hints.deadline = lambda: inf
+    cluster.wait(13)
+    cluster.simulation.copy_s, cluster.simulation.tcp_stalled = 0, {}
+    cluster.until(lambda: cluster.node("n1").record.ids == ("n1",) and cluster.node("n1").record.step == "settled")
+    assert [cluster.get(key) for key in [KEY, *KEYS]] == [None, *KEYS]
+
+
+@thorough
+def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_save(monkeypatch):
+    monkeypatch.setattr(shutdown, "SAVED_BYTES_PER_S", 1)
+    cluster = Stops(4, drain_timeout=55.0)
+    cluster.simulation.copy_s = 30.0
+    death(cluster)
+    cluster.until(cluster.all_copy)
+    by_signal(cluster)
+    cluster.wait(3)
+    assert cluster.all_have_exited()

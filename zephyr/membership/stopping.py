@@ -69,11 +69,10 @@ def no_place(record: RingRecord | None, node_id: NodeId) -> str:
 
 
 def has_heir(cluster: Cluster, view: ClusterView) -> bool:
-    """Return whether a member stays that can take this node's data."""
+    """Return whether a member stays that can take this node's data. One that is being drained would get it back."""
     if cluster.record is None or (cluster.absences.away and cluster.record.full_stop is not None):
         return False
-    rows = [row for row in view.members if row.in_ring and row.gossip == "alive" and not row.is_restarting]
-    return any(row.member.state == "serving" for row in rows)
+    return any(row.gossip == "alive" and row.member.state == "serving" for row in running_members(cluster, view))
 
 
 def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -> Plan:
@@ -147,7 +146,7 @@ def full_stop(
 
 
 def running_members(cluster: Cluster, view: ClusterView) -> list[MemberView]:
-    """Return the members that an operator's full stop has yet to stop."""
+    """Return the members that run, and have data or are getting some."""
     return [] if cluster.record is None else [row for row in _members(cluster.record, view) if _is_running(row)]
 
 

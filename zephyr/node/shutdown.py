@@ -41,6 +41,7 @@ from zephyr.protocol.model import Instant, MemberState
 from zephyr.pubsub.farewell import Parting
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
+from zephyr.store.store import Store
 
 HAND_OVER_LOOK_S: Final = 0.05
 """Interval at which a node checks whether the others have copied its data, or whether it may keep its place."""
@@ -52,6 +53,8 @@ GATHER_S: Final = 0.3
 """Least time before a decision, in which the node hears of others that got their signal at the same moment."""
 ETCD_SHARE: Final = 0.15
 """Share of the time after the shutdown delay for which a node tries to get a record into etcd."""
+SAVED_BYTES_PER_S: Final = 50 << 20
+"""Pace of a slow disk. A node that could save at once does not wait in the time that it would need at this pace."""
 PROPOSE_AGAIN_S: Final = 0.25
 ASK_MAX_S: Final = 0.25
 """Longest pause between two questions whether the other members hold their data."""
@@ -76,20 +79,23 @@ class _Times:
         """Return a share of the time after the shutdown delay."""
         return share * max(0.0, self.end_s - self.delay_until_s)
 
-    def is_past(self, share: float, now: Instant) -> bool:
-        """Return whether such a share is over."""
-        return now.monotonic_s >= self.delay_until_s + self.span_s(share)
+    def is_past(self, share: float, now: Instant, reserved_s: float = 0.0) -> bool:
+        """Return whether such a share is over, or no more than the reserved time is left."""
+        return now.monotonic_s >= min(self.delay_until_s + self.span_s(share), self.end_s - reserved_s)
 
 
 class Shutdown:
     """Takes the process from *running* to *stopped*."""
 
-    def __init__(self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: Parting) -> None:
+    def __init__(
+        self, settings: Settings, control: ControlPlane, rings: RingInstaller, parting: Parting, store: Store
+    ) -> None:
         self.state: State = "running"
         self._settings = settings
         self._control = control
         self._rings = rings
         self._parting = parting
+        self._store = store
         self._due_s = inf
         self._state_ends_s = -inf
         """The earliest end of *finishing* and *lingering*."""
@@ -237,7 +243,8 @@ class Shutdown:
     def _way_out(self, plan: Plan, times: _Times, now: Instant) -> Event | None:
         """Return how a node that has got its signal can stop. None while it waits."""
         cluster, is_over = self._control.cluster, times.is_past(1.0, now)
-        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now)
+        saving_s = 0.0 if plan.record is None else self._store.bytes_used / SAVED_BYTES_PER_S
+        is_patient = bool(plan.obstacle) and not times.is_past(plan.patience, now, saving_s)
         if plan.record is not None and not (plan.needs_etcd and self._is_etcd_failing(now)):
             return None if is_patient else "may keep place"
         is_holder = self._can_save() and not no_place(cluster.record, self._settings.id)

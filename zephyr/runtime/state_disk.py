@@ -28,7 +28,8 @@ PIECE_BYTES = 4 << 20
 """Bytes of one call to the disk. One piece is made while the previous one is written, and sits in the page cache."""
 STALL_MAX_S = 20.0
 FINISH_S = 2.0
-"""Saving ends this long before the exit, so that the part that is written still gets its name."""
+FINISH_SHARE = 0.2
+"""Saving ends this long before the exit, or this share of a short `--drain-timeout`, so that the file gets its name."""
 RELEASE_MAX_S = 1.0
 REMOVE_AGAIN_S = 5.0
 PROGRESS_PERIOD_S = 2.0
@@ -269,7 +270,7 @@ class StateDisk:
                 raise OSError(_IN_MEMORY)
             progress.add(len(piece))
             _, piece = await asyncio.gather(_call(partial(writer.write, piece)), _next_piece(state))
-            if piece and monotonic_s() > self.exit_s - FINISH_S:
+            if piece and monotonic_s() > self.exit_s - min(FINISH_S, FINISH_SHARE * self._settings.drain_timeout):
                 raise OSError("--drain-timeout is too short")
 
     def _room_bytes(self) -> float:
