@@ -35,13 +35,13 @@ def test_a_text_that_is_no_sequence_is_refused(text):
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("name", NAMED)
-def test_steps_of_the_manual_lose_nothing(name):
+def test_a_named_sequence_loses_nothing(name):
     result = played(name)
     assert (result.failure, result.excuses) == ("", set())
 
 
 @pytest.mark.thorough
-def test_two_kills_in_a_row_excuse_a_loss():
+def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})
 

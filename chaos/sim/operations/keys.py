@@ -47,6 +47,7 @@ class Excuse(enum.Enum):
     KILL_AND_RESTART = "lost: an owner was killed, and too few of the others kept running or saved the key"
     SPLIT_BRAIN = "lost or stale: without etcd, a node without a file started alone and founded a cluster"
     ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
+    LATE_HAND_OFF = "lost or stale: the drain timeout ended the hand-off of the last owner that had the write"
 
 
 class ViolationError(AssertionError):
@@ -70,11 +71,15 @@ class _Key:
     is_weak: bool = False
     """Whether losses have left it with fewer holders than a majority of its owners."""
     is_gone: bool = False
-    """Whether no owner has it since a kill."""
+    """Whether no owner has it since a kill or a late hand-off."""
     has_restarted: bool = False
     """Whether a holder has stopped since all owners had it."""
     stale: set[bytes] = field(default_factory=set)
-    """Older values that running owners still had when its last holder was killed."""
+    """Older values that running nodes still had, in their stores or as hints, when its last holder was lost."""
+    missed: frozenset[bytes] = frozenset()
+    """The values that an owner was made to miss."""
+    is_late: bool = False
+    """Whether its last holder ran out of time to hand it off."""
     is_read: bool = True
 
     @property
@@ -151,8 +156,10 @@ class Keys:
         outcomes = self._ask([self._change(key, value) for key, value in changes], without)
         for (key, value), outcome in zip(changes, outcomes, strict=False):
             key.is_read = True
+            if without and value is not None:
+                key.missed |= {value}
             if outcome.failure is None:
-                self._keys[key.name] = _Key(key.name, value, outcome.version)
+                self._keys[key.name] = _Key(key.name, value, outcome.version, missed=key.missed)
             elif outcome.failure is Failure.UNKNOWN:
                 key.unknown.add(value)
         self.follow()
@@ -212,8 +219,8 @@ class Keys:
         for key in self._keys.values():
             key.has_restarted |= node_id in key.holders
 
-    def note_loss(self, node_id: NodeId, record: RingRecord | None, *, is_kill: bool) -> None:
-        """Take note of a node whose copies no longer count. Without a kill, that excuses nothing."""
+    def note_loss(self, node_id: NodeId, record: RingRecord | None, *, is_kill: bool, is_late: bool = False) -> None:
+        """Take note of a node whose copies no longer count. Only a kill or a late hand-off makes that an excuse."""
         self.follow()
         for key in self._keys.values():
             if node_id in key.holders:
@@ -222,9 +229,10 @@ class Keys:
                 key.has_restarted |= not is_kill
                 owners = self._owners(key, record)
                 key.is_weak |= 2 * len(key.holders.intersection(owners)) <= len(owners)
-                if key.kills and not key.holders.intersection(owners):
-                    key.is_gone = True
-                    key.stale |= self._stale_values(key)
+                if (key.kills or is_late) and not key.holders.intersection(owners):
+                    has_hints = any(node.hints.pending for node in self._world.running().values())
+                    key.is_gone, key.is_late = True, is_late and not key.kills
+                    key.stale |= self._stale_values(key) | (key.missed if has_hints else set())
 
     def note_settled(self, record: RingRecord | None) -> None:
         """Forget the kills before a key was at all its owners again."""
@@ -281,6 +289,8 @@ class Keys:
             return
         if self.is_split:
             self.excuses.add(Excuse.SPLIT_BRAIN)
+        elif key.is_gone and key.is_late and (value is None or value in key.stale):
+            self.excuses.add(Excuse.LATE_HAND_OFF)
         elif value is not None and value in key.stale:
             self.excuses.add(Excuse.ONLY_STALE_OWNER)
         elif value is not None:

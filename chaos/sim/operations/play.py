@@ -28,6 +28,7 @@ from zephyr.chaos.sim.operations.steps import (
     Step,
 )
 from zephyr.chaos.sim.operations.world import World, has_unchecked
+from zephyr.node.shutdown import GOODBYE_S
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
@@ -258,8 +259,10 @@ class Play:
         self._saved[node_id] = (node.record, has_unchecked(node), node.rebalancing.is_done)
         self.keys.follow()
         self.keys.note_exit(node_id)
-        if node_id not in world.files and node.record is not None and node.record.step == "copy":
-            self.keys.note_loss(node_id, node.record, is_kill=False)  # It has run out of time to hand off.
+        has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
+        if has_waited and node.record is not None and node.record.step == "copy":  # Its hand-off has run out of time.
+            is_late = not set(world.running()) <= set(world.signalled)
+            self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
         world.end(node_id)
         if not world.signalled and self._release_s < inf:
             self._release_s = world.now_s

@@ -100,6 +100,9 @@ NAMED: Final = {
     "second-restart": "3 stop start:n1 start:n2 term-all",
     "restart-without-etcd": "3 stop etcd-stop start-all term-all",
     "stop-while-healing": "4 kill:n4 term-all@copy+",
+    "away-node-starts-first": "3-no-etcd term:n1 term-all start:n1",
+    "stop-while-fetching": "3-no-etcd kill:n1 start:n1@copy term-all@copy+",
+    "stop-by-a-drained-node": "3 drain:n1 stop",
     "one-stays-away": "3 stop start:n1 start:n2",
 }
-"""Sequences that use only steps of the manual, and are played at any depth."""
+"""Sequences that must need no excuse. They are played at any depth."""
