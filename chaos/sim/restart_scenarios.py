@@ -142,6 +142,8 @@ class RestartsRun(FaultyCluster):
         self._change_keys()
         self._maybe_wipe_etcd()
         crashed = self._maybe_crash([item for item in self.ids if item != node_id], 0.3)
+        if crashed and len(self.ids) == 2:  # One of two hands off, so the crash has ended the only owner of all keys.
+            simulation.fault("kill", (node_id,), simulation.now_s, simulation.now_s, "the node that it handed off to")
         self._wait(rng.uniform(0.5, 2.0))
         if self._happens(0.2):
             self._wait(RESTART_GRACE_S)
