@@ -75,6 +75,15 @@ def has_other_spelling(query) -> bool:
     return False
 
 
+def is_forced(query) -> bool:
+    value = query.get("force", [])
+    for text in map(str, value if isinstance(value, list) else [value]):
+        with contextlib.suppress(ValueError):
+            if readers.parse_boolean(text):
+                return True
+    return False
+
+
 @pytest.fixture(scope="module")
 def session(lone_node) -> Iterator[requests.Session]:
     with requests.Session() as session:
@@ -91,6 +100,8 @@ def test_every_answer_is_one_that_the_document_describes(case, lone_node, sessio
     if case.path == "/kv/{key}" and case.method != "PUT" and len(key) % 2:
         # Reads find a value now and then, and it is a number, so that counters work.
         session.put(url + case.formatted_path, data=b"41", timeout=WAIT_MAX_S)
+    if case.path == "/cluster/stop" and is_forced(case.query):
+        return  # It would end the node.
     # A bad operation of a batch is a row of its own, and no reason to refuse the others.
     excluded = [negative_data_rejection] if case.path == "/batch" or has_other_spelling(broken_parameters(case)) else []
     case.call_and_validate(
