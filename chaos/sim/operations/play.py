@@ -260,7 +260,8 @@ class Play:
         self.keys.follow()
         self.keys.note_exit(node_id)
         has_waited = world.now_s > world.signalled[node_id] + world.settings.drain_timeout - GOODBYE_S
-        if has_waited and node.record is not None and node.record.step == "copy":  # Its hand-off has run out of time.
+        absence = None if node.record is None else node.record.absence
+        if has_waited and (absence is None or not absence.stops(node.member)):  # Its hand-off has run out of time.
             is_late = not set(world.running()) <= set(world.signalled)
             self.keys.note_loss(node_id, node.record, is_kill=False, is_late=is_late)
         world.end(node_id)
