@@ -9,7 +9,7 @@ import pytest
 from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest, run_seed
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.membership.proposals import STEP_ASK_S
-from zephyr.node.shutdown import LEAVE_LINGER_S
+from zephyr.node.shutdown import HAND_OVER_LOOK_S, LEAVE_LINGER_S
 from zephyr.protocol.events import LeaveRequested
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 
@@ -225,7 +225,8 @@ def test_a_node_that_leaves_is_out_of_every_ring_at_once_and_stops_by_itself():
     simulation.run_until(simulation.now_s + 0.1)
     for node_id in ("n1", "n2", "n4", "n5"):
         assert owners(simulation, node_id) == ["n1", "n2", "n4", "n5"]
-    simulation.run_until(simulation.now_s + 2 * STEP_ASK_S + LEAVE_LINGER_S)  # Each step may need a second question.
+    # Each step may need a second question. The node sees the answers to its farewell at its next look.
+    simulation.run_until(simulation.now_s + 2 * STEP_ASK_S + HAND_OVER_LOOK_S + LEAVE_LINGER_S)
     assert simulation.nodes["n3"].stopped == "left the cluster"
 
 
