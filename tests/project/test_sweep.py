@@ -65,3 +65,10 @@ def test_a_broken_promise_is_found(expected, wrong):
 def test_another_reply_or_state_in_a_further_form_is_found(form):
     others = [result(1, form), result(2, form), result(TOO_MUCH, form), result(1, form, "changed")]
     assert [len([*differences(case(), INCR, 2, result(1), other)]) for other in others] == [0, 1, 1, 1]
+
+
+def test_a_script_that_is_refused_anyway_may_run_out_of_time_first():
+    slow = Error("ERR the script exceeded 1000000 instructions or 0.1 s of CPU time; nothing was changed")
+    pairs = [(TOO_MUCH, slow), (slow, TOO_MUCH), (1, slow), (TOO_MUCH, Error("ERR another"))]
+    found = [[*differences(case(), INCR, 2, result(one), result(two, Form.PIPELINE))] for one, two in pairs]
+    assert [*map(len, found)] == [0, 0, 1, 1]

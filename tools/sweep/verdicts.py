@@ -110,7 +110,8 @@ def _agree(name: str, one: Any, two: Any, form: Form, protocol: int) -> bool:
     if one == two:
         return True
     if Error in (type(one), type(two)):
-        return type(one) is type(two) and form is not Form.PIPELINE
+        # The speed of the machine decides whether a script that exceeds another limit runs out of time first.
+        return type(one) is type(two) and (form is not Form.PIPELINE or _SCRIPT_TIME in f"{one} {two}")
     if form is Form.SCRIPT and (protocol == 3 or (type(one) is int and abs(one) >> 53)):
         return True
     if name in UNORDERED and type(one) is type(two) is list:
