@@ -1,5 +1,7 @@
 """A copy that was on its way while its key was deleted stays out, even if the deletion is forgotten by then."""
 
+from itertools import permutations
+
 import pytest
 from sides import RING_ONE, Side, at, build, record_at
 
@@ -63,3 +65,26 @@ def test_a_hint_that_is_older_than_a_forgotten_version_creates_no_entry():
     assert is_taken(KEPT, hinted, is_hint=True)
     assert is_taken(b"written since", new, is_hint=True)
     assert is_taken(b"just read elsewhere", hinted, is_hint=False)
+
+
+@pytest.mark.parametrize("cluster_version", [1, 3])
+@pytest.mark.parametrize("has_room", [True, False], ids=["room", "no-room"])
+@pytest.mark.parametrize("has_others", [True, False], ids=["versions", "records"])
+@pytest.mark.parametrize("order", [*permutations(["ghost", "older ghost", "stale"])], ids=", ".join)
+def test_a_new_owner_outvotes_a_stale_source_in_any_order(cluster_version, has_room, has_others, order):
+    sources = {name: Side(f"n{number}", cluster_version=cluster_version) for number, name in enumerate(order)}
+    receiver = Side("n4", ghosts=GHOSTS, cluster_version=cluster_version)
+    stale, kept = sources["stale"].put(DELETED, b"old", second=1), sources["stale"].put(KEPT, b"old")
+    sources["ghost"].store.discard(SLOT, DELETED, record_version(record_at(2)))
+    sources["older ghost"].store.discard(SLOT, DELETED, record_version(record_at(0)))
+    forget(receiver.store, record_version(record_at(0)), 0 if has_room else GHOSTS)
+    for side in [*sources.values(), *[receiver] * has_others]:
+        side.take(KEPT, kept)
+    for source in sources.values():
+        transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=True)
+        transfer.slots[SLOT] = None
+        while not transfer.take(answer(source, transfer), at(3)):
+            pass
+    assert (receiver.value(DELETED), receiver.value(KEPT)) == (None, b"old")
+    assert receiver.store.mark(SLOT, DELETED) > record_version(stale), "a read of both must miss"
+    receiver.store.check_invariants()

@@ -309,6 +309,26 @@ def test_a_value_that_one_owner_evicted_is_fetched_from_another_in_any_order_of_
     assert fetched > 200
 
 
+def test_ghosts_without_room_are_held_only_until_all_sources_have_sent_their_slot():
+    cluster = Cluster("n1", "n2", "n3")
+    for key in KEYS:
+        cluster.write(key, b"old")
+    newer = cluster.sides["n1"].clock.stamp(UNIX_MS + 1500)
+    for key in KEYS[:300]:
+        cluster.sides["n1"].store.discard(key_slot(key), key, newer)
+    joiner = cluster.sides["n4"] = Side("n4", ghosts=500)
+    for number in range(500):
+        joiner.store.discard(number, b"own", newer)
+    cluster.change("n1", "n2", "n3", "n4")
+    held, most = joiner.transfers.held_ghosts, 0
+    while not joiner.rebalancing.is_done:
+        cluster.step()
+        most = max(most, len(held.slots))
+        assert held.slots.keys() <= joiner.rebalancing.lacking()
+    assert most > 0
+    assert [key for key in KEYS[:300] if joiner.value(key)] == []
+
+
 def test_ghosts_fill_pages_of_their_own_and_a_slot_is_done_with_the_last_of_them():
     source, slots = Side("n1", ghosts=100_000), tuple(range(40))
     use(source.rebalancing, ring("n1"), at(1))

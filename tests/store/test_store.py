@@ -422,7 +422,7 @@ def test_a_deletion_before_a_value_that_expired_elsewhere_says_no_more_than_that
     store.check_invariants()
 
 
-def test_a_value_older_than_a_ghost_is_removed_even_without_room_for_the_ghost():
+def test_a_ghost_that_removes_a_value_gets_room():
     store, other, writer = make(ghosts=1), make(), Writer()
     put(store, b"{a}own", writer.value(START_MS, ttl_ms=1000), START_MS)
     put(store, b"{a}key", writer.value(START_MS), START_MS)
@@ -431,6 +431,7 @@ def test_a_value_older_than_a_ghost_is_removed_even_without_room_for_the_ghost()
     other.expire(START_MS + 2000, 10)
     store.remember_ghosts(key_slot(b"{a}"), other.slot_ghosts(key_slot(b"{a}")))
     assert get(store, b"{a}key", START_MS + 2000) is None
+    assert store.ghost(key_slot(b"{a}"), b"{a}key")
     store.check_invariants()
 
 

@@ -305,6 +305,8 @@ class Rebalancing:
         }
         self._sources.assign(members, living, now)
         self._hand_over.assign(reachable, living, now)
+        if not self.is_copying:
+            self.transfers.held_ghosts.clear()
         return self._ask(self._sources, living, now) + self._ask(self._hand_over, living, now)
 
     def _ask(self, sources: Sources, living: Container[NodeId], now: Instant) -> list[Effect]:
@@ -331,7 +333,11 @@ class Rebalancing:
         source.caller.accept(now, source.pause_s(now.monotonic_s - source.caller.asked_s))
         self.transfers.progress += source.version >= self.version
         if is_complete:
-            sources.pass_on(source.complete())
+            sent, held = source.complete(), self.transfers.held_ghosts
+            sources.pass_on(sent)
+            for slot in sent if held.slots else []:
+                if not sources.is_pending(slot):
+                    held.release(slot)
 
     # --- replies to peers -----------------------------------------------------------------------------
 

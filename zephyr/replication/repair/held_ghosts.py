@@ -1,0 +1,56 @@
+"""Ghosts of a new owner's sources that find no room in its store.
+
+A node that evicts or expires has its full number of ghosts, and keeps its own. But a source that comes later may have
+missed the write behind another source's ghost. If the new owner copied its older value, the two would be a quorum for
+it. So the ghosts of a slot are held until all sources have sent it, and one that meets an older value gets room.
+"""
+
+from __future__ import annotations
+
+from zephyr.protocol.model import Version
+from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.store.ghosts import hash_key
+from zephyr.store.record import VERSION_BYTES
+from zephyr.store.store import Store
+
+
+class HeldGhosts:
+    """The held ghosts of one node. They are at most as many as its store has, and usually those of a few pages."""
+
+    def __init__(self, store: Store) -> None:
+        self.slots: dict[int, bytes] = {}
+        """Slot -> its packed ghosts."""
+        self._store = store
+        self._count = 0
+
+    def hold(self, slot: int, ghosts: dict[int, Version]) -> None:
+        """Keep the ghosts that a source has sent, unless the store had room for all."""
+        if self._store.ghost_room(slot) > 0 or self._count >= self._store.ghosts:
+            return
+        held = self._of(slot)
+        self._count -= len(held)
+        for key_hash, version in ghosts.items():
+            held[key_hash] = max(version, held.get(key_hash, b""))
+        self._count += len(held)
+        self.slots[slot] = b"".join([GHOST.pack(key_hash, version) for key_hash, version in held.items()])
+
+    def keep_out(self, part: SlotPart) -> None:
+        """Give the store the ghosts that are newer than entries of a part, so that it refuses those."""
+        if part.slot not in self.slots or not part.entries:
+            return
+        held, store = self._of(part.slot), self._store
+        for key, found in part.entries.items():
+            version = held.get(hash_key(key), b"")
+            if found[:VERSION_BYTES] < version and (store.stored(part.slot, key) or b"") < version:
+                store.discard(part.slot, key, version)
+
+    def release(self, slot: int) -> None:
+        """Forget the ghosts of a slot."""
+        self._count -= len(self.slots.pop(slot, b"")) // GHOST.size
+
+    def clear(self) -> None:
+        """Forget all."""
+        self.slots, self._count = {}, 0
+
+    def _of(self, slot: int) -> dict[int, Version]:
+        return dict(GHOST.iter_unpack(self.slots.get(slot, b"")))
