@@ -48,6 +48,8 @@ class Excuse(enum.Enum):
     SPLIT_BRAIN = "lost or stale: without etcd, a node without a file started alone and founded a cluster"
     ONLY_STALE_OWNER = "stale: an owner missed a write, and all that had it were killed"
     LATE_HAND_OFF = "lost or stale: the drain timeout ended the hand-off of the last owner that had the write"
+    LATE_HAND_OFF_AND_RESTART = "lost: the drain timeout ended a hand-off, and too few of the others saved the key"
+    UNKNOWN_WRITE = "lost: a later write with an unknown outcome has removed the value without leaving its own"
 
 
 class ViolationError(AssertionError):
@@ -80,6 +82,9 @@ class _Key:
     """The values that an owner was made to miss."""
     is_late: bool = False
     """Whether its last holder ran out of time to hand it off."""
+    has_late_loss: bool = False
+    has_restarted_since: bool = False
+    """Whether any holder ran out of time since all owners had it, and whether another has stopped after that."""
     is_read: bool = True
 
     @property
@@ -159,6 +164,7 @@ class Keys:
             if without and value is not None:
                 key.missed |= {value}
             if outcome.failure is None:
+                self._world.dropped.discard(key.name)
                 self._keys[key.name] = _Key(key.name, value, outcome.version, missed=key.missed)
             elif outcome.failure is Failure.UNKNOWN:
                 key.unknown.add(value)
@@ -218,6 +224,7 @@ class Keys:
         """Take note of a node that has stopped in good order."""
         for key in self._keys.values():
             key.has_restarted |= node_id in key.holders
+            key.has_restarted_since |= key.has_late_loss and node_id in key.holders
 
     def note_loss(self, node_id: NodeId, record: RingRecord | None, *, is_kill: bool, is_late: bool = False) -> None:
         """Take note of a node whose copies no longer count. Only a kill or a late hand-off makes that an excuse."""
@@ -227,6 +234,7 @@ class Keys:
                 key.holders.remove(node_id)
                 key.kills += is_kill
                 key.has_restarted |= not is_kill
+                key.has_late_loss |= is_late
                 owners = self._owners(key, record)
                 key.is_weak |= 2 * len(key.holders.intersection(owners)) <= len(owners)
                 if (key.kills or is_late) and not key.holders.intersection(owners):
@@ -242,6 +250,7 @@ class Keys:
             owners = self._owners(key, record)
             if owners and key.holders.intersection(in_sync).issuperset(owners):
                 key.kills, key.is_weak, key.is_gone, key.has_restarted = 0, False, False, False
+                key.has_late_loss = key.has_restarted_since = False
 
     def _stale_values(self, key: _Key) -> set[bytes]:
         records = [node.store.stored(key_slot(key.name), key.name) for node in self._world.running().values()]
@@ -299,6 +308,10 @@ class Keys:
             self.excuses.add(Excuse.OWNERS_KILLED)
         elif key.is_weak and key.kills and key.has_restarted:
             self.excuses.add(Excuse.KILL_AND_RESTART)
+        elif key.is_weak and key.has_restarted_since:
+            self.excuses.add(Excuse.LATE_HAND_OFF_AND_RESTART)
+        elif key.unknown and key.name in self._world.dropped:
+            self.excuses.add(Excuse.UNKNOWN_WRITE)
         else:
             raise ViolationError(f"lost: {key.name.decode()}")
 

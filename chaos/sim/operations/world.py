@@ -22,6 +22,7 @@ from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
 from zephyr.config import SLOTS, Settings
 from zephyr.node import Node
 from zephyr.protocol.events import DrainRequested, SendPeer, StopRequested
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, RingVersion
 from zephyr.protocol.operations import BATCHED, Answer
 from zephyr.protocol.peer import Operation
@@ -81,6 +82,8 @@ class World(Simulation):
         self.signalled: dict[NodeId, float] = {}
         """Running nodes that were told to stop -> the virtual second of that."""
         self.missing: set[NodeId] = set()
+        self.dropped: set[Key] = set()
+        """The keys whose hints have only removed older values (`zephyr.replication.repair.hints`)."""
         self.held = ""
         """The phase that is held."""
         self.on_start: Callable[[NodeId], None] = lambda _node_id: None
@@ -199,6 +202,8 @@ class World(Simulation):
             self._pages_asked[caller.host] = self._pages_asked.get(caller.host, 0) + 1
         is_deaf = effect.node_id in self.missing and effect.operation in _KEY_OPERATIONS
         if not (is_deaf and MISSED_BY.format(effect.node_id) in repr(effect.arguments)):
+            if effect.operation == Operation.MANY:
+                self.dropped.update(fields[0] for code, fields in effect.arguments if code == Operation.DROP)
             super()._send(caller, effect)
 
 
