@@ -40,6 +40,8 @@ BEGIN_S = 10.0
 _NEWER_RING = int(Status.OTHER_RING), (bytes([2] * 16),)
 POLLS_MAX = 100
 """Limit of timers that are due at one moment."""
+_RESTARTED_CALL_IDS = 10_000
+"""The calls of a restarted node are numbered from here, so that it takes no answer to its earlier life for its own."""
 
 
 def instant(now_s: float, offset_ms: int = 0) -> Instant:
@@ -52,6 +54,7 @@ class Content(NamedTuple):
 
     record: bytes | None
     ghost: Version
+    is_in_sync: bool = True
 
 
 NOTHING = Content(None, VERSION_ZERO)
@@ -67,6 +70,8 @@ class Setup(NamedTuple):
     """An owner that it reads last, and passes over for updates."""
     is_idle: bool = False
     cluster_version: int = 4
+    restarted_s: float = 0.0
+    """The monotonic second of its start, if that is during the case."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -113,13 +118,15 @@ def build_coordinator(setup: Setup) -> Coordinator:
         eviction=settings.eviction,
         slot_of=key_slot,
     )
-    replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: True, calls=calls)
+    record, ghost, is_in_sync = setup.content
+    replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: is_in_sync, calls=calls)
+    replica.inherit_promises(settings.request_timeout, instant(setup.restarted_s, setup.clock_offset_ms))
     coordinator = Coordinator(settings, replica, calls, Updater(settings, store.is_too_large, calls.cluster_version))
     coordinator.use(RING, RING_VERSION)
     coordinator.restart(now)
-    if setup.content != NOTHING:
-        store.apply(SLOT, KEY, setup.content.record or pack_record(setup.content.ghost, b""), now.unix_ms)
-        if setup.content.record is None:
+    if record is not None or ghost != VERSION_ZERO:
+        store.apply(SLOT, KEY, record or pack_record(ghost, b""), now.unix_ms)
+        if record is None:
             store.lose(SLOT, KEY)
     if setup.unfit:
         coordinator.routes.unfit.add(setup.unfit)
@@ -140,6 +147,7 @@ class Shell:
         """Ticket -> a call that the node answers later."""
         self._setup = setup
         self._memo = memo
+        self._first_call_id = _RESTARTED_CALL_IDS if setup.restarted_s else 0
         self._coordinator = build_coordinator(setup)
         self._services = Services()
         self._coordinator.offer(self._services)
@@ -152,7 +160,8 @@ class Shell:
     def checked_content(self, now_s: float) -> Content:
         """Check the node's invariants, and return its entry."""
         self._coordinator.check_invariants()
-        return Content(*self._coordinator.replica.store.current(SLOT, KEY, instant(now_s).unix_ms))
+        record, ghost = self._coordinator.replica.store.current(SLOT, KEY, instant(now_s).unix_ms)
+        return Content(record, ghost, self._setup.content.is_in_sync)
 
     def awaits(self, answer: Message, now_s: float) -> bool:
         """Return whether a request depends on an answer: then a refusal in its place makes the node ask for a ring."""
@@ -183,7 +192,7 @@ class Shell:
 
     def _receive(self, message: Message, now: Instant) -> None:
         if message.is_answer:
-            event = PeerAnswered(message.call_id, message.code, message.fields)
+            event = PeerAnswered(message.call_id - self._first_call_id, message.code, message.fields)
             self._execute(self._coordinator.context.calls.on_answered(event, now), now)
             return
         answer = self._services.serve(message.code, message.fields, RING_VERSION, now)
@@ -199,7 +208,7 @@ class Shell:
             elif isinstance(effect, AnswerPeer):
                 self.sent.append(self._memo.answer(self.owed.pop(effect.ticket), effect.status, effect.payload))
             elif isinstance(effect, SendPeer):
-                route = self._setup.node_id, effect.node_id, effect.call_id
+                route = self._setup.node_id, effect.node_id, effect.call_id + self._first_call_id
                 call = self._memo.message(*route, False, int(effect.operation), effect.arguments)
                 if call.code == Operation.UPDATE and call.fields[0] != KEY:
                     # A probe of an owner's fitness ends without a verdict. `Setup.unfit` stands for a bad one.
@@ -260,7 +269,7 @@ class Memo:
 
     def first_state(self, setup: Setup) -> NodeState:
         """Return a node without any input."""
-        return self._states.setdefault(setup, NodeState(setup, setup.content))
+        return self._states.setdefault(setup, NodeState(setup, setup.content, now_s=setup.restarted_s or BEGIN_S))
 
     def react(self, state: NodeState, given: Input, now_s: float) -> Reaction:
         """Return the reaction to an input at a monotonic second, or at the node's own if that is later."""

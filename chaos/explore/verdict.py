@@ -2,7 +2,7 @@
 
 A read asks each pair of owners, as if no message in flight ever arrived. `zephyr.chaos.checks.values` then judges the
 calls, so the explorer has no excuses of its own. It only reports what has happened: an eviction at its moment, and a
-lost message, a timeout, a crash or an unfit owner as a fault that lasts for the whole run.
+lost message, a timeout, a crash, a restart or an unfit owner as a fault that lasts for the whole run.
 """
 
 from __future__ import annotations

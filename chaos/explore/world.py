@@ -11,6 +11,7 @@
     timeout     like `wait`, while the messages between two nodes are in flight; they can stall again from then on
     eviction    an owner evicts its value
     crash       a node ends for good, with the messages that it has sent; its callers and its client hear of that
+    restart     like `crash`, but a new process starts at once. It is empty, and not in sync until the run ends
 
 Messages take no time. A pause moves only the clocks of its own node, so that it commutes with the steps of others.
 """
@@ -26,13 +27,15 @@ from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.explore.cases import Case, Operation
-from zephyr.chaos.explore.nodes import BEGIN_S, Input, Memo, Message, NodeState
+from zephyr.chaos.explore.nodes import BEGIN_S, NOTHING, OWNERS, Input, Memo, Message, NodeState
 from zephyr.protocol.model import UNANSWERED, UNSENT, Failure, NodeId, Outcome
 from zephyr.store.record import record_is_tombstone
 
-FAULTS = ("loss", "timeout", "eviction", "crash")
+FAULTS = ("loss", "timeout", "eviction", "crash", "restart")
 PAUSE_MAX_S = 0.05
 """A timer within this time is a pause. One that doubts a peer takes longer, and needs a timeout to beat its answer."""
+DOWNTIME_S = 0.1
+"""How much later a restarted node's clocks begin. It exceeds any pause and clock skew, as the guarantees demand."""
 END_S = BEGIN_S + 10.0
 """By then, each client must have its answer."""
 _BY_STREAM, _BY_STREAM_AND_ID = attrgetter("stream"), attrgetter("stream", "call_id")
@@ -140,6 +143,8 @@ class World:
                 steps.append(("eviction", node_id))
             if "crash" in kinds and all(operation.node_id != node_id for operation in state.log.unbegun):
                 steps.append(("crash", node_id))
+            if "restart" in kinds and node_id in OWNERS:
+                steps.append(("restart", node_id))
         return steps
 
     def _may_wait(self, state: State) -> bool:
@@ -165,7 +170,8 @@ class World:
             return self._wait(state._replace(stalled=_ends(state.flight)))
         if name == "eviction":
             return self._feed(state._replace(log=self._logged(state.log, subject)), subject, "eviction", state.flight)
-        return self._crash(state, subject)
+        state = self._crash(state, subject)
+        return self._start_again(state, subject) if name == "restart" else state
 
     def _feed(self, state: State, node_id: NodeId, given: Input, flight: tuple[Message, ...], at_s: float = 0) -> State:
         nodes, _, log, now_s, fault, stalled = state
@@ -200,6 +206,11 @@ class World:
                 log = self._logged(log, operation.call(Outcome(Failure.UNKNOWN, "its node has crashed")))
         flight = self._with_the_dead(node.owed + state.flight, nodes, UNANSWERED)
         return state._replace(nodes=nodes, flight=flight, log=log)
+
+    def _start_again(self, state: State, node_id: NodeId) -> State:
+        at, empty = self._places[node_id], NOTHING._replace(is_in_sync=False)
+        setup = self._setups[at]._replace(content=empty, is_idle=True, restarted_s=state.now_s + DOWNTIME_S)
+        return state._replace(nodes=(*state.nodes[:at], self.memo.first_state(setup), *state.nodes[at + 1 :]))
 
     def _with_the_dead(
         self, messages: tuple[Message, ...], nodes: tuple[NodeState | None, ...], status: int
