@@ -7,7 +7,7 @@ import pytest
 from test_restored_entries import KEY, OTHER, Restarts
 
 from zephyr.node import shutdown
-from zephyr.protocol.events import Departure, DrainRequested, StopRequested
+from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, ScanCursor, ScanRequest
 from zephyr.replication.repair import saved_pages
 from zephyr.ring.slots import key_slot
@@ -167,20 +167,49 @@ def owned_by_the_last_two(cluster):
     return [key for key in KEYS if {"n4", "n5"} <= set(cluster.node("n1").ring.owners(key_slot(key)))]
 
 
+def without_etcd(count):
+    return {"etcd": (), "join": tuple(f"n{number + 1}:79" for number in range(count))}
+
+
 @thorough
-def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_turn_the_ring_back():
-    cluster = Stops(5, etcd=(), join=tuple(f"n{number}:79" for number in range(1, 6)), restart_grace=6.0)
+@pytest.mark.parametrize("restarts", [0, 3])
+def test_without_etcd_members_that_came_too_late_neither_serve_their_files_nor_turn_the_ring_back(restarts):
+    cluster = Stops(5, restart_grace=12.0, **without_etcd(5))
     cluster.fill()
     deleted = owned_by_the_last_two(cluster)
     cluster.stop_all()
-    cluster.begin("n1", "n2", "n3", wait_s=12)
+    cluster.begin("n1", "n2", "n3", wait_s=18)
     for key in deleted:
         cluster.write(key, None)
+    cluster.forget_deletions()
     cluster.stop("n1", "n2", "n3")
-    cluster.begin("n4", "n5")
+    cluster.begin("n4", "n5", wait_s=2)
+    for node_id in ["n4", "n5"] * restarts:
+        cluster.stop(node_id)
+        cluster.begin(node_id, wait_s=2)
     assert cluster.get(deleted[0], "n4") is Failure.UNAVAILABLE
+    assert "signal" in cluster.node("n4").stop_objection()
     cluster.start("n1", "n2", "n3")
     assert [cluster.get(key) for key in KEYS] == [None if key in deleted else key for key in KEYS]
+
+
+@thorough
+@pytest.mark.parametrize("is_late", [True, False])
+def test_without_etcd_the_only_copy_waits_for_most_members_too(is_late):
+    cluster = Stops(replicas=1, restart_grace=6.0, **without_etcd(3))
+    cluster.fill()
+    own = [key for key in KEYS if cluster.node("n1").ring.owners(key_slot(key)) == ("n3",)]
+    cluster.stop_all()
+    if is_late:
+        cluster.begin("n1", "n2", wait_s=12)
+        for key in own:
+            cluster.write(key, None)
+        cluster.stop("n1", "n2")
+    cluster.begin("n3", wait_s=2)
+    outcome = cluster.ask(ReadRequest(own[0]), "n3")
+    assert (outcome.record, outcome.is_unconfirmed) == (None, True)
+    cluster.start("n1", "n2")
+    assert [cluster.get(key) for key in KEYS] == [None if is_late and key in own else key for key in KEYS]
 
 
 @thorough
@@ -270,6 +299,48 @@ def test_nodes_that_stop_one_by_one_without_etcd_lose_nothing():
     cluster.assert_all_return()
 
 
+def with_a_stop_that_etcd_and_n1_have_missed(*, is_n1_recorded, **settings):
+    cluster = Stops(**settings)
+    cluster.fill()
+    cluster.set_etcd(is_up=is_n1_recorded)
+    cluster.stop("n1")
+    cluster.set_etcd(is_up=False)
+    cluster.stop(*cluster.ids[1:])
+    cluster.set_etcd(is_up=True)
+    cluster.begin("n1", wait_s=25)
+    return cluster
+
+
+@thorough
+@pytest.mark.parametrize("is_n1_recorded", [True, False])
+def test_machines_that_shut_down_one_by_one_with_etcd_may_start_in_that_order(is_n1_recorded):
+    cluster = with_a_stop_that_etcd_and_n1_have_missed(is_n1_recorded=is_n1_recorded)
+    cluster.start("n2", "n3")
+    assert [cluster.get(key) for key in KEYS] == KEYS
+
+
+@thorough
+@pytest.mark.parametrize("is_evicted", [True, False], ids=["eviction", "grace"])
+def test_the_wait_for_members_that_may_have_saved_ends(is_evicted):
+    cluster = with_a_stop_that_etcd_and_n1_have_missed(is_n1_recorded=True, restart_grace=300.0 if is_evicted else 30.0)
+    assert cluster.node("n1").record.ids == ("n1", "n2", "n3")
+    if is_evicted:
+        cluster.simulation._handle(cluster.simulation.nodes["n1"], EvictionRequested("n2"))
+    cluster.until(lambda: cluster.node("n1").record.ids == ("n1",))
+
+
+@thorough
+def test_a_drained_node_outwaits_a_full_stop_of_any_length():
+    cluster = Stops(4, restart_grace=8.0)
+    cluster.fill()
+    drain(cluster)
+    cluster.until(lambda: cluster.node("n4").is_drained)
+    cluster.stop("n1", "n2", "n3")
+    cluster.wait(25)
+    cluster.begin("n1", "n2", "n3")
+    assert [cluster.get(key) for key in KEYS] == KEYS
+
+
 # --- a stop while the ring changes ----------------------------------------------------------------------
 
 
@@ -342,7 +413,7 @@ def test_a_node_that_still_fetches_saves_what_it_has_acknowledged_itself():
 
 @thorough
 def test_without_etcd_a_node_that_was_away_at_the_full_stop_may_start_first():
-    cluster = Stops(etcd=(), join=("n1:79", "n2:79", "n3:79"))
+    cluster = Stops(**without_etcd(3))
     cluster.fill()
     cluster.stop("n1")
     cluster.stop("n2", "n3")

@@ -87,10 +87,25 @@ class Cluster:
         self._witness: dict[NodeId, tuple[EtcdWitness, float]] = {}
         self._drained: frozenset[NodeId] = frozenset()
         """Members that must own nothing at present."""
+        self._saved_unix_ms = 0
+        self._expected_until_s = -inf
+        """When this node saved its file, and until when it waits for members that may have saved since."""
 
     def deadline(self) -> float:
         """Return the time of the next change without an event, or of the next proposal, in monotonic seconds."""
         return min(self._due_s, self.proposer.deadline())
+
+    def expect_others(self, saved_unix_ms: int, now: Instant) -> None:
+        """Give the members that this node has not heard `restart_grace` to start, until it hears one that stayed up.
+
+        They went on when this node saved. They may have made a full stop since, of which etcd knows nothing.
+        """
+        self._saved_unix_ms, self._expected_until_s = saved_unix_ms, now.monotonic_s + self.settings.restart_grace
+
+    def order_removal(self, node_id: NodeId) -> None:
+        """Follow an operator's eviction. It also ends the wait for other members that may have saved."""
+        self._expected_until_s = -inf
+        self.proposer.order_removal(node_id)
 
     def learn(self, record: RingRecord | None, now: Instant) -> list[Effect]:
         """Use a record if it is newer than the known one."""
@@ -332,6 +347,11 @@ class Cluster:
 
     def _track_unheard(self, listed: dict[NodeId, Member], connected: dict[NodeId, bool], now: Instant) -> None:
         """Record the time since which each member has not been heard, by UDP or TCP."""
+        if now.monotonic_s < self._expected_until_s and any(
+            item.state == "alive" and item.heard_s > -inf and item.member.epoch <= self._saved_unix_ms
+            for item in self.swim.statuses().values()
+        ):
+            self._expected_until_s = -inf
         self._unknown_s = {
             node_id: self._unknown_s.get(node_id, now.monotonic_s)
             for node_id, member in listed.items()
@@ -345,7 +365,7 @@ class Cluster:
         if said == "unknown" and node_id in self._unknown_s:
             is_absent = self.etcd is not None and node_id not in self.etcd.registrations
             wait_s = absent_max_s(self.settings) if is_absent else self.settings.unknown_timeout
-            is_early = self._before(self._unknown_s[node_id] + wait_s, now)
+            is_early = self._before(max(self._unknown_s[node_id] + wait_s, self._expected_until_s), now)
             return "unknown" if is_early else "overdue"
         if said == "dead" and (record := self.swim.status(node_id)) is not None:
             is_copying = self.record is not None and node_id not in self.record.voters  # Nobody reads from it yet.
@@ -470,7 +490,10 @@ class Cluster:
         verdict = rule.verdict
         reason = rule.sentence.replace("{gossip}", gossip)
         reason = reason.replace("{evict_after}", f"{self.settings.evict_after:g} s")
-        reason = reason.replace("{absent_max}", f"{absent_max_s(self.settings):g} s")
+        wait_s = (
+            self.settings.restart_grace if now.monotonic_s < self._expected_until_s else absent_max_s(self.settings)
+        )
+        reason = reason.replace("{absent_max}", f"{wait_s:g} s")
         if rule.proposal == "add" and self.record is not None and len(self.record.places) >= MEMBERS_MAX:
             reason = f"alive; the ring has reached its limit of {MEMBERS_MAX} members, so it joins when one leaves"
         if node_id in self.absences.away and self.record is not None and self.record.absence is not None:

@@ -24,7 +24,7 @@ new owner that dies during a change is removed before the change goes on.
   do so when every member has left the ring. A node whose state file has the record of a full stop proposes that one.
   With any other file, it waits for the grace time, because a new cluster would void the files of the others.
 - *Takeover.* If no member of the ring is registered or heard for `absent_max_s`, all nodes were replaced. The
-  present nodes then take over.
+  present nodes then take over. A drained node outwaits a full stop, which may last longer than any grace.
 - *Lost record.* If etcd has lost the record or has an older one, it was wiped, or restored from a backup. A member that
   hears half of the ring then writes the record again.
 """
@@ -308,7 +308,8 @@ class Proposer:
         """Replace a ring that has no members left. This node is not in that ring."""
         registrations = self._etcd.registrations if self._etcd is not None else {}
         is_deserted = not any(item in registrations or self._is_heard(item) for item in record.ids)
-        if not is_deserted or self._settings.id not in present:
+        is_waiting = record.full_stop is not None and self._settings.id in record.orders.drained
+        if not is_deserted or is_waiting or self._settings.id not in present:
             self._deserted_s = inf
             return None
         self._deserted_s = min(self._deserted_s, now.monotonic_s)

@@ -85,8 +85,8 @@ def plan_stop(cluster: Cluster, view: ClusterView, ring: Ring, since_s: float) -
         return Plan(obstacle="the ring is changing", patience=1.0)
     if obstacle := no_place(record, settings.id):
         return Plan(obstacle=obstacle)
-    if _must_keep_stop(cluster):
-        return Plan(obstacle="members are away since the last full stop, and may run release 0.3")
+    if obstacle := _why_stop_stands(cluster):
+        return Plan(obstacle=obstacle)
     rows = _members(record, view)
     going = [row for row in rows if row.member.state != "serving" and _is_running(row)]
     staying = [row for row in rows if row not in going and not row.is_restarting]
@@ -168,10 +168,10 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     rows = [row for row in _members(record, view) if not row.is_restarting and not has_exited(row.member.id)]
     if not rows or are_all_stopping(cluster, view):
         return "all members have stopped already"
+    if obstacle := _why_stop_stands(cluster):
+        return f"the last full stop is not over: {obstacle}. A signal stops a node and keeps its data"
     is_plain = record.step == "settled" and record.full_stop is None
-    if _must_keep_stop(cluster) or (
-        not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows)
-    ):
+    if not is_plain and any(row.member.version_max < features.STOPS_AT_ANY_STEP for row in rows):
         what = "the ring is changing" if record.full_stop is None else "the last full stop is not over"
         return f"{what}: try again when zephyr health --cluster passes"
     if obstacle := cluster.objection() or _unwell([row for row in rows if row.member.state != "leaving"]):
@@ -183,11 +183,18 @@ def stop_objection(cluster: Cluster, view: ClusterView, *, force: bool = False) 
     return _data_at_stake(record, rows) or ("" if record.step != "settled" else _unsettled(cluster, view, rows))
 
 
-def _must_keep_stop(cluster: Cluster) -> bool:
-    """Return whether a full stop must stay as it is, because release 0.3 uses its file only in the very same one."""
-    record = cluster.record
-    is_standing = record is not None and record.full_stop is not None and bool(cluster.absences.away)
-    return is_standing and record is not None and record.cluster_version < features.STOPS_AT_ANY_STEP
+def _why_stop_stands(cluster: Cluster) -> str:
+    """Return why the record of the last full stop must stay as it is. A node that stops then saves with that one.
+
+    Release 0.3 uses its file only in the very same stop. And without etcd, the members that are away may have gone on
+    without these, whose further records would overtake that ring.
+    """
+    record, away = cluster.record, cluster.absences.away
+    if record is None or record.full_stop is None or not away:
+        return ""
+    if record.cluster_version < features.STOPS_AT_ANY_STEP:
+        return "members are away, and may run release 0.3"
+    return "at most half of the members are back" if cluster.etcd is None and 2 * len(away) >= len(record.ids) else ""
 
 
 def _members(record: RingRecord, view: ClusterView) -> list[MemberView]:

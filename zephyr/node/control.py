@@ -159,11 +159,13 @@ class ControlPlane:
         self.comeback.on_found(event.departure, now)
         self.cluster.proposer.saved = self.comeback.full_stop
         self.cluster.proposer.expects_others = self.comeback.expects_others
+        if self.comeback.expects_others:
+            self.cluster.expect_others(event.departure.saved_unix_ms, now)
         return []
 
     def _on_eviction_requested(self, event: EvictionRequested, _now: Instant) -> list[Effect]:
         if not self.cluster.eviction_objection(event.node_id):
-            self.cluster.proposer.order_removal(event.node_id)
+            self.cluster.order_removal(event.node_id)
         return []
 
     def _on_drain_requested(self, event: DrainRequested, _now: Instant) -> list[Effect]:

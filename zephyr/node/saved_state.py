@@ -163,6 +163,7 @@ class SavedState:
                 progress.watch("restore", len(self._control.links.living), ASK_FIRST_S, ASK_MAX_S, now)
                 return
         self.is_ring_in_doubt = False
+        self._restore.put_off(now.monotonic_s)
         progress.unwatch("restore")
 
     def _has_place(self, record: RingRecord | None) -> bool:
@@ -229,3 +230,5 @@ class SavedState:
         reader.whole_slots = set()
         self.is_ring_in_doubt = self._control.etcd is None and bool(outlook.stop)
         restore.begin(outlook.stop, majority(outlook.last) if outlook.stop and outlook.last is not None else 0)
+        if self.is_ring_in_doubt and self.is_only_copy:  # Other values wait anyway, as their owners count as absent.
+            restore.put_off(inf)

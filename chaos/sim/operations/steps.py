@@ -103,6 +103,7 @@ NAMED: Final = {
     "away-node-starts-first": "3-no-etcd term:n1 term-all start:n1",
     "stop-while-fetching": "3-no-etcd kill:n1 start:n1@copy term-all@copy+",
     "stop-by-a-drained-node": "3 drain:n1 stop",
+    "missed-stop-starts-first": "3 term:n1 etcd-stop term-all etcd-start start:n1",
     "one-stays-away": "3 stop start:n1 start:n2",
 }
 """Sequences that must need no excuse. They are played at any depth."""

@@ -116,6 +116,10 @@ class Restore:
         if not stop:
             self.pages.forget_versions()
 
+    def put_off(self, until_s: float) -> None:
+        """Check no page before this monotonic second."""
+        self._due_s = until_s
+
     def halt(self) -> Leftover:
         """End the check for good, because the store is being saved. Return what is still unchecked."""
         self.pages.due += [question.page for question in self._questions]
