@@ -7,7 +7,7 @@ Beside the rules for keys, there are these:
     exited     a node exits that nobody has stopped
     stuck      a node has not exited by its drain timeout
     restless   the cluster does not settle
-    unready    all nodes run, and they do not all become ready, in sync and members of one ring
+    unready    all nodes run, and they do not all become ready, in sync and confirmed members of one ring
 """
 
 from __future__ import annotations
@@ -302,9 +302,14 @@ class Play:
         members = () if self.record is None else self.record.ids
         return 2 * len(set(members) & set(self.world.running())) > len(members)
 
+    def _has_unconfirmed(self) -> bool:
+        """Return whether an owner has yet to reconnect to etcd. Requests wait for that, but not the short ones here."""
+        world = self.world
+        return any(node.ownership.state(world.instant(host)) == "unconfirmed" for host, node in world.running().items())
+
     def _become_whole(self) -> None:
         world, until_s = self.world, self.world.now_s + SETTLE_MAX_S
-        while world.loading or not self._is_calm():
+        while world.loading or not self._is_calm() or self._has_unconfirmed():
             if world.now_s > until_s:
                 reasons = [f"{node_id}: {why}" for node_id, node in world.running().items() for why in node.readiness()]
                 raise ViolationError(f"unready: {'; '.join(reasons) or self.record}")
