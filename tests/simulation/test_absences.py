@@ -120,6 +120,7 @@ ONE_MACHINE = {"n4": {"machine": "m"}, "n5": {"machine": "m"}}
 # --- one machine ----------------------------------------------------------------------------------------
 
 
+@thorough
 @pytest.mark.parametrize("etcd", [("etcd:2379",), ()])
 def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     cluster = Saving(etcd=etcd)
@@ -136,6 +137,7 @@ def test_a_node_keeps_its_place_and_nobody_calls_it_dead(etcd):
     assert not cluster.log("member-suspected") + cluster.log("member-dead")
 
 
+@thorough
 def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     cluster = Saving()
     cluster.simulation.save_s = 20
@@ -236,6 +238,7 @@ def test_a_scale_down_from_five_to_three_loses_no_key(pause_s):
     assert all(cluster.node(item).store.peek(key_slot(key), key, 0) for item in THREE for key in cluster.keys)
 
 
+@thorough
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [

@@ -48,6 +48,7 @@ def write_as_in_0_3(replica, slot, key, record, now):
     return replica.store.apply(slot, key, record, now.unix_ms)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("write", [Replica.write, write_as_in_0_3])
 def test_a_write_whose_body_no_owner_gets_does_not_succeed(write, monkeypatch):
     scene = Large()
@@ -57,6 +58,7 @@ def test_a_write_whose_body_no_owner_gets_does_not_succeed(write, monkeypatch):
     assert copy_by_no_owner(scene, monkeypatch)[1] is Failure.UNKNOWN
 
 
+@pytest.mark.thorough
 def test_a_replica_answers_no_write_from_its_ghost_because_release_0_3_would_count_that():
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()
@@ -70,6 +72,7 @@ def test_a_replica_answers_no_write_from_its_ghost_because_release_0_3_would_cou
         node.store.lose(key_slot(KEY), KEY)
 
 
+@pytest.mark.thorough
 def test_a_repair_that_finds_no_room_is_refused():
     scene = Large(memory=2 << 20, value_max=100_000)
     node, now = scene.node(scene.third), scene.simulation.instant()
@@ -143,6 +146,7 @@ def test_beside_release_0_3_an_owner_runs_a_copy_even_if_all_are_unfit():
     assert scene.run(scene.first, restore) == ["OK"]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("ttl_ms", [1, 50])
 def test_a_write_succeeds_if_its_head_expires_before_the_owners_have_the_body(ttl_ms):
     scene = Large()

@@ -225,6 +225,7 @@ def longest_turn(scene, node_id, monkeypatch):
     return longest
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("command", [b"zadd", b"hset"])
 def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(command, monkeypatch):
     scene = Large()
@@ -238,6 +239,7 @@ def test_a_replica_makes_a_long_step_in_slices_and_acknowledges_it_only_then(com
     assert scene.fetcher(scene.third).snapshots_taken == 0
 
 
+@pytest.mark.thorough
 def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
     scene = Large()
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
@@ -256,6 +258,7 @@ def test_the_leaves_of_a_long_step_count_while_it_is_made(monkeypatch):
     assert [store.bodies.owed_bytes for store in stores] == [0] * len(stores)
 
 
+@pytest.mark.thorough
 def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()
@@ -272,6 +275,7 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
 # --- copies -------------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_borrowed_bodies_count_and_take_turns():
     scene = Large(memory=2 << 20, value_max=100_000)
     store, most = scene.node(scene.outsider).store, [0]

@@ -51,6 +51,7 @@ def has_promised(node):
     return bool(node.coordinator.replica.history.promises._young.versions)
 
 
+@pytest.mark.thorough
 def test_a_token_is_taken_once_and_no_request_fails():
     take_tokens(Scene())
 
@@ -66,6 +67,7 @@ def test_that_also_holds_with_clocks_that_differ_and_an_owner_that_is_dead():
     take_tokens(scene)
 
 
+@pytest.mark.thorough
 def test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it():
     scene = Scene()
     for number in range(1, 100):
@@ -126,6 +128,7 @@ class SlowWrite(Scene):
         return self.ended(self.result).failure is None
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("has_died", [False, True])
 def test_a_write_that_was_taken_and_overwritten_is_not_repeated(has_died):
     scene = SlowWrite()
@@ -189,6 +192,7 @@ def test_a_write_to_all_owners_does_not_count_one_that_has_turned_it_down():
     assert scene.ask(scene.third, ReadRequest(KEY, "1")).record is None
 
 
+@pytest.mark.thorough
 def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
     scene = SlowWrite()
     scene.send(b"slow", "all")
@@ -201,6 +205,7 @@ def test_a_write_to_all_owners_that_was_read_and_overwritten_is_not_repeated():
     assert scene.read(scene.second) == b"later"
 
 
+@pytest.mark.thorough
 def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     scene = SlowWrite(read_quorum="1", write_quorum="all")
     scene.send(b"1000")
@@ -213,6 +218,7 @@ def test_a_write_is_not_lost_to_a_round_that_reads_one_owner():
     assert (record_value(scene.ended(counted).record), scene.value()) == (b"1", 1000)
 
 
+@pytest.mark.thorough
 def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_other_group():
     scene = SlowWrite()
     old = scene.node(scene.first).coordinator.replica.ring
@@ -231,6 +237,7 @@ def test_while_the_ring_changes_a_write_is_not_lost_to_a_round_that_reads_the_ot
     assert scene.read(scene.second) == b"slow"
 
 
+@pytest.mark.thorough
 def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
     scene = SlowWrite()
     scene.send(b"slow")
@@ -255,6 +262,7 @@ def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_s
     assert scene.read(scene.second) == b"later"
 
 
+@pytest.mark.thorough
 def test_an_uncontested_write_needs_no_round():
     scene = Scene()
     for node_id in IDS * 4:

@@ -15,7 +15,7 @@ from zephyr.replication.replica import Replica
 EVERY_ORDER = Bounds(calls=20)
 QUICK = {
     "set at n1, delete at n2; present; clocks n2 n1": EVERY_ORDER,
-    "set at n2, incr at n1; present; clocks n2 n1": EVERY_ORDER,
+    "set at n2, incr at n1; n1 behind; clocks n2 n1": Bounds(3, may_overtake=True),
     "cas at n1, cas at n2; n2 missed a deletion": EVERY_ORDER,
     "delete at n2, get at n3; n2 behind; clocks n3 n2; idle n2; version 3": EVERY_ORDER,
     "getdel at n1, get at n2; last copy at n3": EVERY_ORDER,

@@ -85,6 +85,7 @@ class FullCluster(Cluster):
         return sum(figure(item.node) for item in self.simulation.nodes.values())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("eviction", ["slru", "sieve", "lru"])
 def test_keys_that_are_read_through_one_node_stay_on_all_owners(eviction):
     cluster = FullCluster(IDS[:3], eviction=eviction)

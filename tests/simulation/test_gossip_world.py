@@ -34,6 +34,7 @@ def values(text: str) -> dict[str, float]:
 # --- one fault ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("scenario", ["crash", "container"])
 @pytest.mark.parametrize("nodes", [2, 5, 10])
 def test_an_ended_process_is_known_to_all_within_half_a_second(scenario, nodes):
@@ -52,6 +53,7 @@ def test_a_silent_death_is_known_within_its_bound():
     assert 4.0 < values("silent,nodes=10")["all_s"] < 2 * 9 + 1 + 24 + 2
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(5))
 def test_a_process_that_is_paused_for_three_seconds_harms_nobody_and_is_back_at_once(seed):
     shown = values(f"pause,nodes=10,seed={seed}")
@@ -240,6 +242,7 @@ def test_tables_show_failures_and_compare_the_arms_of_lifeguard():
     assert all(len(row) == len(table.columns) for table in (first, second, third) for row in table.rows)
 
 
+@pytest.mark.thorough
 def test_an_arm_of_lifeguard_may_be_left_out():
     chosen = cases("lifeguard", 1, [5], "lan", ["lifeguard", "swim"])
     assert len(chosen) == 18

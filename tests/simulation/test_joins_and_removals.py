@@ -14,6 +14,7 @@ from zephyr.protocol.model import Member, ReadRequest, WriteRequest
 # --- registered ---------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_registered_and_alive_is_an_owner_and_all_agree(cluster):
     cluster.wait(20)
     assert set(cluster.authorities().values()) == {"both"}
@@ -21,6 +22,7 @@ def test_registered_and_alive_is_an_owner_and_all_agree(cluster):
     assert cluster.no_ring_changed()
 
 
+@pytest.mark.thorough
 def test_a_suspected_member_is_an_owner_and_is_sent_requests(cluster):
     cluster.simulation.pause("n3", 6.0)
     for _ in range(60):

@@ -273,6 +273,7 @@ def test_so_is_one_whose_body_stays_out_of_reach(scene):
     assert scene.run(scene.third, [b"hlen", KEY]) == [2001]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "ending",
     [WriteRequest(KEY, b"text"), WriteRequest(KEY, None), UpdateRequest(KEY, "expire", ttl_ms=50),
@@ -439,6 +440,7 @@ def test_a_node_that_restarts_under_a_thousand_changes_a_second_catches_up_with_
     assert fields == held(scene.node(scene.second))
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("count", "stopped"), [(1, ["n1"]), (3, ["n2"]), (3, ["n1", "n2", "n3"])])
 def test_a_state_file_brings_the_body_back(count, stopped, monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)

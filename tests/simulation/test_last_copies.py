@@ -61,6 +61,7 @@ class UnevenCluster(FullCluster):
         return min(self.copies(self.keys))
 
 
+@thorough
 def test_a_killed_node_costs_no_key_and_leaves_each_two_copies_if_they_fit():
     cluster = UnevenCluster(4, share=0.8)
     cluster.keys = cluster.having(3)

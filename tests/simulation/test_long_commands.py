@@ -196,6 +196,7 @@ def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
     assert [scene.end_of(result) for result in results] == [[len(FIELDS)]] * len(keys)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("role", ["first", "outsider"])
 def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
     monkeypatch.setattr(slices, "SLICE_WORK", 4 * SLICE_WORK)
@@ -210,6 +211,7 @@ def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
     assert [len(reply) for reply in scene.end_of(drawn)] == [500]
 
 
+@pytest.mark.thorough
 def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
     monkeypatch.setattr(budget, "TURN_WORK_MAX", SLICE_WORK)
     for node_id in scene.first, scene.outsider:
@@ -219,6 +221,7 @@ def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
         assert [scene.ended(result).replies[0] for result in results] == [*FIELDS.values()][:100]
 
 
+@pytest.mark.thorough
 def test_one_command_may_change_4_mib_through_any_node(scene):
     long = {b"long-%d" % number: bytes(1_000_000) for number in range(4)}
     assert scene.run(scene.outsider, hset(long)) == [4]
@@ -229,6 +232,7 @@ def test_one_command_may_change_4_mib_through_any_node(scene):
     scene.assert_replicated()
 
 
+@pytest.mark.thorough
 def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
     scene.run(scene.first, [b"zadd", b"{counter}z", *[word for name in FIELDS for word in (b"1", name)]])
     monkeypatch.setattr(dispatch, "LONG_REPLIES_BYTES", 1000)
@@ -239,6 +243,7 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
     assert scene.slicer(scene.outsider).slice_count > 10
 
 
+@pytest.mark.thorough
 def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkeypatch):
     scene = Slow(monkeypatch, slice_s=0.3)
     monkeypatch.setattr(fitness, "DOUBT_S", -1.0)

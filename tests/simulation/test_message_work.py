@@ -76,6 +76,7 @@ def test_subscribing_builds_no_pattern(cluster):
     assert {glob._matcher for glob in cluster.nodes["n2"].node.hub.subscribers.patterns.globs.values()} == {None}
 
 
+@pytest.mark.thorough
 @anywhere
 @pytest.mark.parametrize("patterns", [COSTLY, [b"*:%d" % number for number in range(10_000)]], ids=["long", "many"])
 def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_counts(cluster, publisher, patterns):
@@ -119,6 +120,7 @@ def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(clust
     assert (cluster.got, cluster.dropped) == ({1: [b"0"]}, {})
 
 
+@pytest.mark.thorough
 @anywhere
 def test_a_node_that_cannot_keep_up_disconnects_only_the_owner_of_the_costly_patterns(cluster, publisher):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
@@ -147,6 +149,7 @@ def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
     assert (cluster.outcomes[request_id].replies, cluster.got) == ([0], {})
 
 
+@pytest.mark.thorough
 @anywhere
 def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher):
     names = [b"%1000d" % number for number in range(1000)]
@@ -156,6 +159,7 @@ def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher
     assert max(cluster.work.values()) < 1.05 * TURN_WORK_MAX
 
 
+@pytest.mark.thorough
 @anywhere
 def test_a_question_that_takes_too_long_fails_and_leaves_no_node_out(cluster, publisher, monkeypatch):
     cluster.add("n2", 1, CHANNEL, *[b"%1000d" % number for number in range(1000)])

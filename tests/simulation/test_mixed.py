@@ -30,6 +30,7 @@ def assert_green(run):
     return report
 
 
+@pytest.mark.thorough
 def test_a_healthy_full_cache_answers_every_request_as_the_model_does():
     run = MixedRun(9)
     assert assert_green(run).verdict("values").unknown == 0

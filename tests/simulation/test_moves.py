@@ -179,6 +179,7 @@ def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(mo
     assert stop() + 3 == keys.count(old)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("passed", "reply"), [(ATTEMPTS_MAX - 1, 1), (ATTEMPTS_MAX, Failure.UNAVAILABLE)])
 def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
     keys = Keys(3, "large")
@@ -209,6 +210,7 @@ def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename
     assert results("expire", "99") == {("OK", 1, "none", "hash", True), ("OK", 0, "none", "hash", False)}
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS)
 def test_a_key_that_expires_during_a_rename_ends_under_both_names_without_an_error(version, form):
     keys = Keys(version, form)

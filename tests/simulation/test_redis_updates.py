@@ -34,6 +34,7 @@ def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_pat
     assert record_type(scene.ask(scene.outsider, ReadRequest(KEY)).record) is ValueType.HASH
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("runner", ["third", "outsider"])
 def test_owners_without_scripts_are_passed_over(runner):
     scene = Scene(redis="6379")
@@ -51,6 +52,7 @@ def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
     assert scene.ask(scene.outsider, block([b"incr", KEY])).replies == [1]
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("settings", [{}, {"redis": "6379", "redis_scripts": "off"}])
 def test_scripts_need_the_listener_and_their_setting(settings):
     scene = Scene(**settings)
@@ -59,6 +61,7 @@ def test_scripts_need_the_listener_and_their_setting(settings):
     assert "--redis-scripts" in outcome.detail
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("module", "name", "update"),
     [(strings, "_count", block([b"del", KEY], [b"incr", KEY])), (strings, "_count", block(SCRIPT)),

@@ -238,6 +238,7 @@ def test_a_change_is_made_on_what_was_read_and_on_nothing_else(cluster):
     assert cluster.ask("n1", ReadRequest(b"key")).record is None
 
 
+@pytest.mark.thorough
 def test_a_deadline_is_changed_and_the_value_stays(cluster):
     written = cluster.ask("n1", WriteRequest(b"key", b"value"))
     outcome = cluster.ask("n2", UpdateRequest(b"key", "expire", ttl_ms=2000))

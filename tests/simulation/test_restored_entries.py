@@ -139,6 +139,7 @@ def test_it_would_not_if_the_highest_version_won(monkeypatch):
     assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
 
 
+@pytest.mark.thorough
 def test_no_hint_brings_back_what_was_written_deleted_and_forgotten_meanwhile():
     cluster = Restarts()
     cluster.stop("n3")
@@ -341,6 +342,7 @@ def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch)
 # --- what a node says about its file ------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     ("change", "words"),
     [
@@ -370,6 +372,7 @@ def test_the_status_says_why_a_file_was_dropped():
     assert "in the future" in loss
 
 
+@pytest.mark.thorough
 def test_the_status_counts_the_values_that_too_few_owners_confirm():
     cluster = Restarts()
     cluster.stop_all()
@@ -378,6 +381,7 @@ def test_the_status_counts_the_values_that_too_few_owners_confirm():
     assert cluster.losses("n1") == ("2 values were dropped, because too few owners confirmed them",)
 
 
+@pytest.mark.thorough
 def test_a_forced_stop_includes_a_member_without_a_state_folder(monkeypatch):
     settings_of = Simulation.settings_of
 

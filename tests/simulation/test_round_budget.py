@@ -39,6 +39,7 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
     assert min(later - earlier for earlier, later in pairwise(moments)) >= REST_S
 
 
+@pytest.mark.thorough
 def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     scene = Scene(memory=256 << 20)
     keys, rounds, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds, []

@@ -67,6 +67,7 @@ class Scene(Cluster):
         send()
 
 
+@pytest.mark.thorough
 def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
     scene = Scene()
     outcomes = scene.together(scene.first, *[increment()] * 20)
@@ -105,6 +106,7 @@ def test_a_patch_succeeds_amid_puts(cluster_version):
         assert scene.finish(node_id, patch).failure is None
 
 
+@pytest.mark.thorough
 def test_a_put_outlasts_many_rounds():
     scene = Scene()
 
@@ -133,6 +135,7 @@ def test_owners_that_disagree_neither_lose_nor_repeat_an_increment():
         assert verdict.judged > 100
 
 
+@pytest.mark.thorough
 def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_one_record():
     scene = Scene()
     simulation, slow, restarted, rival = scene.simulation, scene.first, scene.second, scene.third
@@ -170,6 +173,7 @@ def test_a_new_process_refuses_writes_from_before_its_start_but_only_for_one_dea
     assert replica.write(key_slot(KEY), KEY, record, simulation.instant("n1")).applied is is_stored
 
 
+@pytest.mark.thorough
 def test_an_update_whose_answer_is_lost_is_not_offered_again():
     scene = Scene()
     result = scene.begin(scene.outsider, increment())
@@ -180,6 +184,7 @@ def test_an_update_whose_answer_is_lost_is_not_offered_again():
     assert (scene.ended(result).failure, scene.value()) == (Failure.UNKNOWN, 1)
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("offset_ms", [-2000, 2000])
 def test_an_owner_with_a_wrong_clock_fails_no_update(offset_ms):
     scene = Scene()

@@ -62,6 +62,7 @@ class Cache:
         ).applied
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(3))
 def test_an_entry_stays_until_a_twentieth_of_the_memory_is_written_after_it(seed):
     cache, rng = Cache(), random.Random(seed)

@@ -213,6 +213,7 @@ def alive_bytes(trees):
     return sum({id(leaf): len(leaf) for tree in trees for leaf, _ in tree.leaves(0)}.values())
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize("seed", range(6))
 def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
     """Some members are far above the average, and one in a while above the whole share of past states."""

@@ -94,7 +94,7 @@ class Account(RuleBasedStateMachine):
         self.store.check_invariants()
 
 
-TestAccount = Account.TestCase
+TestAccount = pytest.mark.thorough(Account.TestCase)
 TestAccount.settings = hypothesis_settings(max_examples=30, stateful_step_count=20, deadline=None)
 
 
