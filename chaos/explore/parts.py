@@ -79,10 +79,13 @@ _TRIPLES = (
 )
 _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
 """A read finds a write that promises keep out of a majority."""
+_FORGOTTEN = "incr at n1, incr at n2; present; clocks n1 n2; doubters n2"
+"""An owner restarts between the phases of one round, after it has accepted another."""
 
 PARTS = {
     "pairs": Part(_PAIRS, 4, Bounds(calls=20)),
     "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
     "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True)),
+    "restarts": Part(_DUELS, 1, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
 }

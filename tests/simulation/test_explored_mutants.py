@@ -10,6 +10,7 @@ import test_update_rounds
 from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay
+from zephyr.replication.promises import Promises
 
 CHANGES = {
     **{name: [(mutant.owner, mutant.name, mutant.replacement)] for name, mutant in test_claims.MUTANTS.items()},
@@ -17,6 +18,7 @@ CHANGES = {
     **{name: [mutant[:3]] for name, mutant in test_directed_mutants.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
     **test_mixed.MUTANTS,
+    "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
 }
 FOUND_BY = {
     "one replica is a quorum": ("pairs", "set get"),
@@ -35,6 +37,7 @@ FOUND_BY = {
     "a written round reports a refusal": ("duels", "incr incr"),
     "an unknown update is offered again": ("faults", "incr incr"),
     "ghosts are ignored": ("faults", "incr incr"),
+    "a restarted owner has promised nothing": ("restarts", "incr incr", "present"),
     "reads repair no replica": ("triples", "set get get"),
     "a read overrides promises at once": ("triples", "set set get", "just promised"),
     "owners forget what they accepted": ("triples", "set set get"),
