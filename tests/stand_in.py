@@ -41,6 +41,8 @@ class StandIn:
                 for name, value in headers.items():
                     self.send_header(name, value)
                 self.send_header("Content-Length", str(len(body)))
+                if self.close_connection:  # As a node does. Otherwise the client's next request races with the close.
+                    self.send_header("Connection", "close")
                 self.end_headers()
                 self.wfile.write(b"" if self.command == "HEAD" else body)
 

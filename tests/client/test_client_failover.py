@@ -243,6 +243,7 @@ def test_an_unusable_argument_is_explained_and_nothing_is_sent(call, message, se
 async def test_a_failed_node_gets_only_probes_until_it_has_answered_one(failure, serve, connect, monkeypatch):
     clock_s = [0.0]
     monkeypatch.setattr("zephyr.client.failover.monotonic_s", lambda: clock_s[0])
+    monkeypatch.setattr("zephyr.client.failover.PROBE", PROBE._replace(timeout_s=NEVER_S))
     sick, well = serve(), serve()
     monkeypatch.setattr(
         "zephyr.client.failover._RANDOM.sample", lambda urls, _: sorted(urls, key=lambda url: str(url) == well.url)
