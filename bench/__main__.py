@@ -30,6 +30,7 @@ from bench import (
     http,
     idle,
     large,
+    lone,
     memory,
     others,
     overload,
@@ -50,8 +51,8 @@ from zephyr.installation import IS_COMPILED
 GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
-        resp, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store, memory,
-        eviction, detection, idle,
+        resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
+        memory, eviction, detection, idle,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""

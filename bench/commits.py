@@ -14,5 +14,5 @@ for name, side in REQUESTS.items():
     compare("commits", f"source-{name}", source, by_cpu=True, goal=1.15, is_headline=True)
 
 # For `--against`: what a change costs the plain requests.
-for name in ("get", "set", "quorum-get", "quorum-set"):
+for name in ("get", "set", "quorum-get", "quorum-set", "quorum-incr"):
     compare("commits", f"change-{name}", SIDES[name], by_cpu=True, goal=1.05)

@@ -70,6 +70,12 @@ def _rate(rounds: list[Round]) -> str:
     return f"{median(item.per_s for item in rounds):,.0f}/s" + (f" ({failed} failed)" if failed else "")
 
 
+def _latency(rounds: list[Round]) -> str:
+    """Describe the rounds of a client that has one request under way."""
+    mean_ms, p99_ms = median(1000 / item.per_s for item in rounds), median(item.p99_ms or 0 for item in rounds)
+    return f"{mean_ms:.2f} ms, p99 {p99_ms:.2f} ms"
+
+
 @dataclass(frozen=True)
 class Comparison:
     """The measurement of one row."""
@@ -77,6 +83,7 @@ class Comparison:
     ours: Side
     baseline: Side
     by_cpu: bool
+    shows_latency: bool = False
 
     def __call__(self) -> Measured:
         """Load the sides in turn, and return the median of the ratios of all rounds."""
@@ -92,8 +99,9 @@ class Comparison:
             for mine, theirs in zip(ours, baseline, strict=True)
         ]
         details = {side.label: [item._asdict() for item in items] for side, items in rounds.items()}
+        describe = _latency if self.shows_latency else _rate
         return Measured(
-            median(ratios), _rate(ours), _rate(baseline), (_cpu_us(ours), _cpu_us(baseline)),
+            median(ratios), describe(ours), describe(baseline), (_cpu_us(ours), _cpu_us(baseline)),
             {"ratios": rounded(ratios), "rounds": details},
         )  # fmt: skip
 
@@ -107,6 +115,7 @@ def compare(
     by_cpu: bool = False,
     goal: float | None = None,
     is_headline: bool = False,
+    shows_latency: bool = False,
 ) -> None:
     """Register a row. The default baseline is the earlier release.
 
@@ -114,5 +123,5 @@ def compare(
     """
     baseline = baseline or ours.running("against", RELEASE)
     unit, bounds = ("x CPU", Goal(high=goal)) if by_cpu else ("x rate", Goal(low=goal))
-    measure = Comparison(ours, baseline, by_cpu)
+    measure = Comparison(ours, baseline, by_cpu, shows_latency)
     ROWS.append(Row(name, group, ours.label, baseline.label, unit, bounds, measure, is_headline))

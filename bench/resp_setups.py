@@ -53,6 +53,16 @@ def encoded(words: Sequence[bytes]) -> bytes:
     return b"*%d\r\n" % len(words) + b"".join([b"$%d\r\n%b\r\n" % (len(word), word) for word in words])
 
 
+def _benchmark_key(traffic: Resp, number: int) -> bytes:
+    return b"%b:%012d" % (b"counter" if traffic.command == "INCR" else b"key", number)
+
+
+def benchmark_command(traffic: Resp, number: int) -> bytes:
+    """Return the command for a key, as redis-benchmark would send it."""
+    value = [b"v" * ((traffic.data.bytes_min + traffic.data.bytes_max) // 2)] if traffic.command == "SET" else []
+    return encoded([traffic.command.encode(), _benchmark_key(traffic, number), *value])
+
+
 def in_lockstep(connections: Sequence[tuple[tuple[str, int], Iterator[bytes]]]) -> Sent:
     """Send one round, with one command under way on each (address, commands). All replies must be short."""
     completed = failed = 0
@@ -91,9 +101,8 @@ class ClusterResp(Resp):
         with redis.Redis(port=server.redis_port, host="127.0.0.1") as client:
             ranges = client.execute_command("CLUSTER", "SLOTS")
         primaries = [(node[0].decode(), node[1]) for first, last, node in ranges for _ in range(first, last + 1)]
-        value = [b"v" * ((self.data.bytes_min + self.data.bytes_max) // 2)] if self.command == "SET" else []
         commands: dict[tuple[str, int], list[bytes]] = {}
         for number in range(self.data.keys):
-            key = b"%b:%012d" % (b"counter" if self.command == "INCR" else b"key", number)  # As redis-benchmark's.
-            commands.setdefault(primaries[key_slot(key)], []).append(encoded([self.command.encode(), key, *value]))
+            primary = primaries[key_slot(_benchmark_key(self, number))]
+            commands.setdefault(primary, []).append(benchmark_command(self, number))
         return {address: itertools.cycle(items) for address, items in commands.items()}
