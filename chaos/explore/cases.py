@@ -24,6 +24,7 @@ _VERSION = HybridLogicalClock("n0").stamp(instant(BEGIN_S - 2).unix_ms)
 _OLD = Content(pack_record(_OLD_VERSION, b"20"), VERSION_ZERO)
 _VALUE = Content(pack_record(_VERSION, FIRST_VALUE.encode()), VERSION_ZERO)
 _TOMBSTONE = Content(pack_record(_VERSION, b"", tombstone=True), VERSION_ZERO)
+_EXPIRED = Content(pack_record(_VERSION, b"30", instant(BEGIN_S - 1).unix_ms), VERSION_ZERO)
 _GHOST = Content(None, _VERSION)
 
 STARTS = {
@@ -32,6 +33,8 @@ STARTS = {
     "n1 behind": (_OLD, _VALUE, _VALUE),
     "n2 behind": (_VALUE, _OLD, _VALUE),
     "n2 missed a deletion": (_TOMBSTONE, _OLD, _TOMBSTONE),
+    "n1 missed a deletion": (_OLD, _TOMBSTONE, _TOMBSTONE),
+    "expired, n2 behind": (_EXPIRED, _OLD, _EXPIRED),
     "last copy at n3": (_GHOST, _GHOST, _VALUE),
     "just updated": (_VALUE, _VALUE, _VALUE),
     "just promised": (_VALUE, _VALUE, _VALUE),
@@ -105,6 +108,8 @@ class Case(NamedTuple):
     """Nodes that take n1 for unfit, so that two owners run rounds."""
     idle: tuple[NodeId, ...] = ()
     """Nodes that have not heard a peer's clock lately, and so write to their own replica last."""
+    earlier: tuple[NodeId, ...] = ()
+    """Nodes that still use cluster version 3, and so run no short rounds."""
     cluster_version: int = 4
 
     @property
@@ -134,7 +139,7 @@ class Case(NamedTuple):
                 offsets_ms.get(node_id, 0),
                 unfit="n1" if node_id in self.doubters else "",
                 is_idle=node_id in self.idle,
-                cluster_version=self.cluster_version,
+                cluster_version=3 if node_id in self.earlier else self.cluster_version,
             )
             for node_id in sorted({*OWNERS, *(node_id for _, node_id in self.operations)})
         ]
@@ -146,7 +151,7 @@ class Case(NamedTuple):
         return "; ".join([*parts, f"version {self.cluster_version}"])
 
 
-_LISTS = ("clocks", "doubters", "idle")
+_LISTS = ("clocks", "doubters", "idle", "earlier")
 
 
 def parse_case(text: str) -> Case:
@@ -157,4 +162,5 @@ def parse_case(text: str) -> Case:
     if unknown := {name for name, _ in operations} - {*NAMES} | {start} - {*STARTS} | {*more} - {*_LISTS, "version"}:
         raise ValueError(f"unknown in a case: {', '.join(sorted(unknown))}")
     [version] = more.get("version", ("4",))
-    return Case(operations, start, more.get("clocks", ()), more.get("doubters", ()), more.get("idle", ()), int(version))
+    clocks, doubters, idle, earlier = (more.get(name, ()) for name in _LISTS)
+    return Case(operations, start, clocks, doubters, idle, earlier, int(version))

@@ -23,6 +23,7 @@ class Cast(NamedTuple):
     coordinators: tuple[NodeId, ...]
     doubters: tuple[NodeId, ...] = ()
     idle: tuple[NodeId, ...] = ()
+    earlier: tuple[NodeId, ...] = ()
 
 
 class Part(NamedTuple):
@@ -54,7 +55,7 @@ class Part(NamedTuple):
                 cast, coordinators, clocks = orders[(variant + 5 * number) % len(orders)]
                 start = starts[(variant % len(orders) + variant // len(orders) + number) % len(starts)]
                 operations = tuple(zip(names, coordinators, strict=True))
-                cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cluster_version))
+                cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cast.earlier, cluster_version))
         return cases + [parse_case(text)._replace(cluster_version=cluster_version) for text in self.always]
 
 
@@ -68,24 +69,34 @@ _PAIRS = (
     Cast(("n2", "n4")),
     Cast(("n1", "n2")),
     Cast(("n2", "n3"), idle=("n2", "n3")),
+    Cast(("n1", "n4"), earlier=("n1",)),
+    Cast(("n2", "n3"), earlier=("n1",)),
 )
-_DUELS = (Cast(("n1", "n2"), doubters=("n2",)), Cast(("n2", "n4"), doubters=("n2",)))
+_DUELS = (
+    Cast(("n1", "n2"), doubters=("n2",)),
+    Cast(("n2", "n4"), doubters=("n2",)),
+    Cast(("n1", "n2"), doubters=("n2",), earlier=("n1",)),
+    Cast(("n1", "n4"), doubters=("n4",)),
+    Cast(("n1", "n4"), doubters=("n4",), earlier=("n1",)),
+)
 _TRIPLES = (
     Cast(("n1", "n2", "n3")),
     Cast(("n1", "n2", "n4")),
     Cast(("n1", "n4", "n5")),
     Cast(("n2", "n3", "n4"), idle=("n2",)),
     Cast(("n1", "n2", "n4"), doubters=("n2",)),
+    Cast(("n1", "n3", "n4"), doubters=("n4",)),
+    Cast(("n1", "n2", "n4"), earlier=("n1",)),
 )
 _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
 """A read finds a write that promises keep out of a majority."""
-_FORGOTTEN = "incr at n1, incr at n2; present; clocks n1 n2; doubters n2"
+_FORGOTTEN = "incr at n1, incr at n2; present; clocks n1 n2; doubters n2; earlier n1"
 """An owner restarts between the phases of one round, after it has accepted another."""
 
 PARTS = {
     "pairs": Part(_PAIRS, 4, Bounds(calls=20)),
     "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
     "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True)),
-    "restarts": Part(_DUELS, 1, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
+    "restarts": Part(_DUELS, 2, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
 }

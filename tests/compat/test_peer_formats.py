@@ -148,6 +148,7 @@ VERSION_3 = {
 RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
 CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 VERSION_4 = {
+    "write guess": (op.WriteGuess(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
     "farewell": (op.Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), op.Done()),
     "write of a cut": (
         op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),

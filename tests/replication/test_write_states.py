@@ -12,6 +12,7 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.replication.placement import Placement
+from zephyr.replication.replica import confirms_guess
 from zephyr.replication.updates.frozen import FrozenStep, Proposal
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
@@ -27,7 +28,7 @@ ASKED, STORED, NEWER_WRITE, NEWER_ROUND = (
     OwnerState[name] for name in ("ASKED", "STORED", "NEWER_WRITE", "NEWER_ROUND")
 )
 YES = {STORED, NEWER_WRITE, OwnerState.STAND_IN_STORED}
-PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.STAND_IN_ASKED}
+PERHAPS = {ASKED, OwnerState.DEFERRED, OwnerState.FETCHING, OwnerState.DISAGREES, OwnerState.STAND_IN_ASKED}
 FAILED = {OwnerState.MISSED, OwnerState.EXCLUDED}
 NEW_VERSION = {Step.RESTAMP, Step.RESTAMP_BLINDLY, Step.HAND_OVER}
 BY_COUNTING = {Step.DONE, Step.WAIT, Step.AWAIT_RING, Step.FAIL}
@@ -184,8 +185,43 @@ def test_every_step_keeps_the_rules(second, need, read_need):
             except AssertionError as error:
                 error.add_note(f"{step} for {states} and {vars(facts)}")
                 raise
-    impossible = {Step.AWAIT_RING: not second, Step.REPAIR: read_need == 1}
+    impossible = {Step.AWAIT_RING: not second, Step.REPAIR: read_need == 1, Step.INSIST: True}
     assert {*steps} == {step for step in Step if not impossible.get(step)}
+
+
+@pytest.mark.parametrize("need", [2, 3])
+@pytest.mark.parametrize("is_late", [False, True])
+def test_a_guess_is_given_up_only_after_the_last_answer_and_is_an_ordinary_write_once_it_is_stored(need, is_late):
+    for states in combinations_of_states(()):
+        answers = Answers(states, placement_of(), need)
+        step = answers.step(Facts(is_guess=True, is_late=is_late))
+        if STORED not in answers.present:
+            assert step is (Step.WAIT if ASKED in answers.present else Step.CONFLICT)
+        elif OwnerState.DISAGREES in answers.present:
+            assert step is Step.INSIST
+        else:
+            assert step is answers.step(Facts(is_late=is_late))
+
+
+def test_an_owner_confirms_a_guess_exactly_if_a_read_of_both_would_find_the_same():
+    def read(*replicas):
+        found, mark = max(found for found, _ in replicas), max(mark for _, mark in replicas)
+        return (found, b"") if found and found >= mark else (b"", mark)
+
+    versions = [b"1", b"2", b"3"]
+    replicas = [(b"", b"0"), *[(version, b"0") for version in versions], *[(b"", version) for version in versions]]
+    for own, other in product(replicas, repeat=2):
+        assert confirms_guess(*other, *own) == (read(own, other) == read(own)), (own, other)
+
+
+def test_a_frozen_guess_is_written_again_only_over_what_it_has_built_on():
+    base, ballots = b"2", [b"4"]
+    for found, mark in product([b"", *[b"%d" % number for number in range(1, 6)]], [b"", b"1", b"5"]):
+        proposal = Proposal(base, b"", [], ballots)
+        proposal.is_guess = True
+        is_untouched = found in ballots or (found == base and mark < ballots[0])
+        expected = FrozenStep.WRITE_AGAIN if is_untouched else FrozenStep.DOUBT
+        assert proposal.next_step(found, mark, had_no_rival=True) is expected
 
 
 def test_the_order_of_owners_and_of_answers_does_not_matter():

@@ -10,7 +10,9 @@ import test_update_rounds
 from zephyr.chaos.explore.parts import PARTS
 from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay
+from zephyr.replication import replica
 from zephyr.replication.promises import Promises
+from zephyr.replication.updates.phases import AcceptGuess
 
 CHANGES = {
     **{name: [(mutant.owner, mutant.name, mutant.replacement)] for name, mutant in test_claims.MUTANTS.items()},
@@ -18,6 +20,8 @@ CHANGES = {
     **{name: [mutant[:3]] for name, mutant in test_directed_mutants.MUTANTS.items()},
     **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
     **test_mixed.MUTANTS,
+    "a guess is not compared": [(replica, "confirms_guess", lambda *_: True)],
+    "a guess that a peer may have is decided anew": [(AcceptGuess, "may_be_applied", False)],
     "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
 }
 FOUND_BY = {
@@ -31,6 +35,9 @@ FOUND_BY = {
     "a newer round counts as an overwrite": ("pairs", "set incr"),
     "a put gives in to updates": ("pairs", "set incr"),
     "a removal that finds nothing writes nothing": ("pairs", "get getdel"),
+    "a guess is not compared": ("pairs", "set incr"),
+    "a guess that a peer may have is decided anew": ("faults", "incr incr"),
+    "a restarted owner has promised nothing": ("restarts", "incr incr"),
     "replicas promise nothing": ("duels", "incr incr"),
     "a retry decides again": ("duels", "incr incr"),
     "a frozen round overwrites anything": ("duels", "incr incr"),

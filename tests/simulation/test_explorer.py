@@ -85,7 +85,7 @@ def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkey
     path = tmp_path / "script.txt"
     with monkeypatch.context() as changed:
         changed.setattr(Promises, "add", lambda *_: None)
-        result = explore(parse_case("incr at n1, incr at n2; present; doubters n2"), Bounds(1))
+        result = explore(parse_case("incr at n1, incr at n2; present; doubters n2; version 3"), Bounds(1))
         assert "no order of the calls explains" in result.violation
         assert "n1 calls n2: READ" in result.script or "n1 calls n2: DIGEST" in result.script
         assert replay(result.script) == (result.script, result.violation)
@@ -119,5 +119,5 @@ def test_the_offset_chooses_the_share(capsys):
 
 def test_enough_variants_give_each_case_once_and_its_text_names_it():
     cases = PARTS["pairs"]._replace(variants=1_000_000).cases()
-    assert len({*cases}) == len(cases) == 20 * 18 * len(STARTS)
+    assert len({*cases}) == len(cases) == 20 * 26 * len(STARTS)
     assert all(parse_case(case.text()) == case for part in PARTS.values() for case in part.cases())

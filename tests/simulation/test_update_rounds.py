@@ -31,8 +31,8 @@ class Scene(Cluster):
 
     def __init__(self, **changes):
         super().__init__(**changes)
-        self.first, self.second, self.third = self.owners(KEY)
-        self.outsider = next(node_id for node_id in IDS if node_id not in self.owners(KEY))
+        ranked = [*self.owners(KEY), *(node_id for node_id in IDS if node_id not in self.owners(KEY))]
+        self.first, self.second, self.third, self.outsider = ranked[:4]
 
     def updates(self, node_id):
         return self.node(node_id).coordinator.updates
@@ -88,7 +88,8 @@ def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
 
 def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     scene = Scene()
-    outcomes = scene.together(scene.first, increment(1, quorum="4"), increment(2, timeout_s=0.0001), increment(4))
+    in_long_round = increment(4, quorum="quorum")  # A short one would have sent all before that deadline.
+    outcomes = scene.together(scene.first, increment(1, quorum="4"), increment(2, timeout_s=0.0001), in_long_round)
     assert [outcome.failure for outcome in outcomes] == [Failure.UNAVAILABLE, Failure.UNAVAILABLE, None]
     assert scene.value() == 4
 

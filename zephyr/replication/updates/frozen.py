@@ -31,6 +31,8 @@ class Proposal:
         self.outcomes = outcomes
         self.versions = versions
         """The ballots under which a replica may have the record, in ascending order."""
+        self.is_guess = False
+        """Whether it is unknown if any quorum had the base. The record may then have missed an acknowledged write."""
 
     def next_step(self, found: Version, mark: Version, *, had_no_rival: bool) -> FrozenStep:
         """Return the step after a read that has found this version, and this highest mark of a ghost or a flush.
@@ -39,7 +41,7 @@ class Proposal:
         """
         if self.follows(found, mark):
             return FrozenStep.WRITE_AGAIN
-        if not had_no_rival:
+        if self.is_guess or not had_no_rival:
             return FrozenStep.DOUBT  # A rival may have built on the record, or may have overwritten it unseen.
         if found > self.versions[-1]:
             return FrozenStep.SUCCEED  # That is a plain write, which counts as having come just after the round.

@@ -1,5 +1,8 @@
 """The two phases of a round (docs/write-protocol.md). `zephyr.replication.updates.rounds` runs them.
 
+A *short round* saves a round trip. `Prepare.guess` asks only this node's replica, and `AcceptGuess` has each peer do
+both phases in one call.
+
 A head without its body counts for neither phase (`zephyr.store.large`), so both wait for owners that are fetching one.
 """
 
@@ -10,6 +13,7 @@ from typing import Any, Final
 
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, Version, WriteRequest
 from zephyr.protocol.operations import (
+    Call,
     Message,
     ReadRecord,
     ReadVersion,
@@ -19,9 +23,11 @@ from zephyr.protocol.operations import (
     WriteRecord,
     call_of,
 )
-from zephyr.protocol.peer import Status
+from zephyr.protocol.peer import Operation, Status
 from zephyr.replication.jobs import BODY_PAUSE_S, OTHER_RING_PAUSE_S, UNCONFIRMED, Context, refused
+from zephyr.replication.placement import Placement
 from zephyr.replication.reads import NO_VERSION, Read
+from zephyr.replication.updates.fitness import SLOW_S
 from zephyr.replication.write_states import Facts, OwnerState, Step, owners_in
 from zephyr.replication.writes import Write
 from zephyr.store.large.head import is_head, without_change
@@ -29,6 +35,7 @@ from zephyr.store.record import VERSION_BYTES
 
 BODY_PAUSE_MAX_S: Final = 0.1
 """Longest pause before an owner that is fetching a body gets the write again."""
+_WRITE_GUESS: Final = int(Operation.WRITE_GUESS)
 
 
 class Prepare(Read):
@@ -50,6 +57,26 @@ class Prepare(Read):
         """The version that the round's record will have."""
         self._replaced = replaced
         """Records up to this version need no repair, because a frozen round is about to write over them."""
+        self.is_guess = False
+        """Whether only this node's replica was asked."""
+
+    def guess(self, placement: Placement, now: Instant) -> bool:
+        """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
+        replica = self.context.replica
+        found = replica.serve_read(ReadRecord(self.request.key, self.ballot), replica.version, now)
+        if isinstance(found, Refusal) or not found.is_in_sync:
+            return False
+        entry, mark = found.entry or b"", found.mark
+        if is_head(entry) or replica.store.may_be_evicted(mark):  # A read would search all owners for the last copy.
+            return False
+        self.placement, self.best, self.mark, self.is_guess = placement, entry, mark, True
+        return True
+
+    def begin(self, now: Instant) -> None:
+        """Ask a quorum, also after a guess."""
+        if self.is_guess:
+            self.best, self.mark, self.is_guess = b"", NO_VERSION, False
+        Read.begin(self, now)
 
     def promisers(self) -> list[NodeId]:
         """Return the owners whose promises count."""
@@ -165,4 +192,72 @@ class Accept(Write):
                     self.store_here(now)
                 else:
                     self.ask(owner, call_of(WriteRecord(key, head)), len(key) + len(head), now)
+            self.advance(now)
+
+
+class AcceptGuess(Accept):
+    """The write of a short round. This node and any peer that confirms the guess are the quorum of the first phase.
+
+    Until then, this node does not store the record. So nobody has it if all peers refuse.
+    """
+
+    def __init__(
+        self, read: Prepare, request: WriteRequest, done: Callable[[Any, Outcome, Instant], None], record: bytes
+    ) -> None:
+        super().__init__(read.context, request, read.slot, read.deadline_s, done, record=record)
+        self.is_confirmed = False
+        """Whether a peer has stored the record."""
+        self._base = read.best[:VERSION_BYTES]
+        self._mark = read.mark
+
+    def call(self) -> Call:
+        """Return `WriteGuess`."""
+        return _WRITE_GUESS, (self.request.key, self.record, self._base, self._mark)
+
+    def facts(self, now: Instant) -> Facts:
+        """Say that the record is a guess."""
+        facts = Write.facts(self, now)
+        facts.is_guess = True
+        return facts
+
+    def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Let no other ring end the wait for the last peer, whose answer tells whether anyone has the record."""
+        if not self.is_confirmed and isinstance(reply, Refusal) and reply.status == Status.OTHER_RING:
+            self.context.note_other_ring(node_id, reply, now)
+            reply = Refusal(Status.OTHER_BASE)
+        Write.on_answer(self, node_id, reply, now)
+
+    def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+        """Record an answer. An owner that disagrees after the round has ended gets the record too."""
+        if isinstance(reply, Refusal) and reply.status == Status.OTHER_BASE:
+            self.note(node_id, OwnerState.DISAGREES)
+            if self.state == "tail":
+                self._insist(now)
+        else:
+            Write.take(self, node_id, reply, now)
+            self.is_confirmed = self.is_confirmed or self.states[node_id] is OwnerState.STORED
+
+    def take_step(self, step: Step, facts: Facts, now: Instant) -> None:
+        """Insist on a confirmed record. Look in time whether the last peer that can confirm it is suspected."""
+        if step is Step.INSIST:
+            self._insist(now)
+            self.advance(now)
+        elif step is Step.WAIT and self.is_troubled and not self.is_confirmed:
+            self.wake_at(min(self.due_s, now.monotonic_s + SLOW_S))
+        else:
+            Accept.take_step(self, step, facts, now)
+
+    def _insist(self, now: Instant) -> None:
+        for owner in owners_in(OwnerState.DISAGREES, self.states):
+            self.states[owner] = OwnerState.ASKED
+            self.ask(owner, Write.call(self), len(self.request.key) + len(self.record), now)
+
+    def wake(self, now: Instant) -> None:
+        """Go on waiting for a peer that is only late. No further round guesses until it answers."""
+        self.context.routes.latencies.overdue.update(self.waiting)
+        if self.state != "asking" or now.monotonic_s >= self.deadline_s:
+            Accept.wake(self, now)
+        elif not self.is_confirmed and all(self.context.routes.is_suspected(owner) for owner in self.waiting):
+            self.end(self.failed(Failure.CONFLICT, "the owners have different records"), now)
+        else:
             self.advance(now)
