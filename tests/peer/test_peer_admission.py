@@ -12,6 +12,7 @@ from transports import VALUE_MAX, polled, request
 
 from zephyr.errors import WireError
 from zephyr.peer.authority import derive_credentials
+from zephyr.peer.late import LateAnswer
 from zephyr.peer.tls import PeerKeys, Session
 from zephyr.protocol.frames import encode_hello
 from zephyr.protocol.identity import Identity
@@ -107,7 +108,7 @@ async def test_no_call_fails_from_plaintext_to_one_key_and_on_to_the_next(world)
     one, two = await nodes(world, None, None)
     await one.join(two)
     held = []
-    two.transport.host = replace(two.transport.host, serve=lambda *_: held.append(asyncio.Future()) or held[-1])
+    two.transport.host = replace(two.transport.host, serve=lambda *_: held.append(LateAnswer()) or held[-1])
     locking = Keyring((OLD,), True, True), Keyring((OLD,), accepts_plaintext=True), LOCKED
     for keyring in (*locking, Keyring((OLD, NEW)), Keyring((NEW, OLD)), Keyring((NEW,))):
         call = asyncio.create_task(one.call("n2", Operation.READ, b"key"))
@@ -117,7 +118,7 @@ async def test_no_call_fails_from_plaintext_to_one_key_and_on_to_the_next(world)
         key = PLAINTEXT if keyring.sends_plaintext else derive_credentials(keyring.keys[0], "dev").name
         await polled(lambda key=key: one.transport._links["n2"].connection.key == key)
         await asyncio.sleep(0.03)  # Sweeps pass while the call is open.
-        held.pop().set_result((Status.OK, ()))
+        held.pop().send((Status.OK, ()))
         assert await call == (Status.OK, ())
         await polled(lambda key=key: keys_in_use(two) == [key])
     assert one.connections == [two.member]

@@ -15,6 +15,7 @@ from waiting import WAIT_MAX_S
 
 from zephyr.config import Settings, parse_address
 from zephyr.peer.host import PeerHost
+from zephyr.peer.late import LateAnswer
 from zephyr.peer.tcp import PeerTransport
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import PeerConnected, PeerDisconnected, PeerEvent, PeerRefused, SendPeer
@@ -120,12 +121,16 @@ class Node:
 
     def _serve(
         self, operation: int, arguments: tuple[Any, ...], version: bytes
-    ) -> tuple[int, tuple[Any, ...]] | asyncio.Future[tuple[int, tuple[Any, ...]]]:
+    ) -> tuple[int, tuple[Any, ...]] | LateAnswer:
         if operation == Operation.RELAY:
             services = Services()
             services.add(Relay, lambda request, *_: self.transport.serve_relay(request, version))
             answer = services.serve(operation, arguments, version, None)
-            return answer.ticket if isinstance(answer, Later) else answer
+            if not isinstance(answer, Later):
+                return answer
+            late = LateAnswer()
+            late.follow(answer.ticket)
+            return late
         self.served.append((operation, arguments, version))
         self.changes.happened()
         if operation == Operation.READ:

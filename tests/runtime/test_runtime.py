@@ -32,6 +32,10 @@ class Node:
     def deadline(self) -> float:
         return self.due_s
 
+    @property
+    def requests(self):
+        return SimpleNamespace(due_s=inf, others_due_s=self.due_s)
+
     def end_turn(self, _now):
         return [], self.due_s
 

@@ -38,6 +38,7 @@ from zephyr.protocol.model import Instant
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Backlog, descriptor_of
 from zephyr.system.tasks import Tasks
+from zephyr.system.turn import CLIENTS
 
 READ_BYTES_MAX: Final = 256 << 10
 """Size of one read of a body that has its memory. Other reads take `SMALL_BYTES`, and leave the rest to the kernel."""
@@ -116,6 +117,8 @@ class Connections:
         self.unflushed: list[ClientSocket] = []
         self._deferred: list[tuple[ClientSocket, Callable[[Any, Any], None], Any]] = []
         self._is_due = False
+        self._at_end: Callable[[], None] = self._end_turn
+        """Bound once, and not for each turn."""
         self._stage_began: Instant | None = None
 
     def admit(self, connection: ClientSocket) -> None:
@@ -141,7 +144,7 @@ class Connections:
         connection's class, because binding it would cost each part an object.
         """
         if not self._is_due:
-            self.schedule(connection.loop)
+            self.schedule()
         self._deferred.append((connection, action, argument))
 
     def stage_time(self) -> Instant:
@@ -150,11 +153,11 @@ class Connections:
             self._stage_began = self.commands.now()
         return self._stage_began
 
-    def schedule(self, loop: asyncio.AbstractEventLoop) -> None:
+    def schedule(self) -> None:
         """Make sure that this turn of the event loop ends with the deferred work, and then writes the responses."""
         if not self._is_due:
             self._is_due = True
-            loop.call_soon(self._end_turn)
+            self.commands.turn.at_end(CLIENTS, self._at_end)
 
     def _end_turn(self) -> None:
         while self._deferred:
@@ -352,7 +355,7 @@ class ClientSocket:
         if not self._output:
             unflushed = self.all.unflushed
             if not unflushed:
-                self.all.schedule(self.loop)
+                self.all.schedule()
             unflushed.append(self)
         self._output.append(data)
         self._output_bytes += len(data)

@@ -20,6 +20,7 @@ from zephyr.protocol.events import OperatorEvent
 from zephyr.protocol.model import Address, Instant
 from zephyr.system.addresses import open_listener
 from zephyr.system.pauses import Pauses
+from zephyr.system.turn import TurnEnd
 from zephyr.telemetry.metrics import Metrics
 
 
@@ -41,9 +42,10 @@ class HttpApi:
         metrics: Metrics,
         limits: HttpLimits | None = None,
         pauses: Pauses | None = None,
+        turn: TurnEnd | None = None,
     ) -> None:
         self._limits = limits or HttpLimits(idle_s=settings.idle_timeout)
-        self.commands = Commands(settings, backend, now, metrics, pauses or Pauses())
+        self.commands = Commands(settings, backend, now, metrics, pauses or Pauses(), turn=turn)
         self.listener = Listener(self.commands, self._limits)
         self._router = Router(self.commands)
         self.bound_address: Address = settings.http

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections import Counter
 from collections.abc import Callable
 from typing import Any
@@ -10,11 +9,13 @@ from typing import Any
 from msgspec import Struct, field
 from msgspec.structs import asdict
 
+from zephyr.peer.late import LateAnswer
 from zephyr.protocol.events import PeerEvent
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.model import Member
 from zephyr.protocol.operations import Answer
 from zephyr.system.pauses import Pauses
+from zephyr.system.turn import TurnEnd
 
 
 class PeerHost(Struct, frozen=True):
@@ -24,8 +25,8 @@ class PeerHost(Struct, frozen=True):
     """Returns this node as a member."""
     ring_version: Callable[[], bytes]
     """Returns the digest of this node's ring, 16 bytes."""
-    serve: Callable[[int, tuple[Any, ...], bytes], Answer | asyncio.Future[Answer]]
-    """(operation, arguments, ring_version) -> the answer, or a future if the answer needs other nodes."""
+    serve: Callable[[int, tuple[Any, ...], bytes], Answer | LateAnswer]
+    """(operation, arguments, ring_version) -> the answer."""
     replied: Callable[[int, int, tuple[Any, ...]], None]
     """(call_id, status, payload): the peer answered a call."""
     failed: Callable[[int, str, bool], None]
@@ -38,6 +39,7 @@ class PeerHost(Struct, frozen=True):
     """Returns an id from the node's table of calls, for a call of the transport itself."""
     pauses: Pauses = field(default_factory=Pauses)
     """The pauses of this process, through which requests may have waited."""
+    turn: TurnEnd = field(default_factory=TurnEnd)
     cluster: Callable[[], Identity] = Identity
     """Returns the version and the ids of this node's cluster."""
     serves_version_1: Callable[[], bool] = bool

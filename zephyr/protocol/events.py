@@ -13,19 +13,20 @@ Client requests use typed methods of `zephyr.node.node.Node` instead. Of the typ
 
 from __future__ import annotations
 
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from msgspec import Struct
 
+from zephyr.protocol.envelopes import AnswerPeer as AnswerPeer  # noqa: PLC0414
+from zephyr.protocol.envelopes import CompleteRequest as CompleteRequest  # noqa: PLC0414
+from zephyr.protocol.envelopes import PeerAnswered as PeerAnswered  # noqa: PLC0414
+from zephyr.protocol.envelopes import SendPeer as SendPeer  # noqa: PLC0414
 from zephyr.protocol.gossip import Packet
 from zephyr.protocol.model import (
-    UNANSWERED,
     Address,
     ClusterView,
     Member,
     NodeId,
-    Outcome,
-    RingVersion,
     SurveyResult,
     TimelineEntry,
 )
@@ -234,14 +235,6 @@ class PeerRefused(Struct, frozen=True):
     """Boot epoch of the process at the other end of that connection."""
 
 
-class PeerAnswered(Struct, frozen=True):
-    """A `SendPeer` has ended: the peer answered, or will not answer."""
-
-    call_id: int
-    status: int = UNANSWERED
-    payload: tuple[Any, ...] = ()
-
-
 # --- events: gossip ---------------------------------------------------------------------------------
 
 
@@ -369,36 +362,6 @@ class SetPeers(Struct, frozen=True):
     """Keep connections to exactly these members. The list never contains this node."""
 
     members: tuple[Member, ...]
-
-
-class SendPeer(Struct, gc=False):
-    """Send one request to a peer. Its answer arrives through `Node.peer_answered`."""
-
-    node_id: NodeId
-    call_id: int
-    operation: int
-    """One of `zephyr.protocol.peer.Operation`."""
-    arguments: tuple[Any, ...]
-    """msgpack values, mostly bytes."""
-    deadline_s: float
-    """Monotonic second after which the answer is useless."""
-    ring_version: RingVersion = b""
-    """Version of the ring by which this peer was chosen. Empty: the ring in use when the call leaves."""
-
-
-class AnswerPeer(Struct, gc=False):
-    """Answer the peer's request for which `Node.serve_peer` returned `Later(ticket)`."""
-
-    ticket: int
-    status: int
-    payload: tuple[Any, ...]
-
-
-class CompleteRequest(Struct, gc=False):
-    """Answer the client request with this id."""
-
-    request_id: int
-    outcome: Outcome
 
 
 class CompleteSurvey(Struct):

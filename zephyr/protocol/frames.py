@@ -27,9 +27,12 @@ from zephyr.errors import WireError
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX, HELLO_BYTES_MAX
 from zephyr.protocol.model import RING_VERSION_BYTES
 from zephyr.protocol.peer import (
+    ALLOWANCE_MS_MAX,
     LENGTH_BYTES,
     MAP_ITEMS_MAX,
+    OPERATION_MAX,
     REASON_BYTES_MAX,
+    STATUS_MAX,
     STRING_BYTES_MAX,
     Frame,
     Goodbye,
@@ -38,7 +41,10 @@ from zephyr.protocol.peer import (
     Request,
 )
 
-_FRAMES: Final[dict[int, type[Frame]]] = {1: Hello, 2: Request, 3: Reply, 4: Goodbye}
+_REQUEST: Final = 2
+_REPLY: Final = 3
+_RARE_FRAMES: Final[dict[int, type[Hello | Goodbye]]] = {1: Hello, 4: Goodbye}
+_unpackb: Final = unpackb
 
 
 # --- encoding ---------------------------------------------------------------------------------------
@@ -56,12 +62,12 @@ def encode_request(
 ) -> bytes:
     """Return a request as a frame. The parameters are the fields of `Request`, and the arguments are msgpack values."""
     assert len(ring_version) == RING_VERSION_BYTES
-    return _framed((2, call_id, operation, ring_version, allowance_ms, arguments))
+    return _framed((_REQUEST, call_id, operation, ring_version, allowance_ms, arguments))
 
 
 def encode_reply(call_id: int, status: int, payload: tuple[Any, ...]) -> bytes:
     """Return a reply as a frame. The parameters are the fields of `Reply`, and the payload contains msgpack values."""
-    return _framed((3, call_id, status, payload))
+    return _framed((_REPLY, call_id, status, payload))
 
 
 def encode_goodbye(reason: str) -> bytes:
@@ -135,14 +141,18 @@ class FrameDecoder:
                 self._needed = LENGTH_BYTES + length
                 return offset
             frame = decode_frame(source[start:end])
-            if (type(frame) is Hello) is self._is_greeted and type(frame) is not Goodbye:
-                raise WireError("order", f"a {type(frame).__name__.lower()} where none belongs")
-            if type(frame) is Hello:
-                self._is_greeted, self._limit = True, self._limit_greeted
+            if not (self._is_greeted and isinstance(frame, (Request, Reply))):
+                self._check_order(frame)
             frames.append(frame)
             offset = end
         self._needed = LENGTH_BYTES
         return offset
+
+    def _check_order(self, frame: Frame) -> None:
+        if (type(frame) is Hello) is self._is_greeted and type(frame) is not Goodbye:
+            raise WireError("order", f"a {type(frame).__name__.lower()} where none belongs")
+        if type(frame) is Hello:
+            self._is_greeted, self._limit = True, self._limit_greeted
 
 
 _read_length: Final = struct.Struct(">I").unpack_from
@@ -154,7 +164,7 @@ def _refuse_extension(code: int, _data: bytes) -> NoReturn:
 
 def _unpack(body: bytes | memoryview) -> Any:
     # Binary values need no limit of their own, because they are inside the frame, whose length was checked.
-    return unpackb(
+    return _unpackb(
         body, use_list=False, max_array_len=ARRAY_ITEMS_MAX, max_map_len=MAP_ITEMS_MAX, max_str_len=STRING_BYTES_MAX,
         max_ext_len=0, ext_hook=_refuse_extension,
     )  # fmt: skip
@@ -168,7 +178,18 @@ def decode_frame(body: bytes | memoryview) -> Frame:
         raise WireError("msgpack", str(error) or type(error).__name__) from None
     if type(fields) is not tuple or not fields or type(fields[0]) is not int:
         raise WireError("shape", "a frame is an array that begins with its kind")
-    frame_type = _FRAMES.get(fields[0])
+    kind: int = fields[0]
+    if kind == _REPLY:
+        _check_length(fields, 4, "reply")
+        return Reply(_number(fields[1]), _number(fields[2], STATUS_MAX), _array(fields[3]))
+    if kind == _REQUEST:
+        _check_length(fields, 6, "request")
+        version = fields[3]
+        if type(version) is not bytes or len(version) != RING_VERSION_BYTES:
+            raise WireError("field", "the version of a ring is expected")
+        operation, allowance_ms = _number(fields[2], OPERATION_MAX), _number(fields[4], ALLOWANCE_MS_MAX)
+        return Request(_number(fields[1]), operation, version, allowance_ms, _array(fields[5]))
+    frame_type = _RARE_FRAMES.get(kind)
     if frame_type is None:
         raise WireError("kind", f"no frame has kind {fields[0]}")
     try:
@@ -177,3 +198,21 @@ def decode_frame(body: bytes | memoryview) -> Frame:
         missing = 1 + len(frame_type.__struct_fields__) - len(fields)
         is_complete = 0 <= missing <= len(frame_type.__struct_defaults__)
         raise WireError("field" if is_complete else "shape", f"{frame_type.__name__.lower()}: {invalid}") from None
+
+
+def _check_length(fields: tuple[Any, ...], length: int, name: str) -> None:
+    if len(fields) < length:
+        raise WireError("shape", f"{name}: {len(fields)} of {length} elements")
+
+
+def _number(field: object, most: int = 0) -> int:
+    """Return a field that is a number from 0 on, and up to `most` if that is given."""
+    if type(field) is not int or field < 0 or 0 < most < field:
+        raise WireError("field", "a number within its range is expected")
+    return field
+
+
+def _array(field: object) -> tuple[Any, ...]:
+    if type(field) is not tuple:
+        raise WireError("field", "an array is expected")
+    return field

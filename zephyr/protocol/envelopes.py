@@ -1,0 +1,108 @@
+"""The values that each call between two nodes passes through. They are plain classes, so that they are compiled."""
+
+# ruff: noqa: PLR0917  # A constructor takes the fields in their order.
+
+from __future__ import annotations
+
+from typing import Any, ClassVar, final
+
+from zephyr.protocol.model import UNANSWERED, NodeId, Outcome, RingVersion
+from zephyr.protocol.plain import Plain
+
+# --- effects and events (`zephyr.protocol.events`) --------------------------------------------------
+
+
+@final
+class SendPeer(Plain):
+    """Send one request to a peer. Its answer arrives through `Node.peer_answered`."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("node_id", "call_id", "operation", "arguments", "deadline_s", "ring_version")
+
+    def __init__(
+        self,
+        node_id: NodeId,
+        call_id: int,
+        operation: int,
+        arguments: tuple[Any, ...],
+        deadline_s: float,
+        ring_version: RingVersion = b"",
+    ) -> None:
+        self.node_id = node_id
+        self.call_id = call_id
+        self.operation = operation
+        """One of `zephyr.protocol.peer.Operation`."""
+        self.arguments = arguments
+        """msgpack values, mostly bytes."""
+        self.deadline_s = deadline_s
+        """Monotonic second after which the answer is useless."""
+        self.ring_version = ring_version
+        """Version of the ring by which this peer was chosen. Empty: the ring in use when the call leaves."""
+
+
+@final
+class PeerAnswered(Plain):
+    """A `SendPeer` has ended: the peer answered, or will not answer."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("call_id", "status", "payload")
+
+    def __init__(self, call_id: int, status: int = UNANSWERED, payload: tuple[Any, ...] = ()) -> None:
+        self.call_id = call_id
+        self.status = status
+        self.payload = payload
+
+
+@final
+class AnswerPeer(Plain):
+    """Answer the peer's request for which `Node.serve_peer` returned `Later(ticket)`."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("ticket", "status", "payload")
+
+    def __init__(self, ticket: int, status: int, payload: tuple[Any, ...]) -> None:
+        self.ticket = ticket
+        self.status = status
+        self.payload = payload
+
+
+@final
+class CompleteRequest(Plain):
+    """Answer the client request with this id."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("request_id", "outcome")
+
+    def __init__(self, request_id: int, outcome: Outcome) -> None:
+        self.request_id = request_id
+        self.outcome = outcome
+
+
+# --- frames (`zephyr.protocol.peer`) ----------------------------------------------------------------
+
+
+@final
+class Request(Plain):
+    """One call."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("call_id", "operation", "ring_version", "allowance_ms", "arguments")
+
+    def __init__(
+        self, call_id: int, operation: int, ring_version: bytes, allowance_ms: int, arguments: tuple[Any, ...]
+    ) -> None:
+        self.call_id = call_id
+        """Unique within one process of the caller."""
+        self.operation = operation
+        self.ring_version = ring_version
+        self.allowance_ms = allowance_ms
+        """Time for which the caller waits, from the moment at which it queued the request. It is relative, because
+        clocks differ."""
+        self.arguments = arguments
+
+
+@final
+class Reply(Plain):
+    """The answer to one call."""
+
+    FIELDS: ClassVar[tuple[str, ...]] = ("call_id", "status", "payload")
+
+    def __init__(self, call_id: int, status: int, payload: tuple[Any, ...]) -> None:
+        self.call_id = call_id
+        self.status = status
+        self.payload = payload
