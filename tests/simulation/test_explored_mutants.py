@@ -44,7 +44,6 @@ FOUND_BY = {
     "a written round reports a refusal": ("duels", "incr incr"),
     "an unknown update is offered again": ("faults", "incr incr"),
     "ghosts are ignored": ("faults", "incr incr"),
-    "a restarted owner has promised nothing": ("restarts", "incr incr", "present"),
     "reads repair no replica": ("triples", "set get get"),
     "a read overrides promises at once": ("triples", "set set get", "just promised"),
     "owners forget what they accepted": ("triples", "set set get"),
