@@ -451,3 +451,16 @@ def test_a_node_does_not_wait_for_a_ring_change_in_the_time_that_it_needs_to_sav
     by_signal(cluster)
     cluster.wait(3)
     assert cluster.all_have_exited()
+
+
+@thorough
+def test_a_node_is_not_ready_while_a_slow_disk_keeps_it_from_serving(monkeypatch):
+    monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 20.0)
+    cluster = Stops()
+    cluster.write(KEY, b"new")
+    cluster.stop_all()
+    cluster.begin(*cluster.ids, wait_s=15)
+    assert cluster.get(KEY) == Failure.UNAVAILABLE
+    assert {cluster.node(node_id).readiness() for node_id in cluster.ids} == {("removing the state file",)}
+    cluster.wait(10)
+    assert ({cluster.node(node_id).readiness() for node_id in cluster.ids}, cluster.get(KEY)) == ({()}, b"new")

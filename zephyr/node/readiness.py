@@ -22,6 +22,7 @@ from typing import Final
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.ownership import Ownership
+from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -49,6 +50,7 @@ class Readiness:
         *,
         rebalancing: Rebalancing,
         restore: Restore,
+        saved: SavedState,
         coordinator: Coordinator,
         now: Instant,
     ) -> None:
@@ -57,6 +59,7 @@ class Readiness:
         self._ownership = ownership
         self._rebalancing = rebalancing
         self._restore = restore
+        self._saved = saved
         self._coordinator = coordinator
         self._has_settled = False
         """Whether every member has held its data once since this node started, or since it joined the ring again."""
@@ -114,7 +117,9 @@ class Readiness:
         served = self._slots_served()
         if 2 * served < SLOTS_SAMPLED:
             return f"too few owners can be reached: about {100 * served // SLOTS_SAMPLED} % of the keys can be served"
-        return "" if self._has_settled else self._why_unsettled(view)
+        if not self._has_settled:
+            return self._why_unsettled(view)
+        return "removing the state file" if self._saved.is_on_disk else ""
 
     def _why_unsettled(self, view: ClusterView) -> str:
         if _awaits_place(self._settings.id, view):
