@@ -11,8 +11,9 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
+from zephyr.client.copy.link import Link
 from zephyr.client.copy.resp import Command, ErrorReply
-from zephyr.client.copy.servers import Address, Link, Servers
+from zephyr.client.copy.servers import Address, Servers
 from zephyr.client.copy.values import (
     KINDS,
     LIST,

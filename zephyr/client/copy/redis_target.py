@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from functools import cache, partial
 from itertools import chain, count
 
+from zephyr.client.copy.link import Link
 from zephyr.client.copy.resp import Command
-from zephyr.client.copy.servers import Link, Servers
+from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import ChangedError, Item, Kind, Value, Written
 from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError

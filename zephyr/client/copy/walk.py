@@ -1,0 +1,46 @@
+"""Doing something for each key of one side, on several threads."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TypeVar
+
+from zephyr.client.copy.redis_target import SCRATCH_PREFIX
+from zephyr.client.copy.values import Listed, Source, Target
+from zephyr.client.errors import ClientError
+
+Result = TypeVar("Result")
+
+
+def check_sides(source: Source, target: Target) -> None:
+    """Fail unless both sides can be reached, and are not the same."""
+    if target.database is not None and source.database is None:
+        raise ValueError("--to names a database, but --from does not: name one in both, or in neither")
+    identity = source.identity()
+    target.check()  # A wrong target fails even if there is nothing to copy.
+    if identity and identity == target.identity() and target.database in (None, source.database):
+        raise ClientError("the source and the target are the same cluster")
+
+
+def target_database(target: Target, database: int) -> int:
+    """Return where the keys of a database of the source go."""
+    return database if target.database is None else target.database
+
+
+def each_key(
+    pages: Iterator[list[Listed]], job: Callable[[Listed], Result], concurrency: int
+) -> Generator[Result, None, None]:
+    """Yield the result of a job for each key, in order."""
+    pending: deque[Future[Result]] = deque()
+    threads = ThreadPoolExecutor(concurrency)
+    try:
+        for keys in pages:
+            page = [listed for listed in keys if not listed.key.startswith(SCRATCH_PREFIX)]  # Left by a killed copy.
+            for listed in page:
+                pending.append(threads.submit(job, listed))
+                while pending and (len(pending) >= 2 * concurrency or listed is page[-1]):
+                    yield pending.popleft().result()
+    finally:
+        threads.shutdown(wait=False, cancel_futures=True)  # Closing the two sides ends the running ones.
