@@ -53,6 +53,9 @@ class Selection(NamedTuple):
     """Whether to cover only the slots whose first live owner this node is, because the client asks each node."""
     passed_over: frozenset[str] = frozenset()
     """Members that it does not ask."""
+    first_slot: int = 0
+    end_slot: int = SLOTS
+    """The slot after the last one to cover."""
 
 
 async def scan_slots(
@@ -60,7 +63,9 @@ async def scan_slots(
 ) -> tuple[int, list[bytes]]:
     """Look at about `count` keys from a cursor on. Return the next cursor, which is 0 at the end, and the names."""
     rank, slot = divmod(cursor, SLOTS)
-    position = ScanCursor(slot, b"", rank) if 0 <= rank <= LAST_RANK else None
+    position = _within(selection, ScanCursor(slot, b"", rank)) if 0 <= rank <= LAST_RANK else None
+    if position is not None:
+        slot, rank = position.slot, position.rank
     names: list[bytes] = []
     missing, rounds, size_bytes = max(count, COUNT_MIN), 0, 0
     while position is not None:
@@ -78,6 +83,13 @@ async def scan_slots(
             raise RefusedError(errors.ANSWER_TOO_LARGE, detail)
         position, missing, rounds = page.cursor, missing - page.count, rounds + 1
     return 0, names
+
+
+def _within(selection: Selection, position: ScanCursor) -> ScanCursor | None:
+    """Return the first place of the selected slots from a position on."""
+    if position.slot < selection.first_slot:
+        position = ScanCursor(selection.first_slot, b"")
+    return position if position.slot < selection.end_slot else None
 
 
 async def _matching(glob: Glob | None, names: Sequence[bytes]) -> list[bytes]:
@@ -106,7 +118,7 @@ async def list_keys(
     commands: Commands, caller: Caller, selection: Selection, take: Callable[[list[bytes]], Awaitable[None]]
 ) -> None:
     """Pass the names of all selected keys to `take`, page by page."""
-    position: ScanCursor | None = BEGINNING
+    position = _within(selection, BEGINNING)
     while position is not None:
         page = await _page(commands, caller, _request(selection, position))
         await take(await _matching(selection.glob, page.keys))
@@ -121,7 +133,7 @@ async def count_keys(commands: Commands, caller: Caller, selection: Selection) -
     assert selection.glob is None, "members count without sending names"
     total = 0
     slots: list[int] = []
-    position: ScanCursor | None = BEGINNING
+    position = _within(selection, BEGINNING)
     while position is not None:
         request = _request(selection, position)
         request.is_counting = True
@@ -129,7 +141,7 @@ async def count_keys(commands: Commands, caller: Caller, selection: Selection) -
         if page.cursor == position:
             total += await _count_listed(commands, caller, selection, (position.slot,))
             slots.append(position.slot)
-            position = ScanCursor(position.slot + 1, b"") if position.slot + 1 < SLOTS else None
+            position = _within(selection, ScanCursor(position.slot + 1, b""))
         else:
             position, total = page.cursor, total + page.count
             slots += page.slots
@@ -156,6 +168,7 @@ def _request(selection: Selection, position: ScanCursor, limit: int = _ALL_LISTE
         value_type=selection.value_type,
         is_primary_only=selection.is_primary_only,
         passed_over=selection.passed_over,
+        end_slot=selection.end_slot,
     )
 
 

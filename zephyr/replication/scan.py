@@ -57,7 +57,7 @@ def scan(context: Context, request: ScanRequest, is_routable: Callable[[NodeId],
 def _question(request: ScanRequest, cluster_version: int) -> ListKeys:
     """Encode a request. Version 1 has only strings in database 0, and counts by listing."""
     slot, after_key, rank = request.cursor
-    end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else SLOTS)
+    end_slot = min(slot + LIST_PAGE_SLOTS_MAX, request.slots[-1] + 1 if request.slots else request.end_slot)
     question = ListKeys(slot, after_key, end_slot, request.prefix, min(request.limit, LIST_PAGE_KEYS_MAX))
     if cluster_version >= features.DATABASES:
         question.database, question.value_type = request.database, request.value_type
@@ -94,7 +94,7 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
     if len(places) > request.limit:
         places = places[: request.limit]
         end = places[-1]
-    cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < SLOTS else None
+    cursor = ScanCursor(end[0], end[2], end[1]) if end[0] < request.end_slot else None
     page = ScanPage(keys=tuple([place[2] for place in places]), cursor=cursor, count=len(places) + sum(counts.values()))
     if request.is_counting:
         page.slots = tuple(counts or dict.fromkeys([place[0] for place in places]))

@@ -1,7 +1,9 @@
 """Which member a cluster client should ask for each slot: the first of its owners that takes such clients.
 
-A member takes them if it has a port for them, can be reached, and is not about to stop. So one that restarts is in no
-map, although it keeps its place in the ring.
+A member takes them if it has a port for them, can be reached, and is not about to stop. So one that restarts has no
+slots, although it keeps its place in the ring.
+
+That map has thousands of ranges. A *compact* one ignores the owners, and divides the slots equally among those members.
 """
 
 from __future__ import annotations
@@ -19,6 +21,8 @@ from zephyr.protocol.model import Address, Member, NodeId
 
 CLUSTER_PORT: Final = "redis"
 """The extension of a member that holds its address for cluster clients."""
+SLOT_MAP: Final = "slots"
+"""The extension that holds its `--redis-slot-map`, unless that is the default."""
 
 Primaries: TypeAlias = dict[NodeId, tuple[int, Address]]
 """Member that takes cluster clients -> (its epoch, its address)."""
@@ -37,17 +41,32 @@ class Shard:
 class SlotMap:
     """The shards at one moment. Computing them takes many milliseconds."""
 
-    def __init__(self, own: Member, primaries: Primaries, live_owners: Callable[[int], tuple[NodeId, ...]]) -> None:
+    def __init__(
+        self,
+        own: Member,
+        primaries: Primaries,
+        live_owners: Callable[[int], tuple[NodeId, ...]],
+        *,
+        is_compact: bool = False,
+    ) -> None:
         self.own = Shard(own.id, own.extension(CLUSTER_PORT))
         shards = {name: self.own if name == own.id else Shard(name, at) for name, (_, at) in primaries.items()}
         owners = [*map(live_owners, range(SLOTS))]
-        firsts = {group: next((shards[name] for name in group if name in shards), self.own) for group in {*owners}}
-        self.by_slot = [firsts[group] for group in owners]
+        if is_compact:
+            in_order = [shards[name] for name in sorted(shards)]
+            self.by_slot = [in_order[slot * len(in_order) // SLOTS] for slot in range(SLOTS)]
+        else:
+            firsts = {group: next((shards[name] for name in group if name in shards), self.own) for group in {*owners}}
+            self.by_slot = [firsts[group] for group in owners]
         first = 0
         for shard, run in groupby(self.by_slot):
             end = first + len([*run])
             shard.ranges.append((first, end - 1))
             first = end
+        self.own_range: tuple[int, int] | None = None
+        """In a compact map, this node's first slot and the one after its last."""
+        if is_compact:
+            self.own_range = (self.own.ranges[0][0], self.own.ranges[0][1] + 1) if self.own.ranges else (0, 0)
         self.failed = owners.count(())
         """The number of slots without a live owner."""
         self.shards = [shard for shard in (shards | {own.id: self.own}).values() if shard.ranges or shard is self.own]
@@ -57,7 +76,7 @@ class SlotMap:
         self._slots: Encoded | None = None
 
     def slots(self) -> Encoded:
-        """Return the reply to CLUSTER SLOTS, which has thousands of ranges."""
+        """Return the reply to CLUSTER SLOTS, which can have thousands of ranges."""
         if self._slots is None:
             self._slots = self._encode_slots()
         return self._slots
@@ -79,6 +98,32 @@ def serving_members(node: Node, extension: str) -> Primaries:
         if row.in_ring and row.routable and row.member.state == "serving"
         if is_address(address := row.member.extension(extension))
     }
+
+
+def want_compact_map(node: Node, primaries: Primaries) -> bool:
+    """Return whether all primaries ask for it. With two kinds of maps, the scans of all nodes would miss keys."""
+    wishes = {row.member.extension(SLOT_MAP) for row in node.view.members if row.member.id in primaries}
+    return wishes == {"compact"}
+
+
+def away_members(node: Node, slot_map: SlotMap, now_s: float) -> list[Shard]:
+    """Return the members that are not in a map, but may get slots. Lettuce follows no MOVED to a node it does not know.
+
+    One without a state folder leaves the ring when it restarts. It gets as much time as one that keeps its place.
+    """
+    left_after_s = now_s - node.settings.restart_grace
+    listed = {shard.node_id for shard in slot_map.shards}
+    taken = {(shard.host, shard.port) for shard in slot_map.shards}
+    found: list[Shard] = []
+    for row in node.view.members:
+        since_s = row.gossip_since_s
+        is_expected = row.in_ring or row.routable or (since_s is not None and since_s > left_after_s)
+        if is_expected and row.member.id not in listed and is_address(address := row.member.extension(CLUSTER_PORT)):
+            shard = Shard(row.member.id, address)
+            if (shard.host, shard.port) not in taken:
+                taken.add((shard.host, shard.port))
+                found.append(shard)
+    return found
 
 
 def is_cut_off(node: Node) -> bool:

@@ -19,7 +19,16 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from zephyr.api.resp.cluster.slot_map import CLUSTER_PORT, Primaries, Shard, SlotMap, is_cut_off, serving_members
+from zephyr.api.resp.cluster.slot_map import (
+    CLUSTER_PORT,
+    Primaries,
+    Shard,
+    SlotMap,
+    is_cut_off,
+    serving_members,
+    want_compact_map,
+)
+from zephyr.config import SLOTS
 from zephyr.node import Node
 from zephyr.protocol import features
 from zephyr.protocol.member import is_address
@@ -31,6 +40,8 @@ HOLD_S: Final = 0.5
 REPEAT_S: Final = 1.0
 """Reports get no answer, and are lost while a link is down. So they are repeated."""
 TRUST_S: Final = 3 * REPEAT_S
+EARLIER_RANGES_MAX: Final = 16
+"""Beyond it, the oldest ranges that this node has had are kept as one."""
 
 
 class Topology:
@@ -53,7 +64,9 @@ class Topology:
         self._sent_off_s: dict[int, float] = {}
         """Slot -> when a client was last sent off with it."""
         self.gained_s = now_s
-        """When the last member became a primary."""
+        """When the last member became a primary, or this node's range of a compact map changed."""
+        self._earlier_ranges: list[tuple[float, tuple[int, int]]] = []
+        """(until when, `own_range`), the oldest first. A map that is not compact counts as all slots."""
         self.due_s = inf
         """When `poll` has work, unless the view changes before."""
 
@@ -81,13 +94,21 @@ class Topology:
             name: self._since_s[name] if life == self._primaries.get(name) else now_s
             for name, life in primaries.items()
         }
-        self.gained_s = max(self._since_s.values(), default=self.gained_s)
+        self.gained_s = max([self.gained_s, *self._since_s.values()])
         self._reports = {name: report for name, report in self._reports.items() if now_s < report[1]}
         self._generation, self._primaries = node.placement_generation, primaries
-        self.map = SlotMap(node.member, primaries, node.live_owners)
+        self.map = SlotMap(node.member, primaries, node.live_owners, is_compact=want_compact_map(node, primaries))
+        if self.map.own_range != before.own_range:
+            self._retire_range(before.own_range or (0, SLOTS), now_s)
         if self.map.digest != before.digest:
             self.due_s = self._held_until_s = now_s + HOLD_S
             self._report(b"")
+
+    def _retire_range(self, slots: tuple[int, int], now_s: float) -> None:
+        earlier, self.gained_s = self._earlier_ranges, now_s
+        earlier.append((now_s, slots))
+        if len(earlier) > EARLIER_RANGES_MAX:
+            earlier[:2] = [(earlier[1][0], _spanning([earlier[0][1], earlier[1][1]]))]
 
     def _report(self, digest: bytes) -> None:
         node = self._node
@@ -123,3 +144,17 @@ class Topology:
         """Return the other members that a client does not ask, if its map dates from `informed_s`."""
         others = [row.member.id for row in self._node.view.members if row.member.id != self._node.member.id]
         return frozenset([name for name in others if name not in self._since_s or self._since_s[name] > informed_s])
+
+    def scanned_range(self, informed_s: float) -> tuple[int, int] | None:
+        """Return the slots that a client may take for this node's, if its map dates from `informed_s`.
+
+        None if no map since then was compact. `passed_over` describes them then.
+        """
+        earlier = [slots for until_s, slots in self._earlier_ranges if until_s > informed_s]
+        return _spanning([*earlier, self.map.own_range or (0, SLOTS)]) if earlier else self.map.own_range
+
+
+def _spanning(ranges: list[tuple[int, int]]) -> tuple[int, int]:
+    """Return the least range that contains all of these."""
+    filled = [slots for slots in ranges if slots[0] < slots[1]]
+    return (min([slots[0] for slots in filled]), max([slots[1] for slots in filled])) if filled else (0, 0)

@@ -1,7 +1,7 @@
 """The ring as a Redis Cluster, for `--redis-cluster-port` and `--redis-cluster`.
 
-Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). Both Redis ports describe the
-same map.
+Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). One that is away has
+failed, and has no slots. Both Redis ports describe the same map.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import asyncio
 from math import inf
 from typing import Final
 
-from zephyr.api.resp.cluster.slot_map import SlotMap, hex_id
+from zephyr.api.keyspace import Selection
+from zephyr.api.resp.cluster.slot_map import Shard, SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import CUT_OFF
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.config import SLOTS
-from zephyr.protocol.model import NodeId
 from zephyr.redis.replies import OK, CommandError
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
@@ -55,17 +55,24 @@ async def _settled_map(session: Session) -> SlotMap:
     return slot_map
 
 
-def passed_over(session: Session, *, is_exact: bool) -> frozenset[NodeId] | None:
-    """Return the members whose slots this node's scans cover in their place. None if they cover all slots.
+def _away(session: Session, slot_map: SlotMap) -> list[Shard]:
+    return away_members(session.commands.served_node(), slot_map, monotonic_s())
 
-    A client that has seen no MOVED since a member came does not ask that member. It is better to list a key twice than
-    never, so a scan covers those slots too, unless it `is_exact`.
+
+def own_share(session: Session, selection: Selection, *, is_exact: bool) -> Selection:
+    """Limit a scan to the slots for which a cluster client asks this node.
+
+    A client that has seen no MOVED since the map changed still uses an earlier one. It is better to list a key twice
+    than never, so a scan also covers this node's slots in those, unless it `is_exact`.
     """
     topology = session.api.topology
     if topology is None or not session.is_cluster:
-        return None
+        return selection
     topology.poll(monotonic_s())
-    return topology.passed_over(session.informed_s if session.is_cluster_port and not is_exact else inf)
+    informed_s = session.informed_s if session.is_cluster_port and not is_exact else inf
+    if (found := topology.scanned_range(informed_s)) is not None:
+        return selection._replace(first_slot=found[0], end_slot=found[1])
+    return selection._replace(is_primary_only=True, passed_over=topology.passed_over(informed_s))
 
 
 async def slots(session: Session) -> object:
@@ -75,33 +82,34 @@ async def slots(session: Session) -> object:
 
 async def shards(session: Session) -> object:
     """CLUSTER SHARDS."""
-    return [
-        {
-            b"slots": [slot for ends in shard.ranges for slot in ends],
-            b"nodes": [
-                {
-                    b"id": shard.id.encode(),
-                    b"port": shard.port,
-                    **({b"tls-port": shard.port} if session.commands.settings.tls_cert else {}),
-                    b"ip": shard.host.encode(),
-                    b"endpoint": shard.host.encode(),
-                    b"role": b"master",
-                    b"replication-offset": 0,
-                    b"health": b"online",
-                }
-            ],
-        }
-        for shard in (await _settled_map(session)).shards
-    ]
+    slot_map = await _settled_map(session)
+    present = [_described(session, shard, b"online") for shard in slot_map.shards]
+    return present + [_described(session, shard, b"fail") for shard in _away(session, slot_map)]
+
+
+def _described(session: Session, shard: Shard, health: bytes) -> dict[bytes, object]:
+    node: dict[bytes, object] = {
+        b"id": shard.id.encode(),
+        b"port": shard.port,
+        **({b"tls-port": shard.port} if session.commands.settings.tls_cert else {}),
+        b"ip": shard.host.encode(),
+        b"endpoint": shard.host.encode(),
+        b"role": b"master",
+        b"replication-offset": 0,
+        b"health": health,
+    }
+    return {b"slots": [slot for ends in shard.ranges for slot in ends], b"nodes": [node]}
 
 
 async def nodes(session: Session) -> object:
     """CLUSTER NODES."""
     slot_map, lines = await _settled_map(session), []
-    for shard in slot_map.shards:
-        flags = "myself,master" if shard is slot_map.own else "master"
+    away = _away(session, slot_map)
+    for shard in slot_map.shards + away:
+        flags, link = ("master,fail", "disconnected") if shard in away else ("master", "connected")
+        flags = f"myself,{flags}" if shard is slot_map.own else flags
         ranges = "".join(f" {first}" if first == last else f" {first}-{last}" for first, last in shard.ranges)
-        lines.append(f"{shard.id} {shard.host}:{shard.port}@0 {flags} - 0 0 {_epoch(session)} connected{ranges}\n")
+        lines.append(f"{shard.id} {shard.host}:{shard.port}@0 {flags} - 0 0 {_epoch(session)} {link}{ranges}\n")
     return verbatim("".join(lines))
 
 
@@ -114,7 +122,7 @@ def info(session: Session) -> object:
         "slots_ok": SLOTS - slot_map.failed,
         "slots_pfail": 0,
         "slots_fail": slot_map.failed,
-        "known_nodes": len(slot_map.shards),
+        "known_nodes": len(slot_map.shards) + len(_away(session, slot_map)),
         "size": sum(bool(shard.ranges) for shard in slot_map.shards),
         "current_epoch": _epoch(session),
         "my_epoch": _epoch(session),

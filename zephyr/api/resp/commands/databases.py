@@ -12,7 +12,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
-from zephyr.api.resp.commands.cluster import passed_over
+from zephyr.api.resp.commands.cluster import own_share
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
@@ -57,10 +57,8 @@ async def select_keys(
     glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
     is_prefix = pattern == prefix + b"*"
-    others = None if is_script else passed_over(session, is_exact=is_exact)
-    return Selection(
-        session.database, prefix, value_type, None if is_prefix else glob, others is not None, others or frozenset()
-    )
+    selection = Selection(session.database, prefix, value_type, None if is_prefix else glob)
+    return selection if is_script else own_share(session, selection, is_exact=is_exact)
 
 
 async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
@@ -128,7 +126,7 @@ class _KeysReply:
 async def randomkey(session: Session) -> object:
     """RANDOMKEY: one of the first keys from a random slot on."""
     selection, rng = await select_keys(session), Random(session.api.next_seed())  # noqa: S311
-    for cursor in (rng.randrange(SLOTS), 0):
+    for cursor in (rng.randint(selection.first_slot, selection.end_slot) % SLOTS, 0):
         following = cursor
         while True:
             following, names = await scan_slots(session.commands, session.caller, selection, following, 1)

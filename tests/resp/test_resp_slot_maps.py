@@ -1,0 +1,150 @@
+"""What cluster clients are told about members that are away, and the map with one range for each node."""
+
+import random
+from itertools import combinations, pairwise
+from types import SimpleNamespace
+
+import pytest
+from resp_wire import connected
+from three_nodes import cluster_flags, three_nodes
+from waiting import until
+
+from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
+from zephyr.api.resp.cluster.topology import EARLIER_RANGES_MAX, Topology
+from zephyr.config import MEMBERS_MAX, SLOTS, Settings
+from zephyr.protocol.model import Member
+from zephyr.ring.slots import key_slot
+
+NAMES = sorted(b"key %d" % number for number in range(100))
+COMPACT = ("--redis-cluster-port", "127.0.0.1:0", "--redis-slot-map", "compact")
+
+
+def row(name, host="", *, is_compact=True, **fields):
+    extensions = {"redis": f"{host or name}:1"} | ({"slots": "compact"} if is_compact else {})
+    member = Member(name, "h:1", "h:1", "h:1", 1).extended(**extensions)
+    return SimpleNamespace(member=member, **{"in_ring": True, "routable": True, "gossip_since_s": 0.0} | fields)
+
+
+def node_with(rows):
+    """Return the node of the first row."""
+    return SimpleNamespace(
+        member=rows[0].member,
+        view=SimpleNamespace(members=rows, owners=[item.member.id for item in rows if item.in_ring]),
+        settings=Settings(),
+        placement_generation=0,
+        live_owners=lambda _slot: (),
+        readiness=tuple,
+    )
+
+
+@pytest.mark.parametrize(
+    ("fields", "is_listed_at"),
+    [
+        ({}, []),
+        ({"routable": False}, [299, 301]),
+        ({"in_ring": False}, [299, 301]),
+        ({"in_ring": False, "routable": False}, [299]),
+        ({"in_ring": False, "routable": False, "gossip_since_s": None}, []),
+        ({"routable": False, "host": "a"}, []),
+    ],
+    ids=["serves", "keeps its place", "drained", "has left", "never heard", "its address has a new owner"],
+)
+def test_a_member_is_listed_as_away_while_it_may_come_back(fields, is_listed_at):
+    node = node_with([row("a"), row("b", **fields)])
+    topology = Topology(node, id, 0.0)
+    topology.poll(0.0)
+    assert [now_s for now_s in (299, 301) if away_members(node, topology.map, now_s)] == is_listed_at
+
+
+@pytest.mark.parametrize("count", [1, 2, 3, 10, MEMBERS_MAX])
+def test_a_compact_map_gives_each_node_one_equal_range(count):
+    primaries = {f"n{number:03}": (1, f"h:{number + 1}") for number in range(count)}
+    slot_map = SlotMap(row("n000").member, primaries, lambda _slot: (), is_compact=True)
+    ranges = [only for [only] in (shard.ranges for shard in slot_map.shards)]
+    assert (len(ranges), ranges[0][0], ranges[-1][1]) == (count, 0, SLOTS - 1)
+    assert all(before[1] + 1 == after[0] for before, after in pairwise(ranges))
+    assert {last + 1 - first for first, last in ranges} <= {SLOTS // count, SLOTS // count + 1}
+
+
+def test_the_map_is_compact_only_if_all_nodes_want_that():
+    for count in range(4):
+        for exact in combinations("abc", count):
+            topology = Topology(node_with([row(name, is_compact=name not in exact) for name in "abc"]), id, 0.0)
+            topology.poll(0.0)
+            assert (topology.scanned_range(0.0) is None) == bool(exact)
+
+
+def test_a_scan_covers_each_range_that_the_client_may_take_for_this_nodes():
+    rng, node, held = random.Random(1), node_with([row("c")]), []
+    topology = Topology(node, id, 0.0)
+    for now_s in range(2 * EARLIER_RANGES_MAX):
+        node.view.members = [row(name, routable=rng.random() < 0.7, is_compact=now_s != 3) for name in "abcde"]
+        topology.poll(float(now_s))
+        held.append([slot for ends in topology.map.own.ranges for slot in ends])
+        if now_s != 3:
+            assert topology.scanned_range(float(now_s)) == ((held[-1][0], held[-1][1] + 1) if held[-1] else (0, 0))
+        for informed_s in range(now_s):
+            first, end = topology.scanned_range(float(informed_s))
+            assert all(first <= slot < end for slots in held[informed_s:] for slot in slots)
+
+
+async def ask(port, *commands):
+    async with connected(port) as redis:
+        return await redis(*commands)
+
+
+async def agreed_map(ports, count):
+    """Wait until these nodes have the same map, with so many ranges. Return it as {port: slots}."""
+    maps = []
+
+    async def agree():
+        maps[:] = [await ask(port, "CLUSTER SLOTS") for port in ports]
+        return all(found == maps[0] for found in maps) and len(maps[0]) == count
+
+    await until(agree)
+    return {owner[1]: range(first, last + 1) for first, last, owner in maps[0]}
+
+
+async def assert_each_answers_for_its_range(ranges):
+    for port, slots in ranges.items():
+        own = [name for name in NAMES if key_slot(name) in slots]
+
+        async def has_answered(port=port, own=own):
+            replies = await ask(port, "KEYS *", "SCAN 0 COUNT 1000", "DBSIZE", "RANDOMKEY")
+            if any(isinstance(reply, str) and "unavailable" in reply for reply in replies):  # The ring is changing.
+                return False
+            keys, (cursor, page), size, any_key = replies
+            while cursor != b"0":
+                if isinstance(reply := await ask(port, ["SCAN", cursor]), str):
+                    return False
+                cursor, page = reply[0], page + reply[1]
+            assert (sorted(keys), sorted(page), size, any_key in own) == (own, own, len(own), True)
+            return True
+
+        await until(has_answered)
+
+
+@pytest.mark.thorough
+async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_path):
+    with three_nodes(tmp_path, *COMPACT) as nodes:
+        first, second, last = nodes
+        assert {*await ask(first, *(["SET", name, name] for name in NAMES))} == {"+OK"}
+        ranges = await agreed_map(nodes, 3)
+        await assert_each_answers_for_its_range(ranges)
+        one, two, three = ranges
+        foreign = next(name for name in NAMES if key_slot(name) in ranges[two])
+
+        async def is_moved():
+            return await ask(one, ["GET", foreign]) == f"-MOVED {key_slot(foreign)} 127.0.0.1:{two}"
+
+        await until(is_moved)
+        nodes[last].terminate()
+        await assert_each_answers_for_its_range(await agreed_map([first, second], 2))
+        _, lines, shards, info = await ask(one, "HELLO 3", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO")
+        away = lines.decode().splitlines()[2].split()
+        assert (away[:3], away[7:]) == ([hex_id("n3"), f"127.0.0.1:{three}@0", "master,fail"], ["disconnected"])
+        assert (shards[2][b"slots"], shards[2][b"nodes"][0][b"health"]) == ([], b"fail")
+        assert b"cluster_known_nodes:3\r\ncluster_size:2\r\n" in info
+        nodes[last].start(*COMPACT, *cluster_flags(nodes), "--redis", str(last))
+        await agreed_map([first, second], 3)
+        assert b"fail" not in await ask(one, "CLUSTER NODES")
