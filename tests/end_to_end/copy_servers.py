@@ -147,3 +147,11 @@ def between_pages(monkeypatch):
         monkeypatch.setattr(redis_target, "_add_page", interfere)
 
     return set_action
+
+
+def user_url(port, *rights, peers=()):
+    """Return the URL of a new user with these rights, at a server and its peers."""
+    for node_port in (port, *peers):
+        with client(node_port) as server:
+            server.execute_command("ACL", "SETUSER", "user", "reset", "on", f">{ANY_SECRET}", "~*", *rights)
+    return f"redis://user:{ANY_SECRET}@127.0.0.1:{port}"

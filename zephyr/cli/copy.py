@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from zephyr.client.copy.cluster import Cluster
     from zephyr.client.copy.servers import Servers
     from zephyr.client.copy.urls import RedisUrl
-    from zephyr.client.copy.values import Listed
+    from zephyr.client.copy.values import Listed, Warn
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
@@ -107,9 +107,10 @@ def copy(
     counts = dict.fromkeys(("copied", "kept", "gone", "failed", "skipped", "bytes"), 0)
     skipped: Counter[str] = Counter()
     left_out: set[int] = set()
+    warnings: dict[str, None] = {}
     with exit_codes(), contextlib.ExitStack() as stack:
-        source = _open(stack, source_urls, from_token or "", timeout_s)
-        target = _open(stack, target_urls, credentials()[0], timeout_s)
+        source = _open(stack, source_urls, from_token or "", timeout_s, warnings.setdefault)
+        target = _open(stack, target_urls, credentials()[0], timeout_s, warnings.setdefault)
         results = copy_keys(
             RedisSource(source) if isinstance(source, Servers) else source,
             RedisTarget(target) if isinstance(target, Servers) else target,
@@ -129,6 +130,7 @@ def copy(
                 place = f" of database {database}" if database else ""
                 print_message(f"could not copy {readable(key)}{place}: {result.reason}")
             advance(result.listed)
+    print_warnings(list(warnings))
     for reason, count in skipped.items():
         print_message(f"skipped {count:,} {'key' if count == 1 else 'keys'}: {reason}")
     if not any(counts.values()):
@@ -140,7 +142,7 @@ def copy(
     return EXIT_ERROR if counts["failed"] or skipped else 0
 
 
-def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float) -> Cluster | Servers:
+def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> Cluster | Servers:
     """Return one side of the copy. It connects when it is first used."""
     from zephyr.client import Client  # noqa: PLC0415  # slow
     from zephyr.client.copy.cluster import Cluster  # noqa: PLC0415
@@ -150,14 +152,16 @@ def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float
 
     def connect(redis_urls: list[RedisUrl]) -> Servers:
         secret = unquoted(token).removeprefix("Bearer ") if urls.http else token
-        return stack.enter_context(contextlib.closing(Servers(redis_urls, secret, ca, timeout_s, WAIT_MAX_S)))
+        # --ca may be meant for the other side only. But a port of a cluster is trusted as its HTTP port is.
+        servers = Servers(redis_urls, secret, ca, timeout_s, WAIT_MAX_S, warn=warn, trusts_system=not urls.http)
+        return stack.enter_context(contextlib.closing(servers))
 
     if not urls.http:
         return connect(urls.redis)
     new_client = partial(Client, token=token, ca=ca, timeout=timeout_s, max_wait=WAIT_MAX_S, shuffle=False)
     client = stack.enter_context(new_client(urls.http, retries=RETRIES))
     nodes = [stack.enter_context(new_client(url, retries=0)) for url in urls.http]
-    return Cluster(urls.option, client, nodes, urls.redis, connect)
+    return Cluster(urls.option, client, nodes, urls.redis, connect, warn=warn)
 
 
 def _summary(counts: Mapping[str, int]) -> str:

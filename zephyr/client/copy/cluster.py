@@ -17,8 +17,17 @@ from zephyr.client.copy.redis_source import RedisSource
 from zephyr.client.copy.redis_target import RedisTarget
 from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import DatabaseSkippedError, Listed, RefusedKeyError, SkippedError, Value, Written
-from zephyr.client.errors import ClientError
+from zephyr.client.copy.values import (
+    DatabaseSkippedError,
+    Identity,
+    Listed,
+    RefusedKeyError,
+    SkippedError,
+    Value,
+    Warn,
+    Written,
+)
+from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.client.messages import Response
 from zephyr.client.operations import PAGE_KEYS_MAX, is_miss, key_path
 from zephyr.client.urls import parse_url
@@ -34,6 +43,8 @@ REFUSALS_OF_ONE_KEY = (400, 413, 507)
 """Statuses that say nothing about the other keys, such as a value above the target's `--value-max`."""
 TTL_MS_MAX = 10 * 365 * 86_400_000
 """HTTP takes no longer one."""
+PLAIN_HEADERS = {"content-type": "application/octet-stream", "cache-control": "no-cache"}
+"""Those of a string that was written without any."""
 
 
 class Cluster:
@@ -46,23 +57,25 @@ class Cluster:
         nodes: list[Client],
         urls: list[RedisUrl],
         connect: Callable[[list[RedisUrl]], Servers],
+        *,
+        warn: Warn,
     ) -> None:
         """`nodes` has a client for each HTTP URL of `option`, and `urls` are its Redis URLs, if any."""
         self.database = urls[0].database if urls else None
-        self._option = option
+        self._option, self._warn = option, warn
         self._client, self._nodes = client, nodes
         self._urls, self._connect = urls, connect
         self._port: Servers | str | None = None
         """A text says why the Redis port cannot be used."""
         self._port_lock = threading.Lock()
 
-    def identity(self) -> str:
-        """Return the cluster's id. Before cluster version 2 it has none, and only database 0."""
-        return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= features.CLUSTER_ID else ""
+    def identity(self) -> Identity:
+        """Return the cluster's id."""
+        return Identity(self._id)
 
     def check(self) -> None:
         """Fail if the cluster cannot be reached."""
-        _checked(self._client.request("GET", "/scan?limit=1"))
+        _checked(self._first_get("/scan?limit=1"))
         if self._urls:
             self._redis_port(0)
 
@@ -70,7 +83,7 @@ class Cluster:
         """Yield pages of keys, in the order of their slots."""
         if self._urls:
             self._redis_port(0)
-        for database in range(DATABASES if self.identity() else 1) if self.database is None else [self.database]:
+        for database in range(DATABASES if self._id else 1) if self.database is None else [self.database]:
             cursor: str | None = ""
             while cursor is not None:
                 query = {"database": database, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
@@ -97,14 +110,8 @@ class Cluster:
 
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
         """Store a value with its TTL."""
-        if database >= DATABASES:
-            raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
-        if not 0 < len(key) <= KEY_BYTES_MAX:
-            raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
-        if not self._has_by_http(database):
-            return RedisTarget(self._redis_port(database)).write(database, key, value, overwrite=overwrite)
-        if value.kind is not None:
-            return RedisTarget(self._redis_port(0)).write(database, key, value, overwrite=overwrite)
+        if port := self._port_for(database, key, value):
+            return RedisTarget(port).write(database, key, value, overwrite=overwrite)
         if (ttl_ms := value.ttl_ms()) == 0:
             return "gone"
         headers = {**value.headers} if overwrite else {**value.headers, "If-None-Match": "*"}
@@ -122,8 +129,39 @@ class Cluster:
         _checked(stored)
         return "copied"
 
+    def _port_for(self, database: int, key: bytes, value: Value) -> Servers | None:
+        """Return the Redis port if a value must be written there. Raises if there is no place for it."""
+        if database >= DATABASES:
+            raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
+        if not 0 < len(key) <= KEY_BYTES_MAX:
+            raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
+        if not self._has_by_http(database):
+            return self._redis_port(database)
+        if value.kind is not None:
+            return self._redis_port(0)
+        if (value.ttl_ms() or 0) > TTL_MS_MAX:
+            if value.headers.items() <= PLAIN_HEADERS.items() and not isinstance(port := self._found_port(), str):
+                return port
+            self._warn("some TTLs are lowered to ten years; longer ones need a Redis port, and no content type")
+        return None
+
     def _has_by_http(self, database: int) -> bool:
         return not database or self._upgrade["cluster_version"] >= features.DATABASES_BY_HTTP
+
+    def _first_get(self, target: str) -> Response:
+        """Send a request that may be the first one. Redis closes a connection that speaks HTTP."""
+        try:
+            return self._client.request("GET", target)
+        except UnavailableError as error:
+            if isinstance(error, UnreachableError):
+                raise
+            advice = f"if {self._option} names a Redis port, write redis://HOST:PORT"
+            raise UnavailableError(f"{error}; {advice}", error.status) from None
+
+    @property
+    def _id(self) -> str:
+        """Before cluster version 2 a cluster has no id, and only database 0."""
+        return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= features.CLUSTER_ID else ""
 
     @cached_property
     def _is_first_release(self) -> bool:
@@ -132,20 +170,24 @@ class Cluster:
 
     @cached_property
     def _upgrade(self) -> Any:
-        response = self._client.request("GET", "/cluster/upgrade")
+        response = self._first_get("/cluster/upgrade")
         return {"cluster_version": 0} if response.status == 404 else _checked(response).json()
 
     def _redis_port(self, database: int) -> Servers:
         """Return the Redis port, which a collection needs, or else any key of a database. Raises SkippedError."""
-        with self._port_lock:
-            if self._port is None:
-                self._port = self._verified(self._urls) if self._urls else self._find_port()
-        if not isinstance(self._port, str):
-            return self._port
-        advice = f"a Redis port ({self._port}); add redis://HOST:PORT to {self._option}"
+        port = self._found_port()
+        if not isinstance(port, str):
+            return port
+        advice = f"a Redis port ({port}); add redis://HOST:PORT to {self._option}"
         if database:
             raise DatabaseSkippedError(f"database {database} needs {advice}")
         raise SkippedError(f"hashes, sets and lists need {advice}")
+
+    def _found_port(self) -> Servers | str:
+        with self._port_lock:
+            if self._port is None:
+                self._port = self._verified(self._urls) if self._urls else self._find_port()
+            return self._port
 
     def _find_port(self) -> Servers | str:
         """Try the port that each node names, at the host of its URL and with the same kind of transport."""
@@ -167,8 +209,8 @@ class Cluster:
     def _verified(self, urls: list[RedisUrl], *, is_guess: bool = False) -> Servers:
         """Where ports are mapped, another server may listen at the number that a node names."""
         servers = self._connect(urls)
-        cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self.identity())
-        if not servers.first.is_zephyr or cluster_id != self.identity():
+        cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self._id)
+        if not servers.first.is_zephyr or cluster_id != self._id:
             raise ClientError(f"{servers.first.url} is no port of the cluster in {self._option}")
         servers.primaries()
         return servers

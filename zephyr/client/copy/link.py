@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+import secrets
+from collections.abc import Sequence
+from typing import Any, TypeAlias
 
 from zephyr.client.copy.resp import Command, Connection, ErrorReply
 from zephyr.client.copy.urls import RedisUrl
@@ -16,10 +18,22 @@ _TRANSIENT = re.compile(
     r"|(ERR|EXECABORT .*) (unavailable|overloaded|conflict|clock skew|deadline passed|not ready|outcome unknown)\b"
 )
 _FATAL = ("NOAUTH", "NOPERM", "READONLY", "MISCONF", "NOREPLICAS", "DENIED")
+_ASKING = [b"ASKING"]
+
+Address: TypeAlias = tuple[str, int]
 
 
 class TransientError(Exception):
     """An error reply that may not come again."""
+
+
+class HalfMovedError(TransientError):
+    """The keys of a command are in a slot that is being moved, and not all at this server."""
+
+    def __init__(self, text: str, importer: Address | None) -> None:
+        """`importer` is the server to ask instead, if there is one."""
+        super().__init__(text)
+        self.importer = importer
 
 
 class Link:
@@ -30,6 +44,12 @@ class Link:
         self.connection = connection
         self.database = 0
         self.info: dict[str, str] = {}
+        """The fields of INFO. Without `has_info`, the few that other commands tell."""
+        self.has_info = False
+        self.is_asking = False
+        """Whether commands are for a slot that the server is still importing."""
+        self.unknown_commands: set[bytes] = set()
+        self._own_scope = secrets.token_hex(8)
 
     @property
     def is_zephyr(self) -> bool:
@@ -39,15 +59,24 @@ class Link:
     @property
     def cursor_scope(self) -> str:
         """Where a cursor of this server is valid: in one process of Redis, but at any of our nodes."""
-        return "" if self.is_zephyr else self.info.get("run_id", "")
+        return "" if self.is_zephyr else self.info.get("run_id", self._own_scope)
 
     def ask(self, *commands: Command) -> list[Any]:
         """Return the replies to a pipeline. Raises for the first error, also inside the reply to EXEC."""
-        replies = self.connection.exchange(*commands)
+        replies = self._exchange(commands)
         for words, reply in zip(commands, replies, strict=True):
             for part in reply if words[0] == b"EXEC" and type(reply) is list else [reply]:
                 if isinstance(part, ErrorReply):
                     raise self._exception(part)
+        return replies
+
+    def attempt(self, *commands: Command) -> list[Any]:
+        """Like `ask`, but the reply is an `ErrorReply` if the server lacks a command, or this user may not send it."""
+        replies = self._exchange(commands)
+        for reply in replies:
+            is_fault = isinstance(reply, ErrorReply) and reply.code != "NOPERM"
+            if is_fault and not isinstance(error := self._exception(reply), RefusedKeyError):
+                raise error
         return replies
 
     def log_in(self, login: list[bytes], *, is_offered: bool) -> None:
@@ -63,13 +92,15 @@ class Link:
                 if _TRANSIENT.match(reply.text):
                     raise TransientError(reply.code)
                 why = "it has no password" if "without any password" in reply.text else "it refused the password"
-                raise AccessDeniedError(f"{self.url}: {why}", 401)
+                advice = " (in a URL, write % as %25 and + as %2B)" if self.url.is_password_decoded else ""
+                raise AccessDeniedError(f"{self.url}: {why}{advice}", 401)
         self.read_info()
 
     def read_info(self) -> None:
         """Fill `info`."""
-        [text] = self.ask([b"INFO"])
-        self.info = dict(re.findall(r"^(\w+):(.*?)\r?$", text.decode(errors="replace"), re.MULTILINE))
+        [text] = self.attempt([b"INFO"])
+        self.has_info = isinstance(text, bytes)
+        self.info = info_fields(text) if self.has_info else self._guess_info()
 
     def select(self, database: int) -> None:
         """Switch to a database. Raises DatabaseSkippedError."""
@@ -80,10 +111,44 @@ class Link:
                 raise DatabaseSkippedError(f"database {database}: {error}") from None
             self.database = database
 
+    def _guess_info(self) -> dict[str, str]:
+        """No ACL can forbid HELLO. A server from before it is a cluster if it has a slot map."""
+        [hello] = self.attempt([b"HELLO", b"2"])
+        if not isinstance(hello, list):
+            return {"cluster_enabled": str(int(isinstance(self.attempt([b"CLUSTER", b"SLOTS"])[0], list)))}
+        words = [word.decode(errors="replace") if isinstance(word, bytes) else "" for word in hello]
+        said = dict(zip(words[::2], words[1::2], strict=False))
+        mode, version = said.get("mode", ""), f"{said.get('server')}_version"
+        return {"redis_mode": mode, "cluster_enabled": str(int(mode == "cluster")), version: said.get("version", "")}
+
+    def _exchange(self, commands: Sequence[Command]) -> list[Any]:
+        """ASKING holds for one command, or one transaction."""
+        if not self.is_asking:
+            return self.connection.exchange(*commands)
+        sent: list[Command] = []
+        is_queued = False
+        for words in commands:
+            sent += [words] if is_queued else [_ASKING, words]
+            is_queued = words[0] == b"MULTI" or (is_queued and words[0] != b"EXEC")
+        replies = list(zip(sent, self.connection.exchange(*sent), strict=True))
+        for words, reply in replies:
+            if words is _ASKING and isinstance(reply, ErrorReply):
+                raise self._exception(reply)
+        return [reply for words, reply in replies if words is not _ASKING]
+
     def _exception(self, error: ErrorReply) -> Exception:
+        if named := re.fullmatch(r"ASK \d+ (\S*):(\d{1,5})", error.text):
+            return HalfMovedError(error.text, (named[1].strip("?") or self.url.host, int(named[2])))
+        if error.code == "TRYAGAIN" and "rehashing" in error.text:
+            return HalfMovedError(error.text, None)
         if error.code in _FATAL or UPGRADE_ADVICE in error.text:
             return ClientError(f"{self.url}: {error.text}")
         if _TRANSIENT.match(error.text):
             return TransientError(error.text)
         text = error.text.partition(", with args beginning")[0]
         return (ChangedError if error.code == "WRONGTYPE" else RefusedKeyError)(f"{self.url} replied {text}")
+
+
+def info_fields(text: bytes) -> dict[str, str]:
+    """Parse a reply to INFO."""
+    return dict(re.findall(r"^([\w|.-]+):(.*?)\r?$", text.decode(errors="replace"), re.MULTILINE))

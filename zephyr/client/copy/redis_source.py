@@ -11,14 +11,15 @@ from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from zephyr.client.copy.link import Link
+from zephyr.client.copy.link import Address, Link
 from zephyr.client.copy.resp import Command, ErrorReply
-from zephyr.client.copy.servers import Address, Servers
+from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import (
     KINDS,
     LIST,
     SORTED_SET,
     ChangedError,
+    DatabaseSkippedError,
     Item,
     Kind,
     Listed,
@@ -28,6 +29,7 @@ from zephyr.client.copy.values import (
 )
 from zephyr.client.errors import ClientError
 from zephyr.protocol.keys import DATABASES
+from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
 
 PAGE_KEYS = 1000
@@ -36,6 +38,8 @@ PAGE_LIST_ITEMS = 10_000
 """More, because Redis walks a list to the start of each page."""
 AT_ONCE_MEMBERS_MAX = 1_000_000
 """No longer collection is read by one command, which blocks Redis for about a second at this size."""
+DATABASES_PROBED_MAX = 1024
+"""How many databases are looked for, one by one, at a server that refuses INFO."""
 NO_EXPIRY = -1
 _CHANGED = "it kept changing while it was read"
 
@@ -52,15 +56,29 @@ class RedisSource:
         """Yield pages of keys, from each primary."""
         servers, pattern = self._servers, re.sub(rb"[*?[\]\\]", rb"\\\g<0>", prefix) + b"*"
         primaries = servers.primaries()
-        held = {address: servers.run_at(address, 0, _key_counts) for address in primaries}
+        held = {address: servers.run_at(address, 0, self._key_counts) for address in primaries}
         for database in sorted(set().union(*held.values())) if self.database is None else [self.database]:
             seen, total = 0, sum(counts.get(database, 0) for counts in held.values())
-            for address in primaries:
-                for names in self._scan(address, database, pattern):
-                    seen += len(names)
-                    yield [Listed(database, name, seen / max(seen, total, 1)) for name in names]
+            for names in self._names(primaries, database, pattern):
+                seen += len(names)
+                yield [Listed(database, name, seen / max(seen, total, 1)) for name in names]
         if servers.primaries() != primaries:
             raise ClientError("slots of the source moved during the copy, so keys may have been missed")
+
+    def _names(
+        self, primaries: dict[Address | None, list[int]], database: int, pattern: bytes
+    ) -> Iterator[list[bytes]]:
+        """A half-moved slot is listed at its owner first and at its importer last, so no key slips between them."""
+        imports = self._servers.imports()
+        for address, own_slots in primaries.items():
+            later = set().union(*imports.values()).difference(own_slots)
+            for names in self._scan(address, database, pattern):
+                yield [name for name in names if key_slot(name) not in later] if later else names
+        for importer, slots in self._servers.imports().items():
+            imports.setdefault(importer, set()).update(slots)
+        for importer, slots in imports.items():
+            for names in self._scan(importer, database, pattern):
+                yield [name for name in names if key_slot(name) in slots]
 
     def _scan(self, address: Address | None, database: int, pattern: bytes) -> Iterator[list[bytes]]:
         cursor, scope = b"0", ""
@@ -95,13 +113,32 @@ class RedisSource:
             value.items = reader.items(value.kind)
         return value
 
+    def _key_counts(self, link: Link) -> dict[int, int]:
+        """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
+        link.read_info()
+        if not link.has_info:
+            return _probed_key_counts(link) if self.database is None else {}
+        found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
+        counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
+        return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
 
-def _key_counts(link: Link) -> dict[int, int]:
-    """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
-    link.read_info()
-    found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
-    counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
-    return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
+
+def _probed_key_counts(link: Link) -> dict[int, int]:
+    """Select one database after the other, until there is none."""
+    counts: dict[int, int] = {}
+    reason = f"it has more than {DATABASES_PROBED_MAX}"
+    for database in range(DATABASES_PROBED_MAX + 1):
+        try:
+            link.select(database)
+        except DatabaseSkippedError:
+            return counts
+        except ClientError:
+            reason = "it refuses SELECT too"
+            break
+        [count] = link.attempt([b"DBSIZE"])
+        if count or not database:
+            counts[database] = count if isinstance(count, int) else 0
+    raise ClientError(f"{link.url} refuses INFO, which lists its databases, and {reason}; name one, as in {link.url}/0")
 
 
 class _Reader:
@@ -111,6 +148,7 @@ class _Reader:
         self.value = Value()
         self._run = partial(servers.run, database, key)
         self._key = key
+        self._warn = servers.warn
         self._has_changed = has_changed
         self._link: Link | None = None
 
@@ -160,7 +198,7 @@ class _Reader:
 
     def _watch(self, link: Link) -> tuple[Link | None, str]:
         """Return the link that now watches only this key, or else the server's refusal."""
-        replies = link.connection.exchange([b"MULTI"], [b"EXEC"], [b"WATCH", self._key])
+        replies = link.attempt([b"MULTI"], [b"EXEC"], [b"WATCH", self._key])
         refusals = [reply.text for reply in replies if isinstance(reply, ErrorReply)]
         return (None, refusals[0]) if refusals else (link, "")
 
@@ -172,8 +210,8 @@ class _Reader:
             if self._link is not watching or count > length:  # A watch ends with its connection.
                 raise ChangedError(_CHANGED)
             yield words
-        is_unchanged = self._run(lambda link: link is watching and link.ask([b"MULTI"], [b"EXEC"])[-1] is not None)
-        if not is_unchanged or not 0 < count == length:
+        *_, is_unchanged = self.ask([b"MULTI"], [b"EXEC"])
+        if is_unchanged is None or self._link is not watching or not 0 < count == length:
             raise ChangedError(_CHANGED)
 
     def _scanned_pages(self, kind: Kind) -> Iterator[list[bytes]]:
@@ -197,6 +235,19 @@ class _Reader:
         assert self._link is not None
         name, least = ("valkey_version", [9, 0]) if "valkey_version" in self._link.info else ("redis_version", [7, 4])
         if fields and [*map(int, re.findall(r"\d+", self._link.info.get(name, "")))] >= least:
-            [ttls] = self.ask([b"HPTTL", self._key, b"FIELDS", b"%d" % len(fields), *fields])
+            ttls = self._run(partial(self._field_ttls, fields))
             if any(ttl >= 0 for ttl in ttls):
                 raise SkippedError("hashes whose fields expire are not supported")
+
+    def _field_ttls(self, fields: list[bytes], link: Link) -> list[int]:
+        """Dragonfly reports such a version, but has only HTTL, or neither command."""
+        for command in (b"HPTTL", b"HTTL"):
+            if command not in link.unknown_commands:
+                try:
+                    return list(link.ask([command, self._key, b"FIELDS", b"%d" % len(fields), *fields])[0])
+                except RefusedKeyError as error:
+                    if "unknown command" not in str(error).lower():
+                        raise
+                    link.unknown_commands.add(command)
+        self._warn(f"{link.url} does not tell the TTLs of single fields; if its hashes have any, they are lost")
+        return []

@@ -2,7 +2,8 @@
 
 A small collection is one transaction. That cannot put back what it has deleted, so one that replaces a value is tried
 under a scratch key first. A large collection is built under a scratch key, which then takes the key's place. If the
-copy is killed, the scratch key expires.
+copy is killed, the scratch key expires. In a half-moved slot the two keys can be at different servers, so only the job
+that moves one onto the other names both.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ WORD_BYTES = 48
 SCRATCH_PREFIX = b"zephyr-copy:"
 SCRATCH_TTL_MS = 300_000
 """Renewed with each page."""
+_CHANGED = "clients of the target kept changing it"
 
 
 class RedisTarget:
@@ -46,13 +48,17 @@ class RedisTarget:
         run, kind = partial(self._servers.run, database, key), value.kind
         if kind is None:
             return run(partial(_write_string, key, value, overwrite=overwrite))
-        if run(lambda link: not overwrite and link.ask([b"EXISTS", key])[0]):
+        exists = run(lambda link: link.ask([b"EXISTS", key])[0])
+        if exists and not overwrite:
             return "kept"
         pages = _pages(value.items)
         first, second = next(pages), next(pages, None)
-        if second is None:
-            return run(partial(_write_small, key, value, first, overwrite=overwrite))
+        if second is None and not exists:
+            return run(partial(_write_small, key, value, first, overwrite=overwrite, is_tried=False))
         scratch, length = _scratch_key(key), 0
+        if second is None:
+            run(partial(_try_page, scratch, _adding(kind, scratch, first)))
+            return run(partial(_write_small, key, value, first, overwrite=overwrite, is_tried=True))
         try:
             for page in chain([first, second], pages):
                 run(partial(_add_page, scratch, _adding(kind, scratch, page)))
@@ -103,18 +109,23 @@ def _write_string(key: bytes, value: Value, link: Link, *, overwrite: bool) -> W
     return "copied" if link.ask([b"SET", key, value.data, *options])[0] else "kept"
 
 
-def _write_small(key: bytes, value: Value, page: list[Item], link: Link, *, overwrite: bool) -> Written:
+def _try_page(scratch: bytes, adding: Command, link: Link) -> None:
+    link.ask([b"UNWATCH"], [b"MULTI"], adding, [b"UNLINK", scratch], [b"EXEC"])
+
+
+def _write_small(key: bytes, value: Value, page: list[Item], link: Link, *, overwrite: bool, is_tried: bool) -> Written:
     assert value.kind is not None
-    if link.ask([b"UNWATCH"], [b"WATCH", key], [b"EXISTS", key])[-1]:
-        if not overwrite:
-            return "kept"
-        scratch = _scratch_key(key)
-        link.ask([b"UNWATCH"], [b"MULTI"], _adding(value.kind, scratch, page), [b"UNLINK", scratch], [b"EXEC"])
+    if is_tried:
+        link.ask([b"UNWATCH"])
+    elif link.ask([b"UNWATCH"], [b"WATCH", key], [b"EXISTS", key])[-1]:
+        if overwrite:
+            raise ChangedError(_CHANGED)
+        return "kept"
     if (ttl_ms := value.ttl_ms()) == 0:
         return "gone"
     expiry = [[b"PEXPIRE", key, b"%d" % ttl_ms]] if ttl_ms else []
     if link.ask([b"MULTI"], [b"UNLINK", key], _adding(value.kind, key, page), *expiry, [b"EXEC"])[-1] is None:
-        raise ChangedError("clients of the target kept changing it")
+        raise ChangedError(_CHANGED)
     return "copied"
 
 

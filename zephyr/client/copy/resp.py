@@ -46,6 +46,11 @@ class Connection:
         self._socket.sendall(b"".join(pieces))
         return [self._reply(0) for _ in commands]
 
+    def peer(self) -> str:
+        """Return what tells this server from others. With TLS, several can share an address, but not a name."""
+        host, port, *_ = self._socket.getpeername()
+        return f"{getattr(self._socket, 'server_hostname', host)} {port}"
+
     def close(self) -> None:
         """Close it. A thread that waits for a reply gets an OSError."""
         with contextlib.suppress(OSError):

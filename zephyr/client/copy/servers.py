@@ -3,7 +3,8 @@
 A job is a function of a `Link`, and must be safe to run twice. What follows its failure:
 
     no connection, no reply, TRYAGAIN, LOADING, ...     it runs again, for up to `wait_max_s`
-    MOVED, ASK                                          the same, with a new slot map
+    MOVED                                               the same, with a new slot map
+    ASK                                                 it runs at the named server, after ASKING
     NOAUTH, NOPERM, READONLY, ...                       ClientError: no other key would fare better
     any other error reply                               RefusedKeyError
 """
@@ -11,17 +12,18 @@ A job is a function of a `Link`, and must be safe to run twice. What follows its
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 import ssl
 import threading
 from collections.abc import Callable, Sequence
 from functools import cached_property
-from typing import TypeAlias, TypeVar
+from typing import TypeVar
 
-from zephyr.client.copy.link import Link, TransientError
+from zephyr.client.copy.link import Address, HalfMovedError, Link, TransientError
 from zephyr.client.copy.resp import Connection, NotRespError
 from zephyr.client.copy.urls import RedisUrl
-from zephyr.client.copy.values import RefusedKeyError
+from zephyr.client.copy.values import Identity, RefusedKeyError, Warn
 from zephyr.client.errors import ClientError, UnavailableError, UnreachableError
 from zephyr.config import SLOTS
 from zephyr.ring.slots import key_slot
@@ -29,18 +31,28 @@ from zephyr.system.clock import monotonic_s
 
 PAUSE_MIN_S, PAUSE_MAX_S = 0.02, 1.0
 
-Address: TypeAlias = tuple[str, int]
 Result = TypeVar("Result")
 
 
 class Servers:
     """One Redis, a Redis Cluster, or the Redis ports of one of our clusters. Each thread has its own connections."""
 
-    def __init__(self, urls: Sequence[RedisUrl], token: str, ca: str, timeout_s: float, wait_max_s: float) -> None:
-        """Raises ValueError for unusable files of TLS."""
+    def __init__(
+        self,
+        urls: Sequence[RedisUrl],
+        token: str,
+        ca: str,
+        timeout_s: float,
+        wait_max_s: float,
+        *,
+        warn: Warn,
+        trusts_system: bool,
+    ) -> None:
+        """With `trusts_system`, `ca` adds to the system's authorities. Raises ValueError for unusable files of TLS."""
         self.database = urls[0].database
+        self.warn = warn
         self._urls = list(urls)
-        self._tls = {url: url.tls(ca) for url in urls}
+        self._tls = {url: url.tls(ca, trusts_system=trusts_system) for url in urls}
         self._token = token
         self._timeout_s, self._wait_max_s = timeout_s, wait_max_s
         self._links: dict[tuple[int, Address | None], Link] = {}
@@ -57,17 +69,22 @@ class Servers:
             raise UnreachableError(self._failure(None, error)) from None
         except TransientError:
             link = self.run_at(None, 0, lambda link: link)
-        if link.info.get("redis_mode") == "sentinel":
+        if "sentinel" in (link.info.get("redis_mode"), link.info.get("server_mode")):
             raise ClientError(f"{link.url} is a Sentinel; name its master or a replica")
         if len(self._urls) > 1 and not link.is_zephyr and link.info.get("cluster_enabled") != "1":
             raise ClientError(f"{link.url} is no node of a cluster, so it must be the only URL")
         return link
 
-    def identity(self) -> str:
-        """Return a text that is the same at all addresses of a cluster or a server, as far as they tell."""
+    def identity(self) -> Identity:
+        """Return what tells this cluster or server from others."""
         if cluster_id := self.first.info.get("zephyr_cluster_id"):
-            return cluster_id
-        return " ".join(sorted(self.run_at(at, 0, lambda link: link.info.get("run_id", "")) for at in self.primaries()))
+            return Identity(cluster_id)
+        marks = [
+            self.run_at(address, 0, lambda link: (link.info.get("run_id", ""), link.connection.peer()))
+            for address in self.primaries()
+        ]
+        name = " ".join(sorted(run_id for run_id, _ in marks)).strip()
+        return Identity(name, frozenset(peer for _, peer in marks))
 
     def primaries(self) -> dict[Address | None, list[int]]:
         """Return the servers that together hold all keys, with their slots. None stands for the one of the URLs."""
@@ -78,6 +95,14 @@ class Servers:
         for slot, owner in enumerate(self._owners):
             slots.setdefault(owner, []).append(slot)
         return slots
+
+    def imports(self) -> dict[Address, set[int]]:
+        """Return the half-moved slots, by the server that has a part of their keys but does not own them yet."""
+        found: dict[Address, set[int]] = {}
+        for owner in set() if self.first.is_zephyr else set(self._owners):
+            for importer, slot in self.run_at(owner, 0, self._read_exports):
+                found.setdefault(importer, set()).add(slot)
+        return found
 
     def run(self, database: int, key: bytes, job: Callable[[Link], Result]) -> Result:
         """Run a job at the server of a key."""
@@ -101,19 +126,48 @@ class Servers:
         while True:
             address = place()
             try:
-                link = self._link(address)
-                link.select(database)
-                return job(link)
+                try:
+                    return self._run_once(address, database, job, is_asking=False)
+                except HalfMovedError as redirect:
+                    if redirect.importer is None:
+                        raise
+                    address = redirect.importer
+                    return self._run_once(address, database, job, is_asking=True)
             except NotRespError:
                 raise ClientError(f"{self._url_of(address)} sent a malformed reply") from None
             except (OSError, TransientError) as error:
                 self._drop(address)
                 give_up_s = give_up_s or monotonic_s() + self._wait_max_s
                 if monotonic_s() >= give_up_s or self._closed.wait(pause_s):
+                    if isinstance(error, HalfMovedError):
+                        raise RefusedKeyError(f"{self._url_of(address)}: its slot is half-moved") from None
                     raise UnavailableError(self._failure(address, error)) from None
             pause_s = min(2 * pause_s, PAUSE_MAX_S)
             self._urls = [*self._urls[1:], self._urls[0]] if address is None else self._urls
             self._follow_slots()
+
+    def _run_once(
+        self, address: Address | None, database: int, job: Callable[[Link], Result], *, is_asking: bool
+    ) -> Result:
+        link = self._link(address)
+        link.select(database)
+        link.is_asking = is_asking
+        try:
+            return job(link)
+        finally:
+            link.is_asking = False
+
+    def _read_exports(self, link: Link) -> list[tuple[Address, int]]:
+        """A server marks such slots only in its own line. The importer may be new, and absent from the slot map."""
+        [reply] = link.attempt([b"CLUSTER", b"NODES"])
+        if not isinstance(reply, bytes):
+            self.warn("a Redis Cluster refused CLUSTER NODES, so keys of a half-moved slot may have been missed")
+            return []
+        text = reply.decode(errors="replace")
+        nodes = re.findall(r"^(\w+) ([^@ ]*):(\d{1,5})\b", text, re.MULTILINE)
+        addresses = {name: (host or link.url.host, int(port)) for name, host, port in nodes}
+        exports = re.findall(r"\[(\d{1,5})->-(\w+)\]", text)
+        return [(addresses[name], int(slot)) for slot, name in exports if name in addresses]
 
     def _follow_slots(self) -> None:
         """Ask any server for the slot map. The one of the URL may be the one that failed."""

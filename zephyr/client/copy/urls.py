@@ -2,17 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import re
 import ssl
 from typing import NamedTuple
 from urllib.parse import parse_qsl, unquote_to_bytes, urlsplit
 
 from zephyr.client.credentials import tls_context
-from zephyr.text.readers import format_address, unquoted
+from zephyr.text.readers import format_address, parse_boolean, unquoted
 
 DEFAULT_PORT = 6379
-PARAMETERS = ("db", "username", "password", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs")
-_SCHEME = re.compile(r"rediss?://", re.IGNORECASE)
+PARAMETERS = (
+    "db", "username", "password", "ssl_ca_certs", "ssl_certfile", "ssl_keyfile", "ssl_cert_reqs", "ssl_check_hostname",
+)  # fmt: skip
+_TUNING = re.compile(
+    r"\w*timeout|retryon\w+|\w*retries|m(in|ax)retrybackoff|socketkeepalive|healthcheckinterval"
+    r"|pool(size|fifo)?|m(in|ax)(idle|active)?conn(ection)?s|connmax(idletime|lifetime)"
+    r"|protocol|family|decoderesponses|encoding(errors)?|(client|connection)name|lib(rary)?(name|version)"
+)
+"""Parameters that tune an application's client, in lower case and without `_`. They say nothing about the keys, so
+they are ignored. Any other might, like `prefix`."""
+_SCHEME = re.compile(r"(redis|valkey)s?://", re.IGNORECASE)
+_OTHER_SCHEME = re.compile(r"(unix|tcp|tls|sentinel|(redis|valkey)s?[+-]\w+)://", re.IGNORECASE)
 _FORM = "each Redis URL is like redis://HOST:PORT/DATABASE; percent-encode / ? # [ and ] in a password"
 
 
@@ -26,6 +37,8 @@ class RedisUrl(NamedTuple):
     user: bytes = b""
     password: bytes = b""
     parameters: tuple[tuple[str, str], ...] = ()
+    is_password_decoded: bool = False
+    """Whether the password differs from what was typed."""
 
     def __repr__(self) -> str:
         """Leave out the credentials."""
@@ -35,12 +48,15 @@ class RedisUrl(NamedTuple):
         """Return the arguments of AUTH, if there are any. Without a token, a lone name is the password."""
         return [word for word in (self.user, self.password or token.encode(errors="surrogateescape")) if word]
 
-    def tls(self, ca: str) -> ssl.SSLContext | None:
-        """Return the context of a `rediss://` URL. Raises ValueError."""
+    def tls(self, ca: str, *, trusts_system: bool) -> ssl.SSLContext | None:
+        """Return the context of a `rediss://` URL. Its own authorities replace all others. Raises ValueError."""
         if not self.is_tls:
             return None
         parameters = dict(self.parameters)
         context = tls_context(parameters.get("ssl_ca_certs", ca))
+        if trusts_system and ca and "ssl_ca_certs" not in parameters:
+            context.load_default_certs()
+        context.check_hostname = _checks_hostname(parameters)
         if parameters.get("ssl_cert_reqs", "").lower() in ("none", "cert_none"):
             context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         if certificate := parameters.get("ssl_certfile"):
@@ -56,6 +72,10 @@ def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
 
     An error quotes nothing, because any piece of a malformed list may be a piece of a password.
     """
+    if _OTHER_SCHEME.match(unquoted(text)):
+        raise ValueError("write redis://HOST:PORT, or rediss:// for TLS; Unix sockets and Sentinels are not supported")
+    if _is_dump_file(unquoted(text)):
+        raise ValueError("files are not supported; load it into a redis-server, and name that as redis://HOST:PORT")
     if not _SCHEME.search(text):
         return text, []
     items = [unquoted(item) for item in re.split(r"[,;\s]+(?=['\"]?\w+://)", unquoted(text))]
@@ -68,25 +88,45 @@ def split_sides(text: str) -> tuple[str, list[RedisUrl]]:
     return ",".join(others), urls
 
 
+def _is_dump_file(text: str) -> bool:
+    """A bare name may also be that of a host."""
+    is_path = text.startswith(("/", ".", "~", "file:"))
+    return text.lower().endswith((".rdb", ".aof")) and (is_path or os.path.isfile(text))  # noqa: PTH113  # Never raises.
+
+
+def _checks_hostname(parameters: dict[str, str]) -> bool:
+    try:
+        return parse_boolean(parameters.get("ssl_check_hostname", "true"))
+    except ValueError:
+        raise ValueError("ssl_check_hostname is true or false") from None
+
+
 def _parse(text: str) -> RedisUrl:
     try:
         parts = urlsplit(text)
         port, host = parts.port, parts.hostname or ""
-        parameters = dict(parse_qsl(parts.query, errors="surrogateescape", strict_parsing=True))
+        pairs = parse_qsl(parts.query.rstrip("&"), errors="surrogateescape", strict_parsing=True)
     except ValueError:
         raise ValueError(_FORM) from None
+    parameters = {
+        "db" if name == "database" else name: value
+        for name, value in pairs
+        if not _TUNING.fullmatch(name.lower().replace("_", ""))
+    }
     database = parts.path.strip("/") or parameters.get("db", "")
     if not re.fullmatch(r"[\w.:%-]+", host) or not re.fullmatch(r"[0-9]{0,9}", database) or "#" in text or port == 0:
         raise ValueError(_FORM)
-    if parameters.keys() - PARAMETERS:
-        raise ValueError(f"a Redis URL takes only the parameters {', '.join(PARAMETERS)}")
-    is_tls = parts.scheme == "rediss"
-    if not is_tls and any(name.startswith("ssl_") for name in parameters):
+    is_tls = parts.scheme in ("rediss", "valkeys")
+    if not is_tls and any(name.startswith(("ssl", "tls")) for name in parameters):
         raise ValueError("the parameters for TLS need rediss://")
+    if parameters.keys() - PARAMETERS:
+        raise ValueError(f"a Redis URL takes the parameters {', '.join(PARAMETERS)}; remove the others")
+    _checks_hostname(parameters)
     user, password = (
         unquote_to_bytes((escaped or "").encode(errors="surrogateescape"))
         or parameters.get(name, "").encode(errors="surrogateescape")
         for escaped, name in ((parts.username, "username"), (parts.password, "password"))
     )
     number = int(database) if database else None
-    return RedisUrl(host, port or DEFAULT_PORT, is_tls, number, user, password, tuple(parameters.items()))
+    is_decoded = (password or user) not in text.encode(errors="surrogateescape")
+    return RedisUrl(host, port or DEFAULT_PORT, is_tls, number, user, password, tuple(parameters.items()), is_decoded)

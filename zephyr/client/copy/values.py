@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol, TypeAlias
 
@@ -12,6 +12,8 @@ from zephyr.system.clock import monotonic_s
 Written: TypeAlias = Literal["copied", "kept", "gone"]
 Item: TypeAlias = tuple[bytes, ...]
 """One member of a collection, as the arguments of the command that adds it."""
+Warn: TypeAlias = Callable[[str], object]
+"""Takes a warning, on any thread. A text may come many times, and there are only a few different ones."""
 
 
 class RefusedKeyError(ZephyrError):
@@ -78,6 +80,19 @@ class Value:
         return None if self.expires_s is None else max(0, int((self.expires_s - monotonic_s()) * 1000))
 
 
+class Identity(NamedTuple):
+    """What tells one side from another."""
+
+    name: str
+    """The same at all its addresses. Empty if it does not tell."""
+    peers: frozenset[str] = frozenset()
+    """Where its Redis ports were reached."""
+
+    def is_same(self, other: Identity) -> bool:
+        """Return whether both are known to be one cluster or server."""
+        return self.name == other.name if self.name and other.name else bool(self.peers & other.peers)
+
+
 class Side(Protocol):
     """A source or a target. Threads share it. Its methods raise ClientError if it fails as a whole."""
 
@@ -85,8 +100,8 @@ class Side(Protocol):
     def database(self) -> int | None:
         """The one database that its URL names."""
 
-    def identity(self) -> str:
-        """Return a text that is the same at all its addresses, or an empty one."""
+    def identity(self) -> Identity:
+        """Return what tells it from others."""
 
 
 class Source(Side, Protocol):

@@ -20,7 +20,7 @@ def check_sides(source: Source, target: Target) -> None:
         raise ValueError("--to names a database, but --from does not: name one in both, or in neither")
     identity = source.identity()
     target.check()  # A wrong target fails even if there is nothing to copy.
-    if identity and identity == target.identity() and target.database in (None, source.database):
+    if any(identity) and identity.is_same(target.identity()) and target.database in (None, source.database):
         raise ClientError("the source and the target are the same cluster")
 
 
