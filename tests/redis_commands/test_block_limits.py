@@ -155,10 +155,10 @@ def test_a_runaway_script_gets_an_error_and_changes_nothing(script):
 
 def test_scripts_see_only_the_listed_globals_and_leave_nothing_behind():
     key = OneKey()
-    hidden = "_G os io debug python package require load loadstring dofile pcall xpcall coroutine collectgarbage"
+    hidden = "_G os io debug python package require load loadstring dofile xpcall coroutine collectgarbage"
     for name in [*hidden.split(), "getfenv", "setfenv", "getmetatable", "setmetatable", "rawset", "newproxy", "print"]:
         assert f"nonexistent global variable '{name}'" in evaluate(key, f"return {name}").text
-    for name in ("match", "gmatch", "gsub", "gfind", "dump"):
+    for name in ("gfind", "dump"):
         assert evaluate(key, f"return type(string.{name} or ('').{name})") == b"nil"
     for script in ("string.len = 1", "KEYS = 1", "table.insert(math, 1)"):
         assert "readonly table" in evaluate(key, script).text

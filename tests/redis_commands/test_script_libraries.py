@@ -165,10 +165,6 @@ def test_random_json_is_read_and_written_alike_also_if_damaged(alike, count):
         alike("local value = cjson.decode(ARGV[1])\nreturn {cjson.encode(value)}", text)
 
 
-def test_a_pattern_is_refused_rather_than_taken_for_text(ours):
-    assert "pass true as its fourth argument" in ours(b"eval", b"return ('abc'):find('a.c')", b"1", KEY).text
-
-
 @pytest.mark.parametrize(
     "script",
     [

@@ -61,5 +61,7 @@ FAREWELLS: Final = 4
 """A node that stops in good order tells the others where its messages end."""
 STOPS_AT_ANY_STEP: Final = 4
 """A full stop may begin during a change of the ring, or during an earlier full stop."""
+SCRIPT_PATTERNS: Final = 4
+"""Scripts have string patterns and `pcall`."""
 SHORT_ROUNDS: Final = 4
 """An owner promises and accepts in one call, so that most updates take one round trip."""

@@ -7,14 +7,13 @@ globals. The limits protect a node from mistakes. They are no sandbox against an
 
 from __future__ import annotations
 
-import re
 from hashlib import sha1
 from importlib.resources import files
 from typing import Any, Final
 
 from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
-from zephyr.protocol.versions import needs_version
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.declaration import Words
 from zephyr.redis.replies import (
     Array,
@@ -28,6 +27,7 @@ from zephyr.redis.replies import (
     one_line,
     reply_bytes,
 )
+from zephyr.redis.script_advice import advice
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
@@ -52,10 +52,9 @@ _TOO_SLOW: Final = (
     f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
 )
 _TOO_MANY: Final = "ERR the script passed too many values at once; nothing was changed"
-_LACKS_LIBRARY: Final = re.compile(r"(?:global variable|field|method) '(cjson|bit|find|sha1hex)'")
 _HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 _LIBRARIES: Final = [
-    files(__package__).joinpath(f"script_{name}.lua").read_bytes() for name in ("standard", "bit", "cjson")
+    files(__package__).joinpath(f"script_{name}.lua").read_bytes() for name in ("standard", "patterns", "bit", "cjson")
 ]
 
 
@@ -83,7 +82,7 @@ class Interpreter:
         self._compiled_bytes = 0
         self._text = b""
         self._memory_max = 0
-        self._has_libraries = True
+        self._cluster_version = CLUSTER_VERSION_MAX
         self.reply: Reply = None
         """That of the script, between its end and `finish`."""
 
@@ -103,10 +102,9 @@ class Interpreter:
 
     def start(self, words: Words, memory_bytes: int, cluster_version: int) -> None:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
-        has_libraries = cluster_version >= features.FULL_SCRIPTS
-        if self._has_libraries != has_libraries:  # A script gets the same result from owners of release 0.2.
-            self._has_libraries = has_libraries
-            self._host["offer_libraries"](self._has_libraries)
+        if self._cluster_version != cluster_version:  # A script gets the same result from owners of older releases.
+            self._cluster_version = cluster_version
+            self._host["offer"](cluster_version >= features.FULL_SCRIPTS, cluster_version >= features.SCRIPT_PATTERNS)
         script, keys_end = self.compile(words[1]), 3 + int(words[2])
         if len(words) > PIECE_ITEMS:
             self.renew()
@@ -181,8 +179,8 @@ class Interpreter:
         return float(self._host["finish"](GARBAGE_KIB_MAX))
 
     def _failure(self, problem: str, line: int) -> Error:
-        if not self._has_libraries and (lacked := _LACKS_LIBRARY.search(problem)):
-            problem += f" ({needs_version(features.FULL_SCRIPTS, lacked[1])})"
+        if hint := advice(problem, self._cluster_version):
+            problem += f" ({hint})"
         return Error(f"{problem} script: {script_sha(self._text).decode()}, on @user_script:{line}.")
 
     def _resume(self) -> Any:

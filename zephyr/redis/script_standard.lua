@@ -19,13 +19,8 @@ local function is_pattern(needle)
   return at and string.byte(needle, at) ~= 0
 end
 
-function strings.find(...)
-  local text, needle = argument("string", "find", 1, ...), argument("string", "find", 2, ...)
-  local from, is_plain = integer(1, "find", 3, ...), select(4, ...)
-  if not is_plain and is_pattern(needle) then
-    error("string.find has no patterns here; to find plain text, pass true as its fourth argument")
-  end
-  from = math.min(math.max(from < 0 and #text + from + 1 or from, 1), #text + 1)
+-- Returns the first and the last position of plain text, or nil.
+function support.find_text(text, needle, from)
   local head = string.sub(needle, 1, HEAD_BYTES)
   while #text - from + 1 >= #needle do
     local first = string.find(text, head, from, true)
@@ -37,6 +32,21 @@ function strings.find(...)
     from = first + 1
   end
   return nil
+end
+
+-- Returns where a search starts. A negative number counts from the end.
+function support.position(text, from)
+  return math.min(math.max(from < 0 and #text + from + 1 or from, 1), #text + 1)
+end
+
+function strings.find(...)
+  local text, needle = argument("string", "find", 1, ...), argument("string", "find", 2, ...)
+  local from, is_plain = support.position(text, integer(1, "find", 3, ...)), select(4, ...)
+  if is_plain or not is_pattern(needle) then return support.find_text(text, needle, from) end
+  if not support.find_pattern then
+    error("string.find has no patterns here; to find plain text, pass true as its fourth argument")
+  end
+  return support.find_pattern(text, needle, from)
 end
 
 function tables.insert(...)

@@ -27,6 +27,7 @@ end
 
 local BYTES_PER_INSTRUCTION = 8
 local support = {check_limits = check_limits}
+support.kept = {} -- What a library keeps until the script ends.
 
 -- Counts the bytes that a C function has to look at one by one.
 function support.scan(size)
@@ -112,6 +113,67 @@ end
 
 function redis.replicate_commands() return true end
 
+-- Errors -----------------------------------------------------------------------------------------------
+
+local LEVELS_MAX = 4096 -- More than the frames that cjson puts on top of a script.
+local NO_MEMORY = "not enough memory"
+
+local function counted(...)
+  return {count = select("#", ...), ...}
+end
+
+-- Returns the line of the script at which a coroutine has stopped, if it has a frame of the script.
+local function script_line(stopped)
+  for level = 0, LEVELS_MAX do
+    local frame = debug.getinfo(stopped, level, "Sl")
+    if not frame then return nil end
+    if frame.source == "@user_script" then return frame.currentline end
+  end
+end
+
+-- An error that a library has raised names the script's line instead of its own, or none.
+local function placed(problem, line)
+  local _, place_end = string.find(type(problem) == "string" and problem or "", "^library:%d+: ")
+  return place_end and (line and "user_script:" .. line .. ": " or "") .. string.sub(problem, place_end + 1) or problem
+end
+
+-- `redis.call` yields, which it cannot do across Lua's own `pcall`. So this one runs its function in a coroutine, and
+-- passes on what that yields.
+
+local attempts = {} -- The coroutines of the calls of `pcall` that are under way, the innermost last.
+local is_raising -- Whether the reply on its way to the script is an error that the innermost of them catches.
+
+local function end_attempts(depth)
+  for index = #attempts, depth, -1 do
+    debug.sethook(attempts[index]) -- Lua would keep the hook for ever.
+    attempts[index] = nil
+  end
+end
+
+local function call(...) return (...)(select(2, ...)) end
+
+function globals.pcall(...)
+  if select("#", ...) == 0 then support.refuse("pcall", 1, "value expected") end
+  check_limits() -- The coroutine may end before its hook has counted anything.
+  local attempt, depth = coroutine.create(call), #attempts + 1
+  attempts[depth] = attempt
+  debug.sethook(attempt, hook, "", check_every)
+  local results = counted(coroutine.resume(attempt, ...))
+  while results[1] and coroutine.status(attempt) == "suspended" do
+    local reply = coroutine.yield(unpack(results, 2, results.count))
+    results = is_raising and depth == #attempts and {false, reply} or counted(coroutine.resume(attempt, reply))
+  end
+  end_attempts(depth)
+  if results[1] then return unpack(results, 1, results.count) end
+  local problem = results[2]
+  if is_exhausted or problem == NO_MEMORY then error(problem, 0) end
+  is_raising, is_protected = false, false
+  if type(problem) == "table" and type(problem.err) == "string" then return false, problem.err end
+  return false, placed(problem, script_line(attempt))
+end
+
+-- The environment --------------------------------------------------------------------------------------
+
 local strings = globals.string
 getmetatable("").__index = strings
 for name, value in pairs(globals) do
@@ -123,31 +185,13 @@ local environment = read_only(setmetatable(globals, {
 
 -- Running ----------------------------------------------------------------------------------------------
 
-local LEVELS_MAX = 4096 -- More than the frames that cjson puts on top of a script.
 local host = {}
 local main, thread, input, output
 
-local function counted(...)
-  return {count = select("#", ...), ...}
-end
-
--- Returns the line of the script that has failed. `return f()` leaves no frame, and is usually the last line.
-local function failed_line()
-  local level, frame = 0, debug.getinfo(thread, 0, "Sl")
-  while frame and level < LEVELS_MAX do
-    if frame.source == "@user_script" then return frame.currentline end
-    level = level + 1
-    frame = debug.getinfo(thread, level, "Sl")
-  end
-  return table.maxn(debug.getinfo(main, "L").activelines)
-end
-
--- Returns an error and its line. One that a library has raised names the script's line instead of its own.
+-- Returns an error and its line. `return f()` leaves no frame, and is usually the last line.
 local function failure(problem)
-  local line = failed_line()
-  if type(problem) == "number" then problem = tostring(problem) end
-  local _, place_end = string.find(type(problem) == "string" and problem or "", "^library:%d+:")
-  return place_end and "user_script:" .. line .. ":" .. string.sub(problem, place_end + 1) or problem, line
+  local line = script_line(thread) or table.maxn(debug.getinfo(main, "L").activelines)
+  return placed(type(problem) == "number" and tostring(problem) or problem, line), line
 end
 
 -- Returns a function, or the text of an error. Lua 5.1's parser is not safe from its garbage collector.
@@ -158,10 +202,13 @@ function host.compile(text)
   return script and setfenv(script, environment) or problem
 end
 
-local since_version_3 = {globals.cjson, globals.bit, strings.find, redis.sha1hex}
+local libraries_offered = {globals.cjson, globals.bit, strings.find, redis.sha1hex}
+local patterns_offered = {globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern}
 
-function host.offer_libraries(is_offered)
-  globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(is_offered and since_version_3 or {})
+function host.offer(has_libraries, has_patterns)
+  globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(has_libraries and libraries_offered or {})
+  globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern =
+    unpack(has_patterns and patterns_offered or {})
 end
 
 -- Lets the limits of time count from now.
@@ -185,13 +232,13 @@ function host.give(reply) input = reply end
 function host.give_more(items) host.extend(input, items) end
 
 function host.resume()
-  local has_failed = type(input) == "table" and input.err and not is_protected
+  is_raising = type(input) == "table" and input.err and not is_protected
   is_protected = false
-  output = has_failed and {false, input} or counted(coroutine.resume(thread, input))
+  output = is_raising and #attempts == 0 and {false, input} or counted(coroutine.resume(thread, input))
 end
 
 function host.take()
-  if is_exhausted or (not output[1] and output[2] == "not enough memory") then return "exhausted", is_exhausted end
+  if is_exhausted or (not output[1] and output[2] == NO_MEMORY) then return "exhausted", is_exhausted end
   if not output[1] then return "failed", failure(output[2]) end
   if coroutine.status(thread) == "dead" then return "returned", output[2] end
   if output[2] == DIGEST then return "digest", output[3] end
@@ -206,6 +253,8 @@ function host.rewind(used_s) began_s = os.clock() - used_s end
 -- Like `used_s`, and forgets the script.
 function host.finish(garbage_max_kib)
   debug.sethook(thread)
+  end_attempts(1)
+  if next(support.kept) then support.kept = {} end
   globals.KEYS, globals.ARGV, main, thread, input, output = nil
   if collectgarbage("count") > garbage_max_kib then collectgarbage() end
   return host.used_s()
