@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
+from waiting import NEVER_S
 
 from zephyr.config import Settings
 from zephyr.runtime import state_disk
@@ -29,6 +30,12 @@ STATE = b"".join(ITEMS)
 @pytest.fixture(autouse=True)
 def small_pieces(monkeypatch):
     monkeypatch.setattr(state_disk, "PIECE_BYTES", PIECE_BYTES)
+
+
+@pytest.fixture(autouse=True)
+def patient_close(monkeypatch):
+    """A close that gives up leaves the lock to its thread, and the next life would find the folder taken."""
+    monkeypatch.setattr(state_disk, "RELEASE_MAX_S", NEVER_S)
 
 
 @pytest.fixture
