@@ -82,7 +82,7 @@ def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp
         assert float(limit) == process_limit_bytes() // 3
         first, *_ = Path(f"/proc/{machine.pid}/task/{machine.pid}/children").read_text().split()
         os.kill(int(first), signal.SIGKILL)
-        block_until(lambda: answered(f"{own[0]}/readyz")[0] != 200)
+        block_until(lambda: int(first) not in children(machine))
         block_until(lambda: answered(f"{own[0]}/readyz")[0] == 200)
         assert answered(f"{own[0]}/kv/a")[1] == b"1"
         machine.send_signal(signal.SIGTERM)
