@@ -65,7 +65,8 @@ def answered(url: str, method: str = "GET", body: bytes | None = None) -> tuple[
 
 @pytest.mark.thorough
 def test_one_command_runs_members_that_share_a_port_and_one_signal_ends_them(tmp_path):
-    ports = [free_port() for _ in range(10)]
+    while (ports := [free_port() for _ in range(10)])[-1] != ports[0] + 9:
+        pass
     http, peer, gossip = (f"127.0.0.1:{ports[offset]}" for offset in (0, 4, 7))
     command = [sys.executable, "-m", "zephyr", "node", "--processes", "3", "--id", "m", "--etcd", "none"]
     command += ["--http", http, "--peer", peer, "--gossip", gossip, "--shutdown-delay", "0s", "--cluster", "machine"]
