@@ -115,14 +115,16 @@ async def test_a_lease_that_is_gone_is_reported_as_such(dialogue):
 
 async def test_the_watch_reports_puts_deletions_and_ended_leases_one_revision_at_a_time(dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
-    lease = await dialogue.ask(GrantLease(2), LeaseGranted)
+    lease = await dialogue.ask(GrantLease(int(NEVER_S)), LeaseGranted)
     for name in ("n1", "n2"):
         dialogue.client.execute(TransactKey(name, KEYS.member(name), b"value", lease.lease_id, 0))
     events = [await dialogue.next((EtcdWatched, EtcdTransactionDone)) for _ in range(4)]
     watched = [event for event in events if isinstance(event, EtcdWatched)]
     assert [event.revision for event in watched] == [2, 3]
     assert {event.changes[0].value for event in watched} == {b"value"}
-    ended = await dialogue.next(EtcdWatched)
+    dialogue.client.execute(RevokeLease(lease.lease_id))
+    events = [await dialogue.next((EtcdWatched, LeaseRevoked)) for _ in range(2)]
+    [ended] = [event for event in events if isinstance(event, EtcdWatched)]
     assert ended.revision == 4
     assert [change.value for change in ended.changes] == [None, None], "both keys went at one revision"
 
