@@ -1,7 +1,9 @@
 """The adapter to etcd against a real etcd."""
 
 import asyncio
+import dataclasses
 import random
+from unittest.mock import patch
 
 import grpc
 import pytest
@@ -456,7 +458,7 @@ async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd):
 async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_watch_too(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
-        dialogue = Dialogue(named(etcd, server), etcd_timeout=PING_TIMEOUT_MS / 1000 / 2)
+        dialogue = Dialogue(named(etcd, server))
         other = EmbeddedEtcd()
         other.host, other._port = "127.0.0.2", etcd._port
         try:
@@ -466,10 +468,12 @@ async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_wat
             await dialogue.ask(CheckKeys(), EtcdKeysChecked)
             await etcd.pause()
             server.set("etcd.test", other.host)
-            dialogue.client.execute(CheckKeys())
-            ended = await dialogue.next(EtcdWatchEnded)
-            assert "no answer in time" in ended.reason
-            await dialogue.next(EtcdCallFailed)
+            hasty = dataclasses.replace(dialogue.client._settings, etcd_timeout=PING_TIMEOUT_MS / 1000 / 2)
+            with patch.object(dialogue.client, "_settings", hasty):
+                dialogue.client.execute(CheckKeys())
+                ended = await dialogue.next(EtcdWatchEnded)
+                assert "no answer in time" in ended.reason
+                await dialogue.next(EtcdCallFailed)
             await dialogue.ask(CheckKeys(), EtcdKeysChecked)
         finally:
             etcd.resume()
