@@ -31,7 +31,7 @@ class Nodes(list):
     def __init__(self, folder, saves):
         super().__init__(on_loopback(number, folder) for number in range(3))
         self._flags = ["--etcd", "none", "--join", ",".join(node.gossip for node in self)]
-        self._flags += ["--cluster", f"subscribers-{os.getpid()}", "--drain-timeout", "30s"]
+        self._flags += ["--cluster", f"subscribers-{os.getpid()}", "--drain-timeout", "30s", "--request-timeout", "30s"]
         self._flags += ["--state-dir", str(folder)] if saves else []
         for node in self:
             node.redis = f"127.0.0.1:{free_port()}"
