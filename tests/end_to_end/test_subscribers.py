@@ -125,7 +125,8 @@ def test_the_example_of_the_manual_clears_its_cache_when_redis_py_subscribes_aga
         with contextlib.suppress(FinishedError):
             example["keep_fresh"](client, cache)
 
-    with running(tmp_path) as nodes, client_of(nodes[0], retries=10) as client, client_of(nodes[1]) as publisher:
+    # The subscriber's own node counts it for certain. Another one waits only half a second for that count.
+    with running(tmp_path) as nodes, client_of(nodes[0], retries=10) as client, client_of(nodes[0]) as publisher:
         thread = threading.Thread(target=follow, args=[client], daemon=True)
         thread.start()
         block_until(lambda: not cache)
