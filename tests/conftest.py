@@ -7,6 +7,7 @@ import gc
 import os
 import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Generator
+from functools import partial
 from typing import Any
 
 import hypothesis
@@ -43,6 +44,15 @@ def figure(record_property: Callable[[str, object], None]) -> Callable[..., None
         record_property(FIGURE, f"{what}: {value:.2f} s" if unit == "s" else f"{what}: {value} {unit}".rstrip())
 
     return note
+
+
+@pytest.fixture
+def stop_timers(monkeypatch: pytest.MonkeyPatch) -> Callable[..., None]:
+    """Return a function that sets constants, by their dotted names, to `NEVER_S` in the nodes that are forked later.
+
+    It is for timers without a setting, and has no effect on a compiled module.
+    """
+    return lambda *timers: monkeypatch.setattr(NodeProcess, "launch", staticmethod(partial(launch_fork, timers=timers)))
 
 
 @pytest.hookimpl(wrapper=True)

@@ -15,10 +15,11 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from waiting import WAIT_MAX_S
+from waiting import NEVER_S, WAIT_MAX_S
 
 from zephyr.local.process import launch
 from zephyr.system.children import die_with_parent
@@ -31,9 +32,11 @@ _forks.set_forkserver_preload(["zephyr.cli", "zephyr.runtime.runtime"])
 class ForkedProcess:
     """`zephyr` with some arguments. The interface is the part of `subprocess.Popen` that the tests use."""
 
-    def __init__(self, arguments: Sequence[str], environment: dict[str, str], out: Path, err: Path) -> None:
+    def __init__(
+        self, arguments: Sequence[str], environment: dict[str, str], out: Path, err: Path, timers: Sequence[str] = ()
+    ) -> None:
         # As a daemon, it is terminated when this process ends in good order. A killed one takes it along, too.
-        self._process = _forks.Process(target=_run, args=(tuple(arguments), environment, out, err), daemon=True)
+        self._process = _forks.Process(target=_run, args=(tuple(arguments), environment, out, err, timers), daemon=True)
         self._process.start()
         assert self._process.pid is not None
         self.pid = self._process.pid
@@ -68,7 +71,7 @@ class ForkedProcess:
         self.send_signal(signal.SIGTERM)
 
 
-def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err: Path) -> None:
+def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err: Path, timers: Sequence[str]) -> None:
     """Run a command in the new process, as a shell would."""
     os.setsid()  # In a session of its own, Ctrl-C reaches only the process that holds this one.
     die_with_parent()
@@ -77,18 +80,22 @@ def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err
     os.environ.clear()
     os.environ.update(environment)
     sys.argv[1:] = arguments
+    for timer in timers:
+        module, _, name = timer.rpartition(".")
+        assert hasattr(import_module(module), name), timer
+        setattr(import_module(module), name, NEVER_S)
     try:
         runpy.run_module("zephyr", run_name="__main__")
     finally:
         atexit._run_exitfuncs()  # multiprocessing skips them, and one of them writes the rest of the log.
 
 
-def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path) -> Any:
+def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path, timers: Sequence[str] = ()) -> Any:
     """Start a command as `zephyr.local.process.launch` does: `python -m zephyr` as a fork, and any other one as it
     is."""
     if tuple(command[:3]) != PROGRAM:
         return launch(command, environment, log)
-    return ForkedProcess(command[3:], environment, log, log)
+    return ForkedProcess(command[3:], environment, log, log, timers)
 
 
 def run_zephyr(*arguments: str) -> subprocess.CompletedProcess[str]:
