@@ -43,6 +43,13 @@ def nodes(tmp_path):
 
 
 @pytest.fixture
+def patient_nodes(stop_timers, request):
+    """Nodes whose counts of subscribers leave out no peer that answers late."""
+    stop_timers("zephyr.pubsub.outbox.PATIENCE_S", "zephyr.pubsub.census.WAIT_S", "zephyr.pubsub.census.SERVED_S")
+    return request.getfixturevalue("nodes")
+
+
+@pytest.fixture
 def redis_port(tmp_path):
     if not shutil.which("redis-server") or b"v=7.0." not in subprocess.check_output(["redis-server", "--version"]):
         pytest.skip("needs redis-server 7.0")
@@ -75,13 +82,13 @@ async def transcript(ports, protocol):
 
 
 @pytest.mark.thorough
-async def test_clients_of_three_nodes_get_the_bytes_that_those_of_one_redis_server_get(nodes, redis_port):
+async def test_clients_of_three_nodes_get_the_bytes_that_those_of_one_redis_server_get(patient_nodes, redis_port):
     for protocol in (2, 3):
-        assert await transcript(nodes, protocol) == await transcript([redis_port] * 3, protocol)
+        assert await transcript(patient_nodes, protocol) == await transcript([redis_port] * 3, protocol)
 
 
-async def test_subscribers_get_all_messages_in_order_and_are_disconnected_when_a_node_dies(nodes):
-    first, second, third = nodes
+async def test_subscribers_get_all_messages_in_order_and_are_disconnected_when_a_node_dies(patient_nodes):
+    first, second, third = nodes = patient_nodes
     async with connected(first) as listener, connected(second) as publisher, connected(third) as other:
         cluster_port = (await publisher("CLUSTER SLOTS"))[0][2][1]
         assert await publisher("PUBLISH news nobody") == 0
