@@ -73,8 +73,9 @@ async def test_a_start_that_fails_or_is_interrupted_leaves_the_file(start_cluste
 
 
 async def test_a_stop_is_refused_while_a_member_lacks_room_and_health_tells_what_force_has_cost(
-    start_cluster, tmp_path
+    start_cluster, stop_timers, tmp_path
 ):
+    stop_timers("zephyr.api.admin.reservations.RELEASE_MAX_S")
     folder = tmp_path / "state"
     cluster = await start_cluster(3, "--state-dir", str(folder), etcd=False)
     first, second, _ = cluster.nodes
