@@ -54,7 +54,7 @@ async def behind(program: str, served: Served, folder: Path, other_port: int | N
     }[program]
     text = (EXAMPLES / name).read_text().partition("listen redis")[0]  # tests/redis_clients covers that part
     text = re.sub(r".*127\.0\.0\.1:8081.*\n", "", text) if other_port is None else text.replace("8081", str(other_port))
-    text = text.replace("8000", str(port)).replace("8080", str(node_port)).replace(" 5s", " 300ms")
+    text = text.replace("8000", str(port)).replace("8080", str(node_port))
     compressing = "http { access_log off; gzip on; gzip_proxied any; gzip_types *; gzip_min_length 1;"
     (folder / name).write_text(text.replace("http {", compressing))
     process = await asyncio.create_subprocess_exec(program, *flags, str(folder / name))
