@@ -94,8 +94,17 @@ async def test_a_node_that_is_paused_fails_no_request_that_may_be_repeated(progr
     unanswered = []
 
     class Paused(asyncio.Protocol):
+        """It passes health checks until the first request, so that HAProxy cannot drop it before."""
+
+        def connection_made(self, transport: asyncio.Transport) -> None:
+            self.transport = transport
+
         def data_received(self, data: bytes) -> None:
-            unanswered.append(data)
+            if data.startswith(b"GET /readyz ") and not unanswered:
+                self.transport.write(b"HTTP/1.0 200 OK\r\n\r\n")
+                self.transport.close()
+            else:
+                unanswered.append(data)
 
     async with (
         serving(real_node=a_lonely_node()) as served,
