@@ -16,7 +16,7 @@ from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
-from zephyr.etcd.client import PING_TIMEOUT_MS, EtcdClient
+from zephyr.etcd.client import _CHANNEL_OPTIONS, PING_TIMEOUT_MS, EtcdClient
 from zephyr.etcd.registration import Keyspace
 from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.protocol.events import (
@@ -72,6 +72,13 @@ class Dialogue:
 
 async def etcdctl(etcd: EmbeddedEtcd, words: str) -> None:
     await real_etcd.etcdctl(etcd, *words.split())
+
+
+@pytest.fixture(autouse=True)
+def patient_connections(monkeypatch):
+    """A busy etcd may take more than `CONNECT_TIME_MS` to greet a new connection."""
+    options = dict(_CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": int(1000 * NEVER_S)}
+    monkeypatch.setattr("zephyr.etcd.client._CHANNEL_OPTIONS", tuple(options.items()))
 
 
 @pytest.fixture
