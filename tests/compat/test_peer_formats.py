@@ -150,6 +150,7 @@ CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_0
 VERSION_4 = {
     "write guess": (op.WriteGuess(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
     "farewell": (op.Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), op.Done()),
+    "readiness": (op.ReportReadiness("n1", NOW_MS, is_ready=True), op.Done()),
     "write of a cut": (
         op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),
         op.Refusal(Status.NO_BODY),

@@ -253,7 +253,8 @@ def test_every_setting_has_its_flag_its_variable_and_its_key_in_a_file(name, cap
     if spec.choices:
         text = spec.choices[-1]
     partner = [flag(partners[name]), "given"] if name in partners else []
-    partner += ["--redis", "2"] if name == "redis_cluster_port" else []
+    partner += ["--redis", "2"] if name in ("redis_cluster_port", "redis_sentinel_port", "redis_sentinel_names") else []
+    partner += ["--redis-sentinel-port", "3"] if name == "redis_sentinel_names" else []
     key = name.replace("_", "-")
     value = "********" if spec.secret else text
     assert shown(capsys, flag(name), text, *partner)[key] == {"value": value, "source": "flag", "from": flag(name)}

@@ -63,10 +63,12 @@ class Wire:
 
 
 @contextlib.asynccontextmanager
-async def connected(port, buffer_bytes=0, **options):
+async def connected(port, buffer_bytes=0, source="", **options):
     sock = socket.socket()
     for option in (socket.SO_RCVBUF, socket.SO_SNDBUF) if buffer_bytes else ():
         sock.setsockopt(socket.SOL_SOCKET, option, buffer_bytes)
+    if source:
+        sock.bind((source, 0))
     sock.connect(("127.0.0.1", port))
     wire = Wire(*await asyncio.open_connection(sock=sock, **options))
     try:

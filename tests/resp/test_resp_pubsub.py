@@ -290,7 +290,7 @@ async def test_only_a_name_of_sentinels_events_keeps_messages_out(served, redis,
     listener = await served.connect()
     await listener(command)
     assert await redis(["PUBLISH", channel or event, "message"]) == int(channel is not None)
-    subscriptions.push_event(served.api, (event or "+sdown").encode(), b"event")
+    subscriptions.push_events(served.api, "standalone", lambda _host: [((event or "+sdown").encode(), b"event")])
     assert await texts_so_far(listener) == [b"message"] * (channel is not None) + [b"event"] * (event is not None)
 
 

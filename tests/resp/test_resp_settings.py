@@ -74,3 +74,32 @@ async def test_a_standalone_port_that_others_cannot_reach_is_not_announced():
     assert await announce(values, bound, ("redis",)) == {"http": "127.0.0.2:1"}
     with pytest.raises(ConfigError, match="--redis: a node that listens at"):
         await announce(values, bound)
+
+
+@pytest.mark.parametrize(
+    ("texts", "complaint"),
+    [
+        ({"redis": "off"}, "--redis-sentinel-port: it needs a port in --redis"),
+        ({"redis": "26379"}, "another port than --redis$"),
+        ({"redis_cluster_port": "26379"}, "another port than --redis-cluster-port"),
+        ({"redis_cluster": "on"}, "it needs a standalone --redis"),
+        ({"redis_sentinel_port": "0.0.0.0:26379"}, "--redis-sentinel-port: other machines can reach"),
+        ({"redis_sentinel_port": "off", "redis_sentinel_names": "a"}, "it needs a port in --redis-sentinel-port"),
+        ({"redis_sentinel_names": "a=b"}, "is not a list of up to 16 names"),
+        ({"redis_sentinel_names": ",".join(map(str, range(17)))}, "is not a list of up to 16 names"),
+    ],
+)
+def test_a_sentinel_port_that_cannot_work_is_refused(texts, complaint):
+    with pytest.raises(ConfigError, match=complaint):
+        settings(**{"redis": "6379", "redis_sentinel_port": "on"} | texts)
+
+
+@pytest.mark.parametrize("text", ["Cache,pages", "Cache pages", '["Cache", "pages"]', "Cache, pages, Cache"])
+def test_service_names_are_read_in_their_usual_spellings(text):
+    assert parse_setting("redis_sentinel_names", text) == ("Cache", "pages")
+
+
+def test_the_sentinel_port_is_one_for_each_process_and_can_be_mapped():
+    members = members_of(settings(redis="6379", redis_sentinel_port="on", processes="2"))
+    assert [member.redis_sentinel_port for member in members] == ["127.0.0.1:26379", "127.0.0.1:26380"]
+    assert settings(advertise="redis-sentinel=cache:1").mapped == {"redis_sentinel_port": "cache:1"}

@@ -47,6 +47,7 @@ _FORMS = {
     "addresses": "`HOST:PORT,...` or `none`",
     "seeds": "list of seeds, or `none`",
     "hosts": "`NAME,*.NAME,...` or `*`",
+    "names": "`NAME,...`",
     "duration": "duration",
     "bytes": "size",
     "count": "whole number",

@@ -17,7 +17,7 @@ NUMBER_KINDS = frozenset({"duration", "bytes", "number", "count", "quorum", "lis
 """Kinds of settings whose value in a file may be a number. A duration is then in seconds."""
 NAME_KINDS = frozenset({"id", "zone", "cluster", "text"})
 """Kinds of settings for which a number or a date stands for its spelling."""
-LIST_KINDS = frozenset({"addresses", "seeds", "hosts"})
+LIST_KINDS = frozenset({"addresses", "seeds", "hosts", "names"})
 LINE_DOTS_MAX = 1000
 DOTS_MAX = 20_000
 """Limits of the dots outside comment lines, because tomllib's time and memory are quadratic in a dotted key."""
@@ -98,6 +98,7 @@ def _text(spec: Spec, key: str, value: Any, source: str) -> str:
         case False if spec.kind in LIST_KINDS or spec in (
             SPECS["redis"],
             SPECS["redis_cluster_port"],
+            SPECS["redis_sentinel_port"],
             SPECS["state_dir"],
         ):
             return "none"

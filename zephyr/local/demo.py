@@ -223,6 +223,7 @@ class Demo:
                 log=self.directory / f"n{number}.log",
                 redis=redis_address(plan, number),
                 redis_cluster=redis_address(plan, number, REDIS_LISTENERS["redis_cluster_port"]),
+                redis_sentinel=redis_address(plan, number, REDIS_LISTENERS["redis_sentinel_port"]),
             )
             for number in range(1, plan.nodes + 1)
         ]
@@ -265,7 +266,8 @@ class Demo:
         )  # fmt: skip
         self.show(("id", "url", "pid"), [(node["id"], node["url"], node["pid"]) for node in self.report.nodes])
         self.say(f"Redis clients can use {', '.join(node['redis'] for node in self.report.nodes)}")
-        self.say("Sentinel and cluster clients can start there too")
+        sentinels = ", ".join(node.redis_sentinel for node in self.nodes)
+        self.say(f"Cluster clients can start there too. The sentinels of mymaster are {sentinels}")
         self.say(f"Watch the cluster at http://{self.nodes[0].http}/debug")
 
     async def _stop(self) -> None:

@@ -43,6 +43,8 @@ class NodeProcess:
     """The address for Redis clients, if any."""
     redis_cluster: str = ""
     """The same for cluster clients."""
+    redis_sentinel: str = ""
+    """The same for Sentinel's clients."""
     launch: ClassVar[Any] = staticmethod(launch)
     """Starts a process. Tests replace it by one that starts sooner (`tests/forks.py`)."""
 
@@ -52,6 +54,7 @@ class NodeProcess:
         # No load balancer uses this node, so its shutdown needs no delay.
         command += ["--gossip", self.gossip, "--shutdown-delay", "0s"]
         command += ["--redis-cluster-port", self.redis_cluster] if self.redis_cluster else []
+        command += ["--redis-sentinel-port", self.redis_sentinel] if self.redis_sentinel else []
         command += ["--redis", self.redis, *arguments] if self.redis else arguments
         return command
 

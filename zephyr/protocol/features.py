@@ -65,3 +65,5 @@ SCRIPT_PATTERNS: Final = 4
 """Scripts have string patterns and `pcall`."""
 SHORT_ROUNDS: Final = 4
 """An owner promises and accepts in one call, so that most updates take one round trip."""
+READINESS_REPORTS: Final = 4
+"""Nodes tell those with a Sentinel port whether they are ready."""

@@ -14,6 +14,7 @@ from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.protocol.tokens import TokenLine, parse_tokens
 from zephyr.system.watched_files import WatchedFiles
+from zephyr.text.address_settings import REDIS_LISTENERS
 
 log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
@@ -90,7 +91,7 @@ class ClientSecurity:
 def exposures(settings: Settings, peer_plaintext: str) -> list[str]:
     """Describe how other machines can get in. `peer_plaintext` is why the cluster ports are unlocked, if they are."""
     found = []
-    if settings.is_reachable("http", "redis", "redis_cluster_port"):
+    if settings.is_reachable("http", *REDIS_LISTENERS):
         if not settings.tokens:
             found.append("anyone who reaches a client port can read and change all data: there is no --tokens")
         elif not settings.tls_cert:

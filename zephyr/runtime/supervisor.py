@@ -5,7 +5,7 @@ name and ports.
 
 Clients see one address. All members listen at the port of `--http`, and the kernel distributes the connections
 (`SO_REUSEPORT`). Each member also has an HTTP port of its own, for the other members and for the pages at `/debug`.
-`--redis` works alike, and its own ports are for Sentinel's clients. Nobody shares a `--redis-cluster-port`.
+`--redis` works alike, and its own ports are for Sentinel's clients. Nobody shares the other Redis ports.
 
 The members form one zone, unless `--zone` names a larger one. A machine that dies therefore loses only one copy of a
 key, if there are at least as many machines as copies.
@@ -87,6 +87,7 @@ def members_of(settings: Settings) -> list[Settings]:
             gossip=own["gossip"],
             redis=own.get("redis", ""),
             redis_cluster_port=own.get("redis_cluster_port", ""),
+            redis_sentinel_port=own.get("redis_sentinel_port", ""),
         )
         members.append(validated(member))
     return members

@@ -25,7 +25,7 @@ LISTENERS = tuple(DEFAULT_PORTS)
 """Settings of the listeners. Each listener has a port of its own."""
 ETCD_PORT = 2379
 REDIS_PORT = 6379
-REDIS_LISTENERS = {"redis": REDIS_PORT, "redis_cluster_port": 7379}
+REDIS_LISTENERS = {"redis": REDIS_PORT, "redis_cluster_port": 7379, "redis_sentinel_port": 26379}
 """Settings of the listeners that can be off, with their usual ports."""
 LOOPBACK = "127.0.0.1"
 ALL_ADDRESSES = "::"
@@ -119,7 +119,7 @@ def parse_advertised(text: str) -> str:
     for pair in split_list("=".join(part.strip() for part in text.split("="))):
         listener, address = pair.split("=")
         _, host, port = _address(address)
-        listener = re.sub("^redis-cluster$", "redis-cluster-port", listener.lower().replace("_", "-"))
+        listener = re.sub("^redis-(cluster|sentinel)$", r"\g<0>-port", listener.lower().replace("_", "-"))
         if listener.replace("-", "_") not in (*LISTENERS, *REDIS_LISTENERS) or not parse_host(host) or not port:
             raise ValueError(text)
         pairs.append(f"{listener}={format_address(host, port)}")

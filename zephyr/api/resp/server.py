@@ -8,12 +8,14 @@ import socket
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
+from math import inf
 from typing import Any, Final
 
 from zephyr.api.listener import Listener
 from zephyr.api.resp.cluster.masters import Masters
+from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
-from zephyr.api.resp.commands import subscriptions
+from zephyr.api.resp.commands import sentinel, subscriptions
 from zephyr.api.resp.connection import RedisConnection
 from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.session import Shared
@@ -21,7 +23,7 @@ from zephyr.config import format_address
 from zephyr.node import Node
 from zephyr.protocol.events import DropSubscribers, PushMessage
 from zephyr.protocol.model import Address, NodeId
-from zephyr.protocol.operations import Fields, ReportSlotMap
+from zephyr.protocol.operations import Fields, ReportReadiness, ReportSlotMap
 from zephyr.system.addresses import open_listener
 from zephyr.system.clock import monotonic_s
 
@@ -51,14 +53,20 @@ class RedisApi(Shared):
             bound = await open_listener(settings, "redis_cluster_port")
             self.cluster_address = format_address(*bound.getsockname()[:2])
             self.listen(bound, is_cluster_port=True)
+        if settings.redis_sentinel_port:
+            bound = await open_listener(settings, "redis_sentinel_port")
+            self.sentinel_address = format_address(*bound.getsockname()[:2])
+            self.listen(bound, is_sentinel_port=True)
 
-    def listen(self, bound: socket.socket, *, is_cluster_port: bool = False) -> None:
+    def listen(self, bound: socket.socket, *, is_cluster_port: bool = False, is_sentinel_port: bool = False) -> None:
         """Accept Redis clients at a bound socket."""
 
         def connection(accept_reading_s: float) -> RedisConnection:
             made = RedisConnection(self, accept_reading_s)
             if is_cluster_port:
                 made.session.is_cluster_port, made.session.redirect = True, Redirects().check
+            elif is_sentinel_port:
+                made.session.is_sentinel_port, made.session.redirect = True, sentinel.check_served
             return made
 
         self.listener.listen(bound, connection)
@@ -71,29 +79,38 @@ class RedisApi(Shared):
             self.topology = Topology(node, tell, monotonic_s())
             node.services.add(ReportSlotMap, self.topology.receive)
         self.masters = Masters(node, self.bound_address)
+        names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
+        self.spread = Spread(node, tell, self.view_changed.set, names or self.masters.listed_names)
+        node.services.add(ReportReadiness, self.spread.receive)
 
     async def follow(self) -> None:
         """Keep the slot map current, and tell Sentinel's subscribers of failures."""
         while True:
             self.view_changed.clear()
-            self._push_events()
-            wait_s: float | None = None
+            self.push_events()
+            assert self.spread is not None
+            wait_s = self.spread.due_s - monotonic_s()
             if self.topology is not None:
                 self.topology.poll(monotonic_s())
-                wait_s = min(self.topology.due_s - monotonic_s(), REPEAT_S)
+                wait_s = min(wait_s, self.topology.due_s - monotonic_s(), REPEAT_S)
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
+                async with asyncio.timeout(wait_s if wait_s < inf else None):
                     await self.view_changed.wait()
 
-    def _push_events(self) -> None:
+    def push_events(self) -> None:
+        """Tell Sentinel's subscribers what has changed."""
         assert self.masters is not None
-        for channel, text in self.masters.events():
-            subscriptions.push_event(self, channel, text)
+        assert self.spread is not None
+        if events := self.masters.events():
+            subscriptions.push_events(self, "standalone", lambda _host: events)
+        change = self.spread.poll(monotonic_s())
+        if change is not None and not self.listener.is_draining:  # It is about to lose peers that are well.
+            subscriptions.push_events(self, "sentinel", change.events)
 
     def adapters(self) -> dict[type, Callable[[Any], None]]:
         """Return what executes the node's effects on subscribers."""
         return {PushMessage: partial(subscriptions.push, self), DropSubscribers: self._drop}
 
     def _drop(self, effect: DropSubscribers) -> None:
-        self._push_events()  # A client of Sentinel with a pattern such as `*` still learns of the failure.
+        self.push_events()  # A client of Sentinel with a pattern such as `*` still learns of the failure.
         subscriptions.drop(self, effect)

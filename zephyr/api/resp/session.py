@@ -14,6 +14,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
 from zephyr.api.resp.cluster.masters import Masters
+from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import Pace
 from zephyr.api.resp.queued import Transaction, Watch
@@ -43,6 +44,7 @@ class Shared:
         settings = self.commands.settings
         self.bound_address: Address = settings.redis
         self.cluster_address: Address = settings.redis_cluster_port
+        self.sentinel_address: Address = settings.redis_sentinel_port
         self.command_bytes_max = CLIENT_BATCH_BYTES_MAX + settings.value_max
         """Limit of the memory of one command, and of one part of a transaction."""
         self.key_list_bytes_max = key_list_bytes_max(settings)
@@ -52,6 +54,7 @@ class Shared:
         self.topology: Topology | None = None
         """None while the node starts, and if it takes no cluster clients."""
         self.masters: Masters | None = None
+        self.spread: Spread | None = None
         self.sessions: dict[int, Session] = {}
         self.session_count = 0
         self.id_base = 0
@@ -113,6 +116,7 @@ class Session:
         self.owes_messages = False
         """See `owe_messages`."""
         self.is_cluster_port = False
+        self.is_sentinel_port = False
         self.informed_s = self.opened_s
         """The client's slot map is at least this new, as far as this node can tell."""
         self.redirect: Callable[[Session, Spec, list[bytes] | PackedKeys], None] | None = None
@@ -154,6 +158,16 @@ class Session:
         return self.is_cluster_port or self.commands.settings.cluster_listener == "redis"
 
     @property
+    def mode(self) -> str:
+        """What this connection's port says that it is."""
+        return "sentinel" if self.is_sentinel_port else "cluster" if self.is_cluster else "standalone"
+
+    @property
+    def host(self) -> str:
+        """The client's address without its port."""
+        return self.caller.address.rpartition(":")[0]
+
+    @property
     def is_monitor(self) -> bool:
         """Whether the client gets a line for each request of the node."""
         return self.caller in self.commands.monitors.watchers
@@ -166,6 +180,8 @@ class Session:
     @property
     def port(self) -> int:
         """The node's own port for this kind of client."""
+        if self.is_sentinel_port:
+            return parse_address(self.api.sentinel_address)[1]
         return parse_address(self.api.cluster_address if self.is_cluster_port else self.api.bound_address)[1]
 
     def owe_messages(self) -> None:

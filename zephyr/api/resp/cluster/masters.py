@@ -1,4 +1,4 @@
-"""The node that Sentinel's clients are sent to (`zephyr.api.resp.commands.sentinel`)."""
+"""The node that Sentinel's clients are sent to at `--redis` (`zephyr.api.resp.commands.sentinel`)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from zephyr.config import parse_address
 from zephyr.node import Node
 from zephyr.protocol.model import Address, NodeId
 
-SENTINEL_PORT: Final = "sentinel"
+STANDALONE_PORT: Final = "sentinel"
 """The extension of a member that holds the address of its `--redis` port."""
 USUAL_NAME: Final = b"mymaster"
 NAMES_MAX: Final = 64
@@ -17,11 +17,13 @@ NAME_BYTES_MAX: Final = 256
 
 
 class Peer:
-    """A member at its `--redis` port."""
+    """A member at one of its ports."""
 
     def __init__(self, node_id: NodeId, address: Address) -> None:
         self.id = node_id
         self.host, self.port = parse_address(address)
+        self.place = b"%b %d" % (self.host.encode(), self.port)
+        """The address as events have it."""
 
 
 class Masters:
@@ -29,17 +31,19 @@ class Masters:
 
     def __init__(self, node: Node, bound_address: Address) -> None:
         self._node = node
-        self._own = Peer(node.member.id, node.member.extension(SENTINEL_PORT) or bound_address)
+        self._own = Peer(node.member.id, node.member.extension(STANDALONE_PORT) or bound_address)
         self.listed_names = [*dict.fromkeys((USUAL_NAME, node.settings.cluster.encode()))]
         self._asked_names: dict[bytes, None] = {}
         """The most recent one comes last."""
         self._known: dict[NodeId, Peer] = {}
         """The peers that have not been announced as gone."""
         self._is_cut_off = False
+        self._successor = b""
+        """The place of the peer that this node has announced since it began to stop."""
 
     def peers(self) -> list[Peer]:
         """Return the other members that serve, beginning after this node's id."""
-        own_id, members = self._own.id, serving_members(self._node, SENTINEL_PORT)
+        own_id, members = self._own.id, serving_members(self._node, STANDALONE_PORT)
         names = sorted(members, key=lambda name: (name < own_id, name))
         return [Peer(name, members[name][1]) for name in names if name != own_id]
 
@@ -59,12 +63,16 @@ class Masters:
 
     def events(self) -> list[tuple[bytes, bytes]]:
         """Return what has happened since the last call, as (channel, message)."""
-        before, was_cut_off, own = self._known, self._is_cut_off, f"{self._own.host} {self._own.port}".encode()
+        before, was_cut_off, own = self._known, self._is_cut_off, self._own.place
         self._known, self._is_cut_off = {peer.id: peer for peer in self.peers()}, is_cut_off(self._node)
         names = dict.fromkeys([*self.listed_names, *self._asked_names])
         if self._is_cut_off and not was_cut_off:
             return [(b"+sdown", b"master %b %b" % (name, own)) for name in names]
+        successor = None if self._node.member.state == "serving" else self.master()
+        if successor is not None and successor is not self._own and successor.place != self._successor:
+            old, self._successor = self._successor or own, successor.place
+            return [(b"+switch-master", b"%b %b %b" % (name, old, successor.place)) for name in names]
         gone = next((peer for peer in before.values() if peer.id not in self._known), None)
         if gone is None or self._node.readiness():
             return []
-        return [(b"+switch-master", b"%b %b %d %b" % (name, gone.host.encode(), gone.port, own)) for name in names]
+        return [(b"+switch-master", b"%b %b %b" % (name, gone.place, own)) for name in names]

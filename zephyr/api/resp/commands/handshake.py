@@ -47,8 +47,8 @@ def hello(session: Session, version: bytes | None = None, *options: bytes) -> ob
         b"version": REDIS_VERSION.encode(),
         b"proto": protocol,
         b"id": session.id,
-        b"mode": b"cluster" if session.is_cluster else b"standalone",
-        b"role": b"master",
+        b"mode": session.mode.encode(),
+        **({} if session.is_sentinel_port else {b"role": b"master"}),
         b"modules": [],
     }
 

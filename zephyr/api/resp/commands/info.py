@@ -10,6 +10,7 @@ from typing import Final, TypeAlias
 
 from zephyr import __version__
 from zephyr.api.resp.cluster.slot_map import hex_id
+from zephyr.api.resp.commands import sentinel
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.node.status import StoreStatus
@@ -69,14 +70,15 @@ def config_resetstat(session: Session) -> object:
 
 def info(session: Session, *names: bytes) -> object:
     """INFO [section ...]."""
-    known = {b"all", b"everything", b"default", *[title.lower().encode() for title in _SECTIONS]}
+    readers = _SENTINEL_SECTIONS if session.is_sentinel_port else _SECTIONS
+    known = {b"all", b"everything", b"default", *[title.lower().encode() for title in readers]}
     wanted = known.intersection(map(bytes.lower, names or (b"default",)))
     is_all = not wanted.isdisjoint((b"all", b"everything"))
     store = session.commands.served_node().status(session.commands.now()).store
     sections = [
         f"# {title}\r\n"
         + "".join(f"{name}:{value}\r\n" for name, value in read(session, store).items() if value is not None)
-        for title, read in _SECTIONS.items()
+        for title, read in readers.items()
         if is_all or title.lower().encode() in wanted or (b"default" in wanted and title != "Commandstats")
     ]
     return verbatim("\r\n".join(sections))
@@ -90,7 +92,7 @@ def _server(session: Session, _store: StoreStatus) -> Fields:
         "zephyr_version": __version__,
         "zephyr_node": session.commands.settings.id,
         "zephyr_cluster_id": session.commands.served_node().cluster.upgrade_status(()).cluster_id or None,
-        "redis_mode": "cluster" if session.is_cluster else "standalone",
+        "redis_mode": session.mode,
         "os": os.uname().sysname,
         "arch_bits": sys.maxsize.bit_length() + 1,
         "process_id": os.getpid(),
@@ -184,4 +186,8 @@ _SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
     "Errorstats": _errorstats,
     "Cluster": lambda session, _: {"cluster_enabled": int(session.is_cluster)},
     "Keyspace": _keyspace,
+}
+_SENTINEL_SECTIONS: Final[dict[str, Callable[[Session, StoreStatus], Fields]]] = {
+    **{title: _SECTIONS[title] for title in ("Server", "Clients", "Stats", "CPU")},
+    "Sentinel": lambda session, _: sentinel.info_fields(session),
 }

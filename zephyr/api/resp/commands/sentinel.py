@@ -1,16 +1,42 @@
 """Sentinel's discovery, for clients that offer no other failover.
 
-Each node is a sentinel, and for any name its own master. One that is not ready names a peer. There are no replicas.
-Most clients ask again when their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself
-there whenever a peer goes away. node-redis first reconnects to the same node, so one that is cut off says `+sdown`.
+Each node is a sentinel. `--redis-sentinel-port` serves nothing else, and spreads its clients over the nodes
+(`zephyr.api.resp.cluster.spread`).
+
+At `--redis`, a node is for any name its own master. One that is not ready names a peer. Most clients ask again when
+their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a peer goes
+away, and a peer when it stops. node-redis first reconnects to the same node, so one that is cut off says `+sdown`.
+
+There are no replicas. Predis and others ask a listed one for its role, and fail unless it says that it is a replica.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from zephyr.api.resp.cluster.masters import Masters, Peer
 from zephyr.api.resp.cluster.slot_map import hex_id
+from zephyr.api.resp.cluster.spread import Spread, chosen
 from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
+from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.redis.replies import CommandError
+
+_SERVED: Final = frozenset((
+    "acl", "auth", "client", "command", "echo", "hello", "info", "ping", "psubscribe", "punsubscribe", "quit", "reset",
+    "role", "sentinel", "subscribe", "unsubscribe",
+))  # fmt: skip
+"""The commands of the Sentinel port."""
+_STARTING: Final = "IDONTKNOW this node is starting"
+
+
+def check_served(_session: Session, spec: Spec, _command: list[bytes] | PackedKeys) -> None:
+    """Refuse a command that the Sentinel port does not serve. Clients know the beginning of the error from Redis."""
+    name = spec.name.partition("|")[0]
+    if name not in _SERVED:
+        raise CommandError(
+            f"ERR unknown command '{name}' at a Sentinel port: connect as a Sentinel client, or to the port of --redis"
+        )
 
 
 def _masters(session: Session) -> Masters:
@@ -19,16 +45,40 @@ def _masters(session: Session) -> Masters:
             "ERR this port is for cluster clients: use --redis for Sentinel, and --redis-cluster-port for a cluster"
         )
     if session.api.masters is None:
-        raise CommandError("IDONTKNOW this node is starting")
+        raise CommandError(_STARTING)
     return session.api.masters
 
 
+def _spread(session: Session) -> Spread:
+    if session.api.spread is None:
+        raise CommandError(_STARTING)
+    return session.api.spread
+
+
+def _names(session: Session) -> list[bytes]:
+    return _spread(session).names if session.is_sentinel_port else _masters(session).listed_names
+
+
+def _others(session: Session) -> list[Peer]:
+    return _spread(session).sentinels() if session.is_sentinel_port else _masters(session).peers()
+
+
+def _found(session: Session) -> Peer | None:
+    return chosen(session.host, _spread(session).masters) if session.is_sentinel_port else _masters(session).master()
+
+
+def _check_name(session: Session, name: bytes) -> None:
+    if name not in _names(session) and session.is_sentinel_port:
+        raise CommandError("ERR No such master with that name; see --redis-sentinel-names")
+
+
 def _master(session: Session, name: bytes) -> Peer:
-    masters = _masters(session)
-    masters.remember(name)
-    if (master := masters.master()) is None:  # After this code, unlike after a null, all clients ask the next node.
+    _check_name(session, name)
+    if not session.is_sentinel_port:
+        _masters(session).remember(name)
+    if (found := _found(session)) is None:  # After this code, unlike after a null, all clients ask the next node.
         raise CommandError("IDONTKNOW this node is not ready, and knows no other that is")
-    return master
+    return found
 
 
 def _described(name: bytes, peer: Peer, flags: bytes) -> dict[bytes, bytes]:
@@ -37,36 +87,57 @@ def _described(name: bytes, peer: Peer, flags: bytes) -> dict[bytes, bytes]:
     return {b"name": name, **address, b"runid": hex_id(peer.id).encode(), b"flags": flags}
 
 
-def _described_master(masters: Masters, name: bytes, peer: Peer) -> dict[bytes, bytes]:
-    counts = {b"config-epoch": 0, b"num-slaves": 0, b"num-other-sentinels": len(masters.peers()), b"quorum": 1}
+def _described_master(session: Session, name: bytes, peer: Peer) -> dict[bytes, bytes]:
+    counts = {b"config-epoch": 0, b"num-slaves": 0, b"num-other-sentinels": len(_others(session)), b"quorum": 1}
     fields = _described(name, peer, b"master") | {b"role-reported": b"master"}
     return fields | {field: b"%d" % count for field, count in counts.items()}
 
 
 def master_address(session: Session, name: bytes) -> object:
     """SENTINEL GET-MASTER-ADDR-BY-NAME name."""
+    if session.is_sentinel_port and name not in _names(session):
+        return None
     found = _master(session, name)
     return [found.host.encode(), b"%d" % found.port]
 
 
 def master(session: Session, name: bytes) -> object:
     """SENTINEL MASTER name."""
-    return _described_master(_masters(session), name, _master(session, name))
+    return _described_master(session, name, _master(session, name))
 
 
 def masters(session: Session) -> object:
     """SENTINEL MASTERS. redis-py looks for its name in this list, so the names are the same on all nodes."""
-    known = _masters(session)
-    found = known.master()
-    return [] if found is None else [_described_master(known, name, found) for name in known.listed_names]
+    found = _found(session)
+    return [] if found is None else [_described_master(session, name, found) for name in _names(session)]
 
 
-def sentinels(session: Session, _name: bytes) -> object:
+def sentinels(session: Session, name: bytes) -> object:
     """SENTINEL SENTINELS name."""
-    return [_described(hex_id(peer.id).encode(), peer, b"sentinel") for peer in _masters(session).peers()]
+    _check_name(session, name)
+    return [_described(hex_id(peer.id).encode(), peer, b"sentinel") for peer in _others(session)]
 
 
-def replicas(session: Session, _name: bytes) -> object:
+def replicas(session: Session, name: bytes) -> object:
     """SENTINEL REPLICAS name, and SLAVES."""
-    _masters(session)
+    _check_name(session, name)
     return []
+
+
+def role(session: Session) -> object:
+    """ROLE."""
+    if session.is_sentinel_port:
+        return [b"sentinel", _names(session)]
+    return [b"master", 0, []]
+
+
+def info_fields(session: Session) -> dict[str, object]:
+    """Return INFO's section on Sentinel."""
+    found = _found(session)
+    names = [] if found is None else _names(session)
+    fields: dict[str, object] = {"sentinel_masters": len(names), "sentinel_tilt": 0}
+    if found is not None:
+        rest = f"status=ok,address={found.host}:{found.port},slaves=0,sentinels={len(_others(session)) + 1}"
+        for number, name in enumerate(names):
+            fields[f"master{number}"] = f"name={name.decode()},{rest}"
+    return fields

@@ -1,13 +1,16 @@
 """SUBSCRIBE, its relatives and PUBSUB, and the way of a message to this node's connections.
 
 Sentinel's events are not messages of the cluster: each node tells its own clients, also while it is cut off. Their
-names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both.
+names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both. The
+Sentinel port has only events, whatever the name.
 """
 
 from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Callable
+from functools import cache
 from typing import Final
 
 import structlog
@@ -32,6 +35,8 @@ SLICE_NAMES_MAX: Final = 1000
 """Limit of the subscriptions that one turn of the event loop adds."""
 EVENTS_MAX: Final = 64
 """Limit of those to Sentinel's events."""
+EVENT_PATTERN_BYTES_MAX: Final = 64
+"""Limit of a pattern at the Sentinel port, where no budget of the core pays for matching it."""
 ATTEMPTS_MAX: Final = 3
 _EVENT_NAME: Final = rb"(?:[so]down|slave|replica|sentinel|switch-master|failover|reboot|reset-master|tilt)"
 _SIGN: Final = rb"(?:[-+]|\[-\+\])"
@@ -89,6 +94,8 @@ def _admitted(session: Session, kind: int, names: tuple[bytes, ...]) -> dict[byt
     new = {checked_name(name): not _is_event(session, kind, name) for name in names if name not in held}
     if session.subscription_count + len(new) > SUBSCRIPTIONS_MAX:
         raise CommandError(f"ERR a connection has at most {SUBSCRIPTIONS_MAX} subscriptions")
+    if session.is_sentinel_port and kind == PATTERN and any(len(name) > EVENT_PATTERN_BYTES_MAX for name in new):
+        raise CommandError(f"ERR a pattern for Sentinel's events has at most {EVENT_PATTERN_BYTES_MAX} bytes")
     if events := _event_count(session, kind, new):
         events += sum([_event_count(session, other, known) for other, known in enumerate(session.subscriptions)])
     if events > EVENTS_MAX:
@@ -101,6 +108,8 @@ def _admitted(session: Session, kind: int, names: tuple[bytes, ...]) -> dict[byt
 
 def _is_event(session: Session, kind: int, name: bytes) -> bool:
     """Return whether a subscription is only for Sentinel's events."""
+    if session.is_sentinel_port:
+        return True
     if not name or name[0] not in _EVENT_STARTS or session.is_cluster or kind == SHARD_CHANNEL:
         return False
     if kind == CHANNEL:
@@ -258,11 +267,17 @@ def drop(api: Shared, effect: DropSubscribers) -> None:
             api.sessions[subscriber].leave("missed-message")
 
 
-def push_event(api: Shared, channel: bytes, text: bytes) -> None:
-    """Send one of Sentinel's events."""
-    for session in [item for item in api.sessions.values() if item.subscription_count and not item.is_cluster]:
-        if channel in session.subscriptions[CHANNEL]:
-            session.push(_message(CHANNEL, channel, channel, text, session.protocol))
-        for pattern, is_shared in session.subscriptions[PATTERN].items():
-            if (not is_shared or _is_open(session, PATTERN, pattern)) and glob(pattern)(channel):
-                session.push(_message(PATTERN, pattern, channel, text, session.protocol))
+def push_events(api: Shared, mode: str, events_for: Callable[[str], list[tuple[bytes, bytes]]]) -> None:
+    """Send Sentinel's events at the ports of one mode. `events_for` gives (channel, message) for a client's host."""
+    events_at, matches = cache(events_for), cache(_matches)
+    for session in [item for item in api.sessions.values() if item.subscription_count and item.mode == mode]:
+        for channel, text in events_at(session.host):
+            if channel in session.subscriptions[CHANNEL]:
+                session.push(_message(CHANNEL, channel, channel, text, session.protocol))
+            for pattern, is_shared in session.subscriptions[PATTERN].items():
+                if (not is_shared or _is_open(session, PATTERN, pattern)) and matches(pattern, channel):
+                    session.push(_message(PATTERN, pattern, channel, text, session.protocol))
+
+
+def _matches(pattern: bytes, channel: bytes) -> bool:
+    return bool(glob(pattern)(channel))

@@ -256,7 +256,7 @@ _ROWS: Final = (
     ),
     _row("time", 1, info.time_, "fast"),
     _row("info", -1, info.info),
-    _row("role", 1, lambda _session: [b"master", 0, []], "fast"),
+    _row("role", 1, sentinel.role, "fast"),
     _group(
         "config",
         _row("config|get", -3, info.config_get),
