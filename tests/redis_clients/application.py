@@ -1,4 +1,4 @@
-"""redis-py's part of test_following.py, which describes the program."""
+"""redis-py's part of following.py, which describes the program."""
 
 import itertools
 import json
@@ -10,7 +10,6 @@ import time
 import redis
 
 PLAN = json.loads(os.environ["PLAN"])
-NODES = [(node["host"], node["port"]) for node in PLAN["nodes"]]
 
 
 class Sentinel(redis.Sentinel):
@@ -23,11 +22,12 @@ class Sentinel(redis.Sentinel):
             return super().discover_master(service_name)
 
 
-CLIENTS = {
-    "redis-py/proxy": redis.from_url(f"redis://{PLAN['proxy']}"),
-    "redis-py/sentinel": Sentinel(NODES).master_for("mymaster"),
-    "redis-py/cluster": redis.RedisCluster(startup_nodes=[redis.cluster.ClusterNode(*node) for node in NODES]),
+WAYS = {
+    "proxy": lambda nodes: redis.from_url("redis://{}:{}".format(*nodes[0])),
+    "sentinel": lambda nodes: Sentinel(nodes).master_for("mymaster"),
+    "cluster": lambda nodes: redis.RedisCluster(startup_nodes=[redis.cluster.ClusterNode(*node) for node in nodes]),
 }
+CLIENTS = {}
 
 
 def report(name, task, call, *arguments):
@@ -44,8 +44,11 @@ def count(name, lane):
         time.sleep(PLAN["pause_ms"] / 1000)
 
 
-for arguments in itertools.product(CLIENTS, range(PLAN["lanes"])):
-    threading.Thread(target=count, args=arguments, daemon=True).start()
-for line in sys.stdin:
-    if (name := line.strip()) in CLIENTS:
+for order, name, *addresses in map(str.split, sys.stdin):
+    if order == "start":
+        nodes = [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
+        CLIENTS[name] = WAYS[name.split("/")[1]](nodes)
+        for lane in range(PLAN["lanes"]):
+            threading.Thread(target=count, args=(name, lane), daemon=True).start()
+    else:
         report(name, "scan", lambda client: len({*client.scan_iter("page:*", 1000)}), CLIENTS[name])

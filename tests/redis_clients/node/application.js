@@ -1,26 +1,30 @@
-// The part of ioredis and node-redis in test_following.py, which describes the program.
+// The part of ioredis and node-redis in following.py, which describes the program.
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 import Redis from "ioredis";
 import { createClient, createCluster, createSentinel } from "redis";
 
 const plan = JSON.parse(process.env.PLAN);
-const url = `redis://${plan.proxy}`;
+const url = ([{ host, port }]) => `redis://${host}:${port}`;
 const quiet = (client) => client.on("error", () => {});
 const itself = (client) => [client];
 
-// Each has a client, and a function that returns the clients to scan.
-const clients = {
-  "ioredis/proxy": [quiet(new Redis(url)), itself],
-  "ioredis/sentinel": [quiet(new Redis({ sentinels: [...plan.nodes], name: "any" })), itself],
-  "ioredis/cluster": [quiet(new Redis.Cluster([...plan.nodes])), (cluster) => cluster.nodes("master")],
-  "node-redis/proxy": [await quiet(createClient({ url })).connect(), itself],
-  "node-redis/sentinel": [await quiet(createSentinel({ sentinelRootNodes: plan.nodes, name: "any" })).connect(), itself],
-  "node-redis/cluster": [
-    await quiet(createCluster({ rootNodes: plan.nodes.map((socket) => ({ socket })) })).connect(),
+// Each returns a client, and a function that returns the clients to scan.
+const ways = {
+  "ioredis/proxy": (nodes) => [quiet(new Redis(url(nodes))), itself],
+  "ioredis/sentinel": (nodes) => [quiet(new Redis({ sentinels: nodes, name: "any" })), itself],
+  "ioredis/cluster": (nodes) => [quiet(new Redis.Cluster(nodes)), (cluster) => cluster.nodes("master")],
+  "node-redis/proxy": async (nodes) => [await quiet(createClient({ url: url(nodes) })).connect(), itself],
+  "node-redis/sentinel": async (nodes) => [
+    await quiet(createSentinel({ sentinelRootNodes: nodes, name: "any" })).connect(),
+    itself,
+  ],
+  "node-redis/cluster": async (nodes) => [
+    await quiet(createCluster({ rootNodes: nodes.map((socket) => ({ socket })) })).connect(),
     (cluster) => Promise.all(cluster.masters.map((master) => cluster.nodeClient(master))),
   ],
 };
+const clients = {};
 
 async function report(name, task, call) {
   const result = await call().catch((error) => `failed ${JSON.stringify(String(error))}`);
@@ -50,6 +54,15 @@ async function scan(name) {
   return found.size;
 }
 
-for (const name in clients) for (let lane = 0; lane < plan.lanes; lane++) count(name, lane);
-for await (const name of createInterface(process.stdin)) if (name in clients) report(name, "scan", () => scan(name));
+async function start(name, addresses) {
+  const nodes = addresses.map((address) => address.split(":")).map(([host, port]) => ({ host, port: Number(port) }));
+  clients[name] = await ways[name.split("/", 2).join("/")](nodes);
+  for (let lane = 0; lane < plan.lanes; lane++) count(name, lane);
+}
+
+for await (const line of createInterface(process.stdin)) {
+  const [order, name, ...addresses] = line.split(" ");
+  if (order === "start") start(name, addresses);
+  else report(name, "scan", () => scan(name));
+}
 process.exit();

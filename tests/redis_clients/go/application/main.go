@@ -1,4 +1,4 @@
-// go-redis's part of test_following.py, which describes the program.
+// go-redis's part of following.py, which describes the program.
 package main
 
 import (
@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -43,13 +44,19 @@ func scan(client redis.UniversalClient) (count int64, err error) {
 	return count, err
 }
 
+func connect(way string, addresses []string) redis.UniversalClient {
+	switch way {
+	case "proxy":
+		return redis.NewClient(&redis.Options{Addr: addresses[0]})
+	case "sentinel":
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "any", SentinelAddrs: addresses})
+	default:
+		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: addresses})
+	}
+}
+
 func main() {
 	var plan struct {
-		Proxy string
-		Nodes []struct {
-			Host string
-			Port int
-		}
 		Lanes    int
 		Counters int
 		PauseMs  int `json:"pause_ms"`
@@ -57,16 +64,17 @@ func main() {
 	if err := json.Unmarshal([]byte(os.Getenv("PLAN")), &plan); err != nil {
 		panic(err)
 	}
-	var nodes []string
-	for _, node := range plan.Nodes {
-		nodes = append(nodes, fmt.Sprint(node.Host, ":", node.Port))
-	}
-	clients := map[string]redis.UniversalClient{
-		"go-redis/proxy":    redis.NewClient(&redis.Options{Addr: plan.Proxy}),
-		"go-redis/sentinel": redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "any", SentinelAddrs: nodes}),
-		"go-redis/cluster":  redis.NewClusterClient(&redis.ClusterOptions{Addrs: nodes}),
-	}
-	for name, client := range clients {
+	clients := map[string]redis.UniversalClient{}
+	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
+		words := strings.Fields(lines.Text())
+		order, name := words[0], words[1]
+		if order == "scan" {
+			count, err := scan(clients[name])
+			report(name, "scan", count, err)
+			continue
+		}
+		client := connect(strings.Split(name, "/")[1], words[2:])
+		clients[name] = client
 		for lane := range plan.Lanes {
 			go func() {
 				for step := 0; ; step++ {
@@ -75,12 +83,6 @@ func main() {
 					time.Sleep(time.Duration(plan.PauseMs) * time.Millisecond)
 				}
 			}()
-		}
-	}
-	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
-		if client, ok := clients[lines.Text()]; ok {
-			count, err := scan(client)
-			report(lines.Text(), "scan", count, err)
 		}
 	}
 }
