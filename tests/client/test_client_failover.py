@@ -24,7 +24,7 @@ from zephyr.client import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client.failover import JITTER, PROBE, REFRESH_S, Failed, Pause
+from zephyr.client.failover import JITTER, PROBE, REFRESH_S, Failed, Pause, Probe, Resolve, Send
 from zephyr.client.operations import Operations
 
 IDEMPOTENT = {
@@ -262,10 +262,72 @@ async def test_a_failed_node_gets_only_probes_until_it_has_answered_one(failure,
     assert [request[1] for request in sick.requests] == ["/kv/k", "/readyz", "/readyz"]
 
     async def is_back():
-        sick.will_answer(200, b"back")
+        for _ in ("a probe", "a read"):
+            sick.will_answer(200, b"back")
         return await read_later() == b"back"
 
     await until(is_back)
+
+
+class Scripted:
+    """A client without I/O, whose shuffles favour one address, and whose probes wait for the test."""
+
+    def __init__(self, urls, monkeypatch):
+        self.operations, self.probes = Operations(urls), []
+        self.favourite, self.now_s, self.lookups = "127.0.0.1", 0, 0
+        self.dns = ["127.0.0.1", "127.0.0.2"]
+        monkeypatch.setattr("zephyr.client.failover.monotonic_s", lambda: self.now_s)
+        monkeypatch.setattr(
+            "zephyr.client.failover._RANDOM.sample",
+            lambda items, _: sorted(items, key=lambda item: self.favourite not in str(item)),
+        )
+
+    def read(self):
+        """Return the address that gets a read."""
+        steps, result = self.operations.get("k"), None
+        while not isinstance(step := steps.send(result), Send):
+            result = None
+            if isinstance(step, Resolve):
+                self.lookups += 1
+                result = self.dns or Failed(step.url, socket.gaierror())
+            else:
+                assert isinstance(step, Probe)
+                self.probes.append(step)
+        with pytest.raises(StopIteration):
+            steps.send(answer(200))
+        return step.address
+
+
+def answer(status):
+    return Response(status, {"x-zephyr-coordinator": "n1"}, b"")
+
+
+@pytest.mark.parametrize("urls", ["127.0.0.1,127.0.0.2", "cache.test", "127.0.0.1,cache.test"])
+@pytest.mark.parametrize("status", [200, 503, None])
+def test_a_client_moves_to_a_node_that_it_picks_anew_only_after_a_good_probe(urls, status, monkeypatch):
+    client = Scripted(urls, monkeypatch)
+    assert (client.read(), client.probes) == ("127.0.0.1", [])
+    client.now_s += REFRESH_S
+    assert (client.read(), client.probes) == ("127.0.0.1", [])
+    client.now_s += REFRESH_S
+    client.favourite = "127.0.0.2"
+    if urls.endswith(",cache.test"):
+        client.favourite, client.dns = "cache.test", ["127.0.0.2"]
+    assert client.read() == client.read() == "127.0.0.1"
+    [probe] = client.probes
+    assert (probe.send.address, probe.send.request) == ("127.0.0.2", PROBE)
+    probe.done(Failed(probe.send.url, TimeoutError(), was_sent=True) if status is None else answer(status))
+    assert client.read() == ("127.0.0.2" if status == 200 else "127.0.0.1")
+    client.now_s += REFRESH_S
+    assert client.read() == ("127.0.0.2" if status == 200 else "127.0.0.1")
+
+
+@pytest.mark.parametrize(("dns", "address"), [([], "127.0.0.1"), (["127.0.0.3"], "127.0.0.3")])
+def test_a_client_stays_while_dns_fails_but_leaves_an_address_that_it_no_longer_has(dns, address, monkeypatch):
+    client = Scripted("cache.test", monkeypatch)
+    client.read()
+    client.now_s, client.dns = REFRESH_S, dns
+    assert (client.read(), client.lookups, client.probes) == (address, 2, [])
 
 
 async def test_a_probe_of_a_hung_node_delays_no_request(serve, connect, monkeypatch):

@@ -11,8 +11,8 @@ A client stays with one node until that node fails. What happens then depends on
 
 After the last node, the client pauses and starts over, within `retries` and `max_wait`.
 
-A node that gave no response, or a 5xx, comes last until it has answered a probe. Probes run beside the requests, so no
-request waits to find out that a node still hangs.
+A node that gave no response, or a 5xx, comes last until it has answered a probe. A node that is picked anew must answer
+one too, before the client moves to it. Probes run beside the requests, so no request waits for a node that they test.
 """
 
 from __future__ import annotations
@@ -166,6 +166,7 @@ class Nodes:
     def __init__(self, urls: Sequence[Url], *, is_shuffled: bool) -> None:
         self._urls = list(urls)
         self._is_shuffled = is_shuffled
+        self._has_begun = False
         self._addresses: dict[Url, list[str]] = {}
         self._resolved: set[Url] = set()
         self._failed: tuple[tuple[Url, str], ...] = ()
@@ -176,7 +177,7 @@ class Nodes:
         """Get a response from some node. Raises ClientError."""
         if (now_s := monotonic_s()) >= self._refresh_at_s:
             self._refresh_at_s = now_s + REFRESH_S
-            self._urls, self._resolved = sorted(self._ordered(self._urls), key=self._has_failed), set()
+            yield from self._pick_anew()
         if not self._failed:
             self._probe_at_s = now_s + PROBE_EVERY_S
         elif now_s >= self._probe_at_s:
@@ -187,6 +188,33 @@ class Nodes:
         while (response := (yield from self._round(attempts))) is None and (pause := attempts.start_over()):
             yield pause
         return attempts.conclude(response)
+
+    def _pick_anew(self) -> Steps[None]:
+        """Shuffle the nodes. The present one stays first until the new first one has answered a probe."""
+        present, urls = self._urls[0], sorted(self._ordered(self._urls), key=self._has_failed)
+        stays = self._has_begun and not self._has_failed(present)
+        self._urls = _with_first(urls, present) if stays else urls
+        self._resolved, self._has_begun = set(), True
+        if not stays:
+            return
+        url = urls[0]
+        found = [url.host] if _is_address(url) else (yield from self._look_up(url))
+        if isinstance(found, Failed):
+            if url in self._addresses:
+                self._resolved.add(url)  # This request does not wait for DNS a second time.
+        elif found and (url, found[0]) != (present, *self._known(present)[:1]) and (url, found[0]) not in self._failed:
+            yield Probe(Send(url, found[0], PROBE), partial(self._move, url, found[0]))
+
+    def _move(self, url: Url, address: str, probed: object) -> None:
+        self._note(url, address, probed)
+        if (url, address) in self._failed:
+            self._urls = self._urls[:1] + sorted(self._urls[1:], key=self._has_failed)
+            if url in self._addresses:
+                self._addresses[url] = sorted(self._addresses[url], key=lambda other: other == address)
+            return
+        if url in self._addresses:
+            self._addresses[url] = _with_first(self._addresses[url], address)
+        self._urls = _with_first(self._urls, url)
 
     def _round(self, attempts: Attempts) -> Steps[Response | None]:
         for url in self._urls:
@@ -204,19 +232,24 @@ class Nodes:
 
     def _resolve(self, url: Url, attempts: Attempts) -> Steps[list[str]]:
         """Return a URL's addresses. While DNS fails, the last known ones stay in use."""
-        if ":" in url.host or url.host.replace(".", "").isdigit():
+        if _is_address(url):
             return [url.host]
-        if url not in self._resolved:
-            result = yield Resolve(url)
-            if isinstance(result, Failed):
-                self._demote(url)
-                attempts.fail_over(result)
-            else:
-                self._failed = tuple(item for item in self._failed if item[0] != url or item[1] in result)
-                addresses = self._ordered(list(dict.fromkeys(result)))
-                self._addresses[url] = sorted(addresses, key=lambda address: (url, address) in self._failed)
-                self._resolved.add(url)
+        if url not in self._resolved and isinstance(result := (yield from self._look_up(url)), Failed):
+            self._demote(url)
+            attempts.fail_over(result)
         return self._addresses.get(url, [])
+
+    def _look_up(self, url: Url) -> Steps[list[str] | Failed]:
+        """Return a name's addresses in a new order. In the stored order, a first one that works keeps its place."""
+        result = yield Resolve(url)
+        if isinstance(result, Failed):
+            return result
+        self._failed = tuple(item for item in self._failed if item[0] != url or item[1] in result)
+        found, present = self._ordered(list(dict.fromkeys(result))), self._known(url)[:1]
+        found = sorted(found, key=lambda address: (url, address) in self._failed)
+        self._addresses[url] = sorted(found, key=lambda item: ((url, item) in self._failed, item not in present))
+        self._resolved.add(url)
+        return found
 
     def _note(self, url: Url, address: str, result: object) -> None:
         node, has_failed = (url, address), not isinstance(result, Response) or result.status >= 500
@@ -224,7 +257,10 @@ class Nodes:
             self._failed = (*self._failed, node) if has_failed else tuple(item for item in self._failed if item != node)
 
     def _has_failed(self, url: Url) -> bool:
-        return all((url, address) in self._failed for address in self._addresses.get(url, [url.host]))
+        return all((url, address) in self._failed for address in self._known(url))
+
+    def _known(self, url: Url) -> list[str]:
+        return self._addresses.get(url, [url.host])
 
     def _demote(self, url: Url, address: str = "") -> None:
         self._urls = sorted(self._urls, key=lambda other: other == url)
@@ -233,3 +269,11 @@ class Nodes:
 
     def _ordered(self, items: list[Result]) -> list[Result]:
         return _RANDOM.sample(items, len(items)) if self._is_shuffled else items
+
+
+def _is_address(url: Url) -> bool:
+    return ":" in url.host or url.host.replace(".", "").isdigit()
+
+
+def _with_first(items: list[Result], first: Result) -> list[Result]:
+    return sorted(items, key=lambda item: item != first)
