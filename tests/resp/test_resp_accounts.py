@@ -79,6 +79,26 @@ async def test_data_that_is_no_command_is_counted(served, redis):
     assert await troubles(served) == {("(connection)", "malformed-request"): 1}
 
 
+@pytest.mark.parametrize(
+    ("command", "name", "is_named"),
+    [
+        ("SUBSCRIBE", "__keyevent@0__:expired", True),
+        ("SSUBSCRIBE", "__keyspace@12__:session:7", True),
+        ("PSUBSCRIBE", "__keyevent@*", True),
+        ("PSUBSCRIBE", "__key*__:*", True),
+        ("PSUBSCRIBE", "__keyspace*", True),
+        ("PSUBSCRIBE", "*", False),
+        ("SUBSCRIBE", "__keyboard@home", False),
+    ],
+)
+async def test_a_subscription_to_keyspace_events_succeeds_and_is_named(command, name, is_named):
+    async with serving() as served:
+        redis = await served.connect()
+        assert await redis([command, name]) == [command.lower().encode(), name.encode(), 1]
+        assert await troubles(served) == ({(command, "no-keyspace-events"): 1} if is_named else {})
+        assert name.encode() not in json.dumps((await info(served))["troubles"]).encode()
+
+
 async def test_what_a_protocol_expects_is_no_trouble(served, redis):
     await redis(
         "GET a", "SET a 1", "SET a 2 NX", f"EVALSHA {'0' * 40} 0", "CLIENT MAINT_NOTIFICATIONS ON", "COMMAND DOCS"

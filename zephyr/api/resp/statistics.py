@@ -83,6 +83,10 @@ class Statistics:
         if command not in ROUTINE_PROBES:
             self._troubles.count(sender, command, UNKNOWN_COMMAND, advice, monotonic_s(), is_public=is_public)
 
+    def count_in_vain(self, sender: Sender, command: str, reason: str, advice: str) -> None:
+        """Count a command that succeeds, but cannot have the effect that its client waits for."""
+        self._troubles.count(sender, command, reason, advice, monotonic_s())
+
     def _count_code(self, error: Error, count: int) -> str:
         code = code_of(error.text)
         if code not in self.errors and code not in OWN_CODES and len(self.errors) >= CODES_MAX:

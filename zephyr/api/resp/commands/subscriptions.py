@@ -47,6 +47,9 @@ _OPEN_PATTERN: Final = re.compile(rb"\*|%b\*[-a-z*]{0,32}" % _SIGN)
 """Those that name none, but that clients use for all of them."""
 _EVENT_STARTS: Final = frozenset(b"+-[*sf")
 """Their first bytes. Most names need no other test."""
+_KEYSPACE_EVENT: Final = re.compile(rb"\*?__key(?:space@|event@|(?:space|event)?[*?\[])")
+"""The start of the channels on which Redis announces changes of keys, and of the patterns for them."""
+_NO_KEYSPACE_EVENTS: Final = "ZephyrCache sends no keyspace events, so this subscriber hears of no change or expiry"
 _PREFIXES: Final = {CHANNEL: b"", SHARD_CHANNEL: b"s", PATTERN: b"p"}
 _WHILE_SUBSCRIBED: Final = ("subscribe", "ping", "quit", "reset")
 """The ends of the names of commands."""
@@ -84,6 +87,9 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
                 held[name] = new[name]
                 session.subscription_count += 1
             replies.append(_confirmation(session, kind, b"subscribe", name))
+    if any(_KEYSPACE_EVENT.match(name) for name in new):
+        command = f"{_PREFIXES[kind].decode().upper()}SUBSCRIBE"
+        session.api.statistics.count_in_vain(session.sender(), command, "no-keyspace-events", _NO_KEYSPACE_EVENTS)
     data = b"".join(replies)
     return Encoded(data, data)
 
