@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 import click
 from click.core import ParameterSource
 
+from zephyr.cli.doubts import doubts_of_listeners, doubts_of_setting
 from zephyr.cli.environment import VariableOption
 from zephyr.cli.lists import ListOption, warn
 from zephyr.cli.settings_file import LIST_KINDS, read_settings_file
@@ -106,9 +107,13 @@ def _given_as(context: click.Context, name: str) -> str:
     return next((old for old, new in RENAMED.items() if new == name and context.params[old] is not None), name)
 
 
-def _obsolete_warning(context: click.Context, name: str) -> str:
+def _subject(context: click.Context, name: str) -> str:
     source, origin = source_of(context, name)
-    subject = flag(name) if source == "flag" else f"{flag(name)} (from {origin})"
+    return flag(name) if source == "flag" else f"{flag(name)} (from {origin})"
+
+
+def _obsolete_warning(context: click.Context, name: str) -> str:
+    subject = _subject(context, name)
     if name in IGNORED:
         return f"{subject} is obsolete and ignored: {IGNORED[name]}"
     if _given_as(context, RENAMED[name]) == name:
@@ -142,4 +147,9 @@ def settings_from(context: click.Context) -> Settings:
     if source_of(context, "shutdown_delay")[0] == "default" and values["shutdown_delay"] >= values["drain_timeout"]:
         values["shutdown_delay"] = values["drain_timeout"] / 2
     warn(context, [_obsolete_warning(context, name) for name in OLD_SETTINGS if context.params[name] is not None])
-    return validated(Settings(**values))
+    for name in SPECS:
+        doubts = doubts_of_setting(name, context.params[_given_as(context, name)], values[name])
+        warn(context, [f"{_subject(context, name)}: {doubt}" for doubt in doubts])
+    settings = validated(Settings(**values))
+    warn(context, doubts_of_listeners(values, settings))
+    return settings

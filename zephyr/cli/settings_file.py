@@ -100,6 +100,7 @@ def _text(spec: Spec, key: str, value: Any, source: str) -> str:
             SPECS["redis_cluster_port"],
             SPECS["redis_sentinel_port"],
             SPECS["state_dir"],
+            SPECS["slowlog_threshold"],
         ):
             return "none"
         case list() if spec.kind in LIST_KINDS and all(type(item) in (str, int) for item in value):

@@ -1,0 +1,42 @@
+"""Warnings of settings that are valid, but probably do not mean what their author thinks. Each keeps its meaning.
+
+No warning repeats free text, which could be a misplaced secret.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from zephyr.config import SPECS, Settings, flag
+from zephyr.text.address_settings import REDIS_LISTENERS
+from zephyr.text.readers import TRUE_WORDS
+
+_VARIABLE = re.compile(r"\$[{(]?[A-Za-z_]|^%\w+%")
+"""As shells, Compose, Kubernetes and Windows write one."""
+_BARE_NUMBER = re.compile(r"""[\s"']*[\d_.]+[\s"']*(?:#.*)?""")
+
+
+def doubts_of_setting(name: str, text: str, value: Any) -> Iterator[str]:
+    """Yield the warnings of one setting, without its name. `value` is what `text` was read as."""
+    if isinstance(value, str) and not SPECS[name].secret and _VARIABLE.search(value):
+        yield "variables are not expanded, so the text is taken as it is; write the value, or ~ for the home folder"
+    if name == "state_dir" and value.lower() in TRUE_WORDS:
+        yield f"{value} is no switch, but a folder in the working directory; give a path, such as /var/lib/zephyr"
+    if name == "slowlog_threshold" and value >= 1 and _BARE_NUMBER.fullmatch(text):
+        yield f"{value:g} means seconds, not microseconds as in Redis; write {value:g}us, {value:g}ms or {value:g}s"
+
+
+def doubts_of_listeners(values: Mapping[str, Any], settings: Settings) -> list[str]:
+    """Warn of each Redis listener that has only a port, and so has another reach than one that has a host."""
+    with_host = [name for name in REDIS_LISTENERS if ":" in values[name]]
+    warnings = []
+    for name in REDIS_LISTENERS:
+        others = [other for other in with_host if settings.is_reachable(other) != settings.is_reachable(name)]
+        if values[name] and name not in with_host and others:
+            warnings.append(
+                f"{flag(name)}: a port alone is one of --host, not of the host in {flag(others[0])}, "
+                f"so it listens at {getattr(settings, name)}; write HOST:PORT"
+            )
+    return warnings
