@@ -92,8 +92,12 @@ def _misses(name: str, requests: list[bytes], capacity: int) -> int:
             ghosts[victim] = present.pop(victim)[0]
             if len(ghosts) > ghosts_max:
                 ghosts.popitem(last=False)
-        present[key] = now_ms, now_ms if policy.is_reuse(ghosts.get(key, 0)) else 0
-        policy.add(key, ENTRY_BYTES, now_ms)
+        if key in ghosts and policy.is_reuse(ghosts[key]):
+            present[key] = now_ms, now_ms
+            policy.add_reused(key, ENTRY_BYTES, ghosts[key], now_ms)
+        else:
+            present[key] = now_ms, 0
+            policy.add(key, ENTRY_BYTES, now_ms)
     return misses
 
 

@@ -26,10 +26,15 @@ class FullNodes:
     async def write_unread(self):
         """Write values that nobody reads, until each node is full."""
         while any(info["bytes"] < info["bytes_max"] - 2 * len(VALUE) for info in await self.infos()):
-            for _ in range(ROOM // 5):
-                await self._ask("PUT", f"/kv/unread-{next(self._numbers)}?w=all&timeout=9s", VALUE)
+            await self._write(ROOM // 25)
+
+    async def _write(self, count):
+        for _ in range(count):
+            await self._ask("PUT", f"/kv/unread-{next(self._numbers)}?w=all&timeout=9s", VALUE)
 
     async def fill(self):
+        """The nodes that are full first evict the first values. No used key ages before those, however slow this is."""
+        await self._write(ROOM // 2)
         for key in self.used:
             await self._ask("PUT", f"/kv/{key}?w=all&timeout=9s", VALUE)
             assert await self._ask("GET", f"/kv/{key}?timeout=9s") == VALUE

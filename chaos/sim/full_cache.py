@@ -22,6 +22,8 @@ WORKING_SET = tuple(b"working-%d" % number for number in range(ROOM // 3))
 START_S = 3.8
 """All nodes are in the ring by then, and they are full before the first fault."""
 STEP_S = 0.25
+IDLE_MAX_S = 100.0
+"""The working set has been in use for most of a minute, so it ages after two minutes without a read."""
 
 
 def full_settings(settings: Settings) -> Settings:
@@ -36,10 +38,11 @@ class FullCache:
         self._simulation = simulation
         self._ids = ids
         self._count = 0
+        self._end_s = 0.0
 
     def start(self, end_s: float) -> None:
         """Fill the cluster, and then read and write until `end_s`."""
-        at = self._simulation.at
+        at, self._end_s = self._simulation.at, end_s
         at(START_S, lambda: self._submit(*[WriteRequest(key, VALUE) for key in WORKING_SET]))
         at(START_S + 0.1, self._read_all)
         at(START_S + 0.6, self._fill)
@@ -52,6 +55,9 @@ class FullCache:
 
         Unless the faults are known to keep data, a key may be gone from all owners, because they crashed together.
         """
+        if self._simulation.now_s > self._end_s + IDLE_MAX_S:
+            self._read_all()
+            self._simulation.run_until(self._simulation.now_s + 0.5)
         self._fill()
         self._simulation.run_until(self._simulation.now_s + 0.5)
         kept = [key for key in WORKING_SET if keeps_data or any(self._copies(key))]

@@ -1,5 +1,6 @@
 """Real nodes at their memory limit."""
 
+import itertools
 import json
 import re
 import sys
@@ -41,11 +42,13 @@ async def test_a_node_stays_in_its_container_and_regains_its_capacity_when_value
     small = [f"s{number}" for number in range(capacity // 680)]
     await batch("put", small, 201, text="x" * 420)
     await batch("get", small[::50], 200)
-    large = (f"/kv/l{number}" for number in range(1_000_000))
+    numbers = itertools.count(1)
 
     async def write_large(count=50):
-        for _ in range(count):
-            assert (await cluster.request(node, "PUT", next(large), bytes(100_000)))[0] == 201
+        for number in itertools.islice(numbers, count):
+            assert (await cluster.request(node, "PUT", f"/kv/l{number}", bytes(100_000)))[0] == 201
+            if not number % 400:  # A sixth of the memory, so these keys are never older than all large ones.
+                await batch("get", small[::50], 200)
         info = await cluster.json(node, "/info")
         assert info["resident_bytes"] > info["bytes"]
         return info["bytes"] > 0.9 * capacity

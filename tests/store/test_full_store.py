@@ -105,6 +105,8 @@ def test_an_overwrite_is_a_use(policy, sizes):
 def test_a_long_run_of_used_entries_survives_a_flood_of_unread_ones():
     cache = Cache(memory=10 * MEMORY)
     used = cache.fill(8 * ROOM, are_read=True)
+    cache.now_ms += 10_000
+    assert all(map(cache.get, used))
     cache.fill(20 * ROOM)
     assert all(map(cache.has, used))
     cache.store.check_invariants()
