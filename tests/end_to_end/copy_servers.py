@@ -11,7 +11,7 @@ from stand_in import run
 from waiting import NEVER_S, WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.processes import on_loopback
-from zephyr.client.copy import redis_source, redis_target
+from zephyr.client.copy import comparison, redis_source, redis_target
 from zephyr.local.etcd import free_port
 
 ADDERS = {"hash": "HSET", "set": "SADD", "zset": "ZADD", "list": "RPUSH"}
@@ -79,6 +79,7 @@ def either(request):
 def copy(capfdbinary, monkeypatch):
     """Copy between ports or URLs. No output has a password."""
     monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "PROGRESS_LINE_S", NEVER_S)
+    monkeypatch.setattr(comparison, "EXPIRY_SLACK_S", WAIT_MAX_S)
 
     def copy(source, target, *flags):
         source, target = (f"redis://127.0.0.1:{side}" if type(side) is int else side for side in (source, target))

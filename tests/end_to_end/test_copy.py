@@ -12,6 +12,7 @@ from waiting import NEVER_S, WAIT_MAX_S, until
 
 from tools import releases
 from zephyr.client import Client
+from zephyr.client.copy import comparison
 from zephyr.client.operations import key_path
 from zephyr.local.process import launch
 
@@ -25,6 +26,7 @@ def target(lone_node):
 @pytest.fixture
 def copy(lone_node, capfdbinary, monkeypatch):
     monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "PROGRESS_LINE_S", NEVER_S)
+    monkeypatch.setattr(comparison, "EXPIRY_SLACK_S", WAIT_MAX_S)
     return lambda source, *flags: run(capfdbinary, "copy", "--from", source, "--to", lone_node.http, *flags)
 
 
@@ -36,7 +38,8 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
         source.set_many({"a:both": "old", "a:ttl": "", "other": "x", "large": bytes(2 << 20)}, ttl=1000)
     target.set("a:both", "new")
     summary = b"2 copied (4 bytes), 1 already there, 0 expired or deleted, 0 failed\n"
-    assert copy(node.http, "--prefix", "a:") == (0, summary, "")
+    result = copy(node.http, "--prefix", "a:")
+    assert (result[1], "another value for 1 key, which it keeps: a:both;" in refused(result, 0)) == (summary, True)
     page = target.request("GET", "/kv/a:page").headers
     assert headers.items() <= page.items()
     assert "x-zephyr-ttl" not in page, "max-age is not a TTL"
@@ -51,10 +54,16 @@ async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused
         "failed": 1,
         "skipped": 0,
         "bytes": 8,
+        "kept_different": 0,
+        "kept_unchecked": 0,
         "skipped_by_reason": {},
         "databases_left_out": [],
     }
     assert target.get("a:both") == b"old"
+    assert b"--value-max of 1,048,576 bytes\n  large\n" in copy(node.http, "--dry-run")[1]
+    assert copy(node.http, "--verify", "--prefix", "a:")[0] == 0
+    target.set("a:page", "page", content_type="text/html")
+    assert b"a:page\tanother content-type" in copy(node.http, "--verify", "--prefix", "a:")[1]
 
 
 def fill(port):
@@ -79,6 +88,8 @@ async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(s
     result = copy(old.http, "--prefix", "r:+", "-o", "json")
     assert "skipped 1 key: hashes, sets and lists need a Redis port (the node has no --redis)" in refused(result, 1)
     assert (target.get("r:+"), target.request("GET", key_path("r:+") + "?database=1").body) == (b"0", b"1")
+    assert b"missing\t15\tr:+h\ta hash" in copy(old.http, "--verify")[1]
+    assert b"need a Redis port" in copy(old.http, "--dry-run")[1]
     assert "no port of the cluster in --from" in refused(copy(f"http://{old.http},redis://{new.redis}"), 1)
     assert "the same cluster" in copy(f"redis://{old.redis}", "--to", old.http)[2]
 
@@ -88,6 +99,8 @@ async def test_release_0_1_is_a_source_and_a_target(start_cluster, lone_node, ta
     [old] = (await start_cluster(1, etcd=False, program=releases.program(releases.BY_CLUSTER_VERSION[1]))).nodes
     target.set("0.1 a", "{}", ttl=1000, content_type="application/json")
     assert copy(lone_node.http, "--to", old.http, "--prefix", "0.1 ")[0] == 0
+    for flag in ("--dry-run", "--verify"):
+        assert copy(lone_node.http, "--to", old.http, "--prefix", "0.1 ", flag)[0] == 0
     target.delete("0.1 a")
     assert copy(old.http)[0] == 0
     entry = target.get_entry("0.1 a")
@@ -107,6 +120,13 @@ async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_nam
     assert_filled(new.redis.partition(":")[2])
     assert copy(new.http, "--to", f"http://{old.http},redis://{old.redis}", "--overwrite")[0] == 0
     assert_filled(old.redis.partition(":")[2])
+    assert copy(old.http, "--to", new.http, "--verify")[0] == 1
+    assert copy(f"http://{old.http},redis://{old.redis}", "--to", new.http, "--verify")[0] == 0
+    with redis.Redis(*new.redis.split(":")) as source:
+        source.sadd("set", 1)
+    out = copy(new.http, "--to", f"http://{old.http},redis://{old.redis}", "--dry-run")[1]
+    assert b"no type set before cluster version 3" in out
+    assert b"keys: 4 supported" in out
 
 
 def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):
@@ -155,4 +175,5 @@ async def test_every_key_of_the_first_release_arrives(start_cluster, new_node, t
     headers = target.request("GET", key_path("old +json")).headers
     assert (headers["content-type"], headers["cache-control"]) == ("application/json", "no-cache")
     assert 500 < int(headers["x-zephyr-ttl"]) <= 1000
+    assert copy(old.nodes[1].http, "--prefix", "old +json", "--verify")[0] == 0
     assert (target.incr("old +counter"), target.get_entry("old +counter").ttl) == (42, None)

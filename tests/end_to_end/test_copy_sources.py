@@ -81,7 +81,8 @@ def test_a_hosted_redis_is_trusted_beside_the_authority_of_the_target(ours, copy
         url = f"rediss://127.0.0.1:{port}"
         assert "see --ca" in refused(copy(url, ours, "--ca", private), 2)
         monkeypatch.setenv("SSL_CERT_FILE", str(public))
-        assert copy(url, ours, "--ca", private)[0] == 0
+        for flags in ((), ("--dry-run",), ("--verify",)):
+            assert copy(url, ours, "--ca", private, *flags)[0] == 0
         assert "CERTIFICATE_VERIFY_FAILED" in refused(copy(f"{url}?ssl_ca_certs={private}", ours), 2)
         assert "mismatch" in refused(copy(f"rediss://localhost:{port}", ours), 2)
         assert copy(f"rediss://localhost:{port}?ssl_check_hostname=false", ours)[0] == 0
@@ -95,8 +96,10 @@ def test_a_user_without_info_copies_all_databases(old, back, copy):
     code, out, err = copy(source_url, target_url)
     assert (code, out[:10], err) == (0, b"22 copied ", "")
     assert [dump(back, 0), dump(back, 19)] == [dump(old, 0), dump(old, 19)]
+    assert copy(source_url, target_url, "--verify")[1].startswith(b"22 equal")
+    assert "commands were not checked" in copy(source_url, target_url, "--dry-run")[2]
     for sides in ((source_url, source_url), (source_url, old), (old, source_url)):
-        assert "the same cluster" in refused(copy(*sides), 1)
+        assert "the same cluster" in refused(copy(*sides, "--verify"), 1)
 
 
 def test_a_user_who_cannot_find_the_databases_must_name_one(old, ours, copy):
@@ -141,6 +144,7 @@ def test_the_expiry_of_fields_is_found_with_whichever_command_the_source_has(old
         assert (code, dump(ours), err.count("TTLs of single fields")) == (0, dump(old), 1)
 
 
+@pytest.mark.thorough
 def test_a_ttl_beyond_that_of_http_is_kept_or_named(ports, old, ours, copy, lone_node):
     with client(old) as source, client(ours) as target:
         source.set("key", "value", ex=20 * YEAR_S)
@@ -199,6 +203,9 @@ def test_a_half_moved_slot_of_the_source_is_copied_whole(half_moved, ours, copy,
     for url in (port, user_url(port, "+@all", "-@dangerous", peers=peers)):
         code, out, err = copy(url, ours, "--overwrite")
         assert (code, out.split()[0], err, dump(ours)) == (0, b"%d" % len(expected), "", expected)
+    assert copy(port, ours, "--verify")[1].startswith(b"%d equal, 0 missing" % len(expected))
+    assert copy(ours, port, "--verify")[0] == 0
+    assert b"keys: %d supported" % len(expected) in copy(port, ours, "--dry-run")[1]
     between_pages(lambda _scratch: move("{a} moving"))
     assert copy(port, ours, "--overwrite", "--prefix", "{a} moving")[0] == 0
     assert dump(ours) == expected

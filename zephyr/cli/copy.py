@@ -1,19 +1,19 @@
-"""`zephyr copy`: the options, the progress bar and the final count of `zephyr.client.copy`."""
+"""`zephyr copy`: the options of `zephyr.client.copy`. `copy_reports` prints what it finds."""
 
 from __future__ import annotations
 
 import contextlib
 import os
 import sys
-from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator
 from functools import partial
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import click
 
 from zephyr.cli.client import credential_options, credentials, duration_s, exit_codes
-from zephyr.cli.keys import prefix_warnings, readable
+from zephyr.cli.copy_reports import CopyReport, DryRunReport, Report, VerifyReport
+from zephyr.cli.keys import prefix_warnings
 from zephyr.cli.lists import ListOption
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import (
@@ -21,7 +21,6 @@ from zephyr.cli.output import (
     EXIT_USAGE,
     CommandError,
     output_option,
-    print_json,
     print_message,
     print_warnings,
 )
@@ -30,15 +29,15 @@ from zephyr.system.clock import monotonic_s
 from zephyr.text.readers import unquoted
 
 if TYPE_CHECKING:
-    from zephyr.client.copy.cluster import Cluster
+    from zephyr.client.copy import KeyResult
+    from zephyr.client.copy.comparison import Comparison
     from zephyr.client.copy.servers import Servers
     from zephyr.client.copy.urls import RedisUrl
-    from zephyr.client.copy.values import Listed, Warn
+    from zephyr.client.copy.values import Source, Target, Warn
 
 RETRIES = 30
 WAIT_MAX_S = 60.0
 """A copy outlasts a ring change or an overload in either cluster."""
-FAILURES_SHOWN = 20
 PROGRESS_LINE_S = 10.0
 """Interval of progress lines when stderr is not a terminal."""
 
@@ -71,6 +70,13 @@ def _parse_urls(_context: click.Context, parameter: click.Parameter, text: str) 
 )  # fmt: skip
 @click.option("--prefix", default="", metavar="TEXT", help="Literal key prefix, not a pattern.")
 @click.option("--overwrite", is_flag=True, help="Replace keys that the target already has, instead of keeping them.")
+@click.option(
+    "--dry-run", is_flag=True,
+    help="Write nothing. List the source's keys and commands that the target does not support; exit with 1 if any.",
+)  # fmt: skip
+@click.option(
+    "--verify", is_flag=True, help="Write nothing. Compare both sides, and list what differs; exit with 1 if anything."
+)
 @click.option("--concurrency", type=WholeNumber(1, 64), default=16, show_default=True, help="Keys in flight.")
 @click.option(
     "--timeout", "timeout_s", default="10s", callback=duration_s, show_default=True, metavar="DURATION",
@@ -88,6 +94,8 @@ def copy(
     target_urls: _Urls,
     prefix: str,
     overwrite: bool,
+    dry_run: bool,
+    verify: bool,
     concurrency: int,
     timeout_s: float,
     from_token: str | None,
@@ -98,54 +106,57 @@ def copy(
     The exit code is 1 if keys are left out: other types, such as streams, or keys that the target refused.
     """
     from zephyr.client.copy import copy_keys  # noqa: PLC0415  # slow
-    from zephyr.client.copy.redis_source import RedisSource  # noqa: PLC0415
-    from zephyr.client.copy.redis_target import RedisTarget  # noqa: PLC0415
-    from zephyr.client.copy.servers import Servers  # noqa: PLC0415
+    from zephyr.client.copy.comparison import compare_keys  # noqa: PLC0415
 
     if set(source_urls.http) & set(target_urls.http) and not target_urls.redis:
         raise click.UsageError("--from and --to name the same node.")
-    counts = dict.fromkeys(("copied", "kept", "gone", "failed", "skipped", "bytes"), 0)
-    skipped: Counter[str] = Counter()
-    left_out: set[int] = set()
+    if verify and (dry_run or overwrite):
+        raise click.UsageError(f"--verify only compares; run it without {'--dry-run' if dry_run else '--overwrite'}.")
     warnings: dict[str, None] = {}
+    report: Report[Any]
+    results: Generator[Any, None, None]
     with exit_codes(), contextlib.ExitStack() as stack:
+        stack.callback(lambda: print_warnings(list(warnings)))
         source = _open(stack, source_urls, from_token or "", timeout_s, warnings.setdefault)
         target = _open(stack, target_urls, credentials()[0], timeout_s, warnings.setdefault)
-        results = copy_keys(
-            RedisSource(source) if isinstance(source, Servers) else source,
-            RedisTarget(target) if isinstance(target, Servers) else target,
-            os.fsencode(prefix), overwrite=overwrite, concurrency=concurrency,
-        )  # fmt: skip
+        if verify:
+            report, results = VerifyReport(), compare_keys(source, target, os.fsencode(prefix), concurrency)
+        elif dry_run:
+            report, results = _dry_run(source, target, os.fsencode(prefix), concurrency)
+        else:
+            report = CopyReport()
+            results = copy_keys(source, target, os.fsencode(prefix), overwrite=overwrite, concurrency=concurrency)
         stack.callback(results.close)
-        advance = stack.enter_context(_progress(counts))
+        advance = stack.enter_context(_progress(report))
         for result in results:
-            counts[result.outcome] += 1
-            counts["bytes"] += result.value_bytes
-            database, key, _ = result.listed
-            if result.is_database_left_out:
-                left_out.add(database)
-            if result.outcome == "skipped":
-                skipped[str(result.reason)] += 1
-            elif result.reason and counts["failed"] <= FAILURES_SHOWN:
-                place = f" of database {database}" if database else ""
-                print_message(f"could not copy {readable(key)}{place}: {result.reason}")
-            advance(result.listed)
-    print_warnings(list(warnings))
-    for reason, count in skipped.items():
-        print_message(f"skipped {count:,} {'key' if count == 1 else 'keys'}: {reason}")
-    if not any(counts.values()):
+            advance(result)
+    if not any(report.counts.values()):
         print_warnings(prefix_warnings(prefix))
-    if output == "json":
-        print_json({**counts, "skipped_by_reason": skipped, "databases_left_out": sorted(left_out)})
-    else:
-        click.echo(_summary(counts))
-    return EXIT_ERROR if counts["failed"] or skipped else 0
+    report.show(is_json=output == "json")
+    return 0 if report.is_clean else EXIT_ERROR
 
 
-def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> Cluster | Servers:
+def _dry_run(
+    source: Source, target: Target, prefix: bytes, concurrency: int
+) -> tuple[DryRunReport, Generator[KeyResult, None, None]]:
+    """Check the commands first, before the reading of keys adds to the source's statistics."""
+    from zephyr.client.copy.dry_run import check_commands, check_keys  # noqa: PLC0415  # slow
+    from zephyr.client.copy.values import SkippedError  # noqa: PLC0415
+    from zephyr.client.copy.walk import check_sides  # noqa: PLC0415
+
+    check_sides(source, target)
+    try:
+        report = DryRunReport(check_commands(source, target))
+    except SkippedError as error:
+        report = DryRunReport([], why_unchecked=str(error))
+    return report, check_keys(source, target, prefix, concurrency)
+
+
+def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float, warn: Warn) -> Target:
     """Return one side of the copy. It connects when it is first used."""
     from zephyr.client import Client  # noqa: PLC0415  # slow
     from zephyr.client.copy.cluster import Cluster  # noqa: PLC0415
+    from zephyr.client.copy.redis_target import RedisTarget  # noqa: PLC0415
     from zephyr.client.copy.servers import Servers  # noqa: PLC0415
 
     _, ca = credentials()
@@ -157,41 +168,38 @@ def _open(stack: contextlib.ExitStack, urls: _Urls, token: str, timeout_s: float
         return stack.enter_context(contextlib.closing(servers))
 
     if not urls.http:
-        return connect(urls.redis)
+        return RedisTarget(connect(urls.redis))
     new_client = partial(Client, token=token, ca=ca, timeout=timeout_s, max_wait=WAIT_MAX_S, shuffle=False)
     client = stack.enter_context(new_client(urls.http, retries=RETRIES))
     nodes = [stack.enter_context(new_client(url, retries=0)) for url in urls.http]
     return Cluster(urls.option, client, nodes, urls.redis, connect, warn=warn)
 
 
-def _summary(counts: Mapping[str, int]) -> str:
-    text = "{copied:,} copied ({bytes:,} bytes), {kept:,} already there, {gone:,} expired or deleted, {failed:,} failed"
-    return (f"{text}, {{skipped:,}} skipped" if counts["skipped"] else text).format_map(counts)
-
-
 @contextlib.contextmanager
-def _progress(counts: Mapping[str, int]) -> Iterator[Callable[[Listed], None]]:
-    """Show progress on stderr, for each database in turn."""
+def _progress(report: Report[Any]) -> Iterator[Callable[[KeyResult | Comparison], None]]:
+    """Yield a function that counts a result, and shows progress on stderr, for each database in turn."""
     from rich.console import Console  # noqa: PLC0415  # slow
     from rich.progress import Progress  # noqa: PLC0415
 
     bar = Progress(console=Console(stderr=True), transient=True)
-    task = bar.add_task("0 copied", total=1)
+    task = bar.add_task(report.headline(), total=1)
     is_terminal, line_at_s = sys.stderr.isatty(), monotonic_s() + PROGRESS_LINE_S
 
-    def advance(listed: Listed) -> None:
+    def advance(result: KeyResult | Comparison) -> None:
         nonlocal line_at_s
+        report.add(result)
+        listed = result.listed
         place = f" of database {listed.database}" if listed.database else ""
         if is_terminal:
-            bar.update(task, completed=listed.share, description=f"{counts['copied']:,} copied")
+            bar.update(task, completed=listed.share, description=report.headline())
         elif monotonic_s() >= line_at_s:
             line_at_s = monotonic_s() + PROGRESS_LINE_S
-            click.echo(f"{listed.share:.0%}{place}: {_summary(counts)}", err=True)
+            click.echo(f"{listed.share:.0%}{place}: {report.summary()}", err=True)
 
     try:
         with bar if is_terminal else contextlib.nullcontext():
             yield advance
     except BaseException:
-        if any(counts.values()):
-            print_message(f"stopped after {_summary(counts)}; run the command again to finish")
+        if any(report.counts.values()):
+            print_message(f"stopped after {report.summary()}; run the command again to finish")
         raise

@@ -5,6 +5,8 @@ each thread one value, one page of a collection, or all of one that keeps changi
 
     values          what a source gives to a target
     walk            a job for each key, on several threads
+    comparison      what differs between both sides
+    dry_run         what the target does not support; `limits` finds that out at a Redis port
     cluster         a cluster at its HTTP port, as either side
     redis_source    reading from a Redis port; `redis_target` writes to one
     servers         the servers behind Redis URLs (`urls`), and `link` and `resp` a connection to one of them
@@ -12,23 +14,23 @@ each thread one value, one page of a collection, or all of one that keeps changi
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from functools import partial
 from typing import Literal, NamedTuple
 
+from zephyr.client.copy.comparison import Comparison, compare_key
 from zephyr.client.copy.values import (
-    ChangedError,
     DatabaseSkippedError,
     Listed,
     RefusedKeyError,
     SkippedError,
     Source,
     Target,
+    Value,
+    Written,
 )
-from zephyr.client.copy.walk import check_sides, each_key, target_database
-
-ATTEMPTS_MAX = 3
-"""How often a collection is begun, if it changes under the copy."""
+from zephyr.client.copy.walk import check_sides, each_key, target_database, until_unchanged
+from zephyr.client.errors import ClientError
 
 
 class KeyResult(NamedTuple):
@@ -39,6 +41,8 @@ class KeyResult(NamedTuple):
     """`kept`: the target already has the key. `gone`: it expired or was deleted after it was listed."""
     value_bytes: int = 0
     reason: SkippedError | RefusedKeyError | None = None
+    difference: Comparison | None = None
+    """For a key that was kept, if the target's value is not known to be the source's."""
 
     @property
     def is_database_left_out(self) -> bool:
@@ -51,22 +55,37 @@ def copy_keys(
 ) -> Generator[KeyResult, None, None]:
     """Copy the keys with a prefix, one database after the other. Raises ClientError if either side fails."""
     check_sides(source, target)
-    yield from each_key(source.keys(prefix), partial(_copy_key, source, target, overwrite=overwrite), concurrency)
+
+    def job(listed: Listed) -> KeyResult:
+        result = copy_key(source, target, partial(target.write, overwrite=overwrite), listed)
+        return result._replace(difference=_difference(source, target, listed)) if result.outcome == "kept" else result
+
+    yield from each_key(source.keys(prefix), job, concurrency)
 
 
-def _copy_key(source: Source, target: Target, listed: Listed, *, overwrite: bool) -> KeyResult:
-    database = target_database(target, listed.database)
-    attempts_left = ATTEMPTS_MAX
-    while True:
-        try:
-            value = source.read(listed.database, listed.key, has_changed=attempts_left < ATTEMPTS_MAX)
-            if value is None or value.ttl_ms() == 0:
-                return KeyResult(listed, "gone")
-            outcome = target.write(database, listed.key, value, overwrite=overwrite)
-            return KeyResult(listed, outcome, value.size_bytes if outcome == "copied" else 0)
-        except SkippedError as error:
-            return KeyResult(listed, "skipped", reason=error)
-        except RefusedKeyError as error:
-            attempts_left -= 1
-            if not attempts_left or not isinstance(error, ChangedError):
-                return KeyResult(listed, "failed", reason=error)
+def copy_key(
+    source: Source, target: Target, write: Callable[[int, bytes, Value], Written], listed: Listed
+) -> KeyResult:
+    """Read one key, and pass it to `write` with its database in the target."""
+
+    def attempt(*, has_changed: bool) -> KeyResult:
+        value = source.read(listed.database, listed.key, has_changed=has_changed)
+        if value is None or value.ttl_ms() == 0:
+            return KeyResult(listed, "gone")
+        outcome = write(target_database(target, listed.database), listed.key, value)
+        return KeyResult(listed, outcome, value.size_bytes if outcome == "copied" else 0)
+
+    try:
+        return until_unchanged(attempt)
+    except SkippedError as error:
+        return KeyResult(listed, "skipped", reason=error)
+    except RefusedKeyError as error:
+        return KeyResult(listed, "failed", reason=error)
+
+
+def _difference(source: Source, target: Target, listed: Listed) -> Comparison | None:
+    try:
+        comparison = compare_key(source, target, listed)
+    except ClientError as error:  # A copy needs no right to read the target.
+        return Comparison(listed, "unchecked", str(error))
+    return comparison if comparison.outcome in ("value", "unchecked") else None

@@ -6,14 +6,15 @@ so do the other databases. From 0.3 on, a node says which port that is; for 0.2,
 
 from __future__ import annotations
 
+import re
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from functools import cached_property
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from zephyr.client.blocking import Client
-from zephyr.client.copy.redis_source import RedisSource
+from zephyr.client.copy.limits import check_key, check_value, is_valid_key
 from zephyr.client.copy.redis_target import RedisTarget
 from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.urls import RedisUrl
@@ -32,7 +33,7 @@ from zephyr.client.messages import Response
 from zephyr.client.operations import PAGE_KEYS_MAX, is_miss, key_path
 from zephyr.client.urls import parse_url
 from zephyr.compat.responses import current_value_headers, is_first_release
-from zephyr.config import KEY_BYTES_MAX, SLOTS
+from zephyr.config import SLOTS
 from zephyr.protocol import features
 from zephyr.protocol.keys import DATABASES
 from zephyr.ring.slots import key_slot
@@ -45,10 +46,13 @@ TTL_MS_MAX = 10 * 365 * 86_400_000
 """HTTP takes no longer one."""
 PLAIN_HEADERS = {"content-type": "application/octet-stream", "cache-control": "no-cache"}
 """Those of a string that was written without any."""
+NO_REDIS = "the node has no --redis"
 
 
 class Cluster:
     """A `Source` and a `Target`."""
+
+    is_zephyr = True
 
     def __init__(
         self,
@@ -65,7 +69,7 @@ class Cluster:
         self._option, self._warn = option, warn
         self._client, self._nodes = client, nodes
         self._urls, self._connect = urls, connect
-        self._port: Servers | str | None = None
+        self._port: RedisTarget | str | None = None
         """A text says why the Redis port cannot be used."""
         self._port_lock = threading.Lock()
 
@@ -79,29 +83,64 @@ class Cluster:
         if self._urls:
             self._redis_port(0)
 
-    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
         """Yield pages of keys, in the order of their slots."""
         if self._urls:
             self._redis_port(0)
-        for database in range(DATABASES if self._id else 1) if self.database is None else [self.database]:
+        only = self.database if database is None else database
+        if only is not None and only >= self._databases:
+            raise DatabaseSkippedError(f"the cluster in {self._option} has no database {only}")
+        for number in range(self._databases) if only is None else [only]:
             cursor: str | None = ""
             while cursor is not None:
-                query = {"database": database, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
+                query = {"database": number, "prefix": prefix, "limit": PAGE_KEYS_MAX, "cursor": cursor}
                 given = urlencode({name: item for name, item in query.items() if item}, quote_via=quote)
                 page = _checked(self._client.request("GET", f"/scan?{given}")).json()
-                yield [Listed(database, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
+                yield [Listed(number, key, key_slot(key) / SLOTS) for key in map(unquote_to_bytes, page["keys"])]
                 cursor = page["cursor"]
+
+    def has(self, database: int, key: bytes) -> bool:
+        """Return whether a key exists. A miss is confirmed by `read`, because HEAD gives no reason."""
+        is_by_http = self._may_have(database, key) and self._has_by_http(database)
+        if is_by_http and self._client.request("HEAD", _target(key, database)).status in (200, 409):
+            return True
+        return self.read(database, key) is not None
+
+    def command_calls(self) -> Mapping[str, int]:
+        """Return the statistics of its Redis port, if it has one."""
+        port = self._found_port()
+        if not isinstance(port, str):
+            return port.command_calls()
+        if port != NO_REDIS:
+            self._warn(f"commands were not checked: that needs {self._port_advice(port)}")
+        return {}
+
+    def lacking_commands(self, names: Iterable[str]) -> set[str]:
+        """Return the commands that its Redis port does not support."""
+        port = self._found_port()
+        if isinstance(port, str):
+            raise SkippedError(f"they need {self._port_advice(port)}")
+        return port.lacking_commands(names)
+
+    def rehearse(self, database: int, key: bytes, value: Value) -> None:
+        """Raise what `write` would raise."""
+        if port := self._port_for(database, key, value):
+            port.rehearse(database, key, value)
+        else:
+            check_value("a string", len(value.data), self._value_bytes_max)
 
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value."""
+        if not self._may_have(database, key):
+            return None
         if not self._has_by_http(database):
-            return RedisSource(self._redis_port(database)).read(database, key, has_changed=has_changed)
+            return self._redis_port(database).read(database, key, has_changed=has_changed)
         asked_s = monotonic_s()
         found = self._client.request("GET", _target(key, database))
         if is_miss(found):
             return None
         if found.status == 409:
-            return RedisSource(self._redis_port(0)).read(database, key, has_changed=has_changed)
+            return self._redis_port(0).read(database, key, has_changed=has_changed)
         _checked(found)
         described = current_value_headers(found.headers) if self._is_first_release else found.headers
         ttl = described.get("x-zephyr-ttl")
@@ -111,7 +150,7 @@ class Cluster:
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
         """Store a value with its TTL."""
         if port := self._port_for(database, key, value):
-            return RedisTarget(port).write(database, key, value, overwrite=overwrite)
+            return port.write(database, key, value, overwrite=overwrite)
         if (ttl_ms := value.ttl_ms()) == 0:
             return "gone"
         headers = {**value.headers} if overwrite else {**value.headers, "If-None-Match": "*"}
@@ -129,12 +168,11 @@ class Cluster:
         _checked(stored)
         return "copied"
 
-    def _port_for(self, database: int, key: bytes, value: Value) -> Servers | None:
+    def _port_for(self, database: int, key: bytes, value: Value) -> RedisTarget | None:
         """Return the Redis port if a value must be written there. Raises if there is no place for it."""
         if database >= DATABASES:
             raise DatabaseSkippedError(f"database {database}: the target has only {DATABASES} databases")
-        if not 0 < len(key) <= KEY_BYTES_MAX:
-            raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
+        check_key(key)
         if not self._has_by_http(database):
             return self._redis_port(database)
         if value.kind is not None:
@@ -144,6 +182,9 @@ class Cluster:
                 return port
             self._warn("some TTLs are lowered to ten years; longer ones need a Redis port, and no content type")
         return None
+
+    def _may_have(self, database: int, key: bytes) -> bool:
+        return is_valid_key(key) and (not database or database < self._databases)
 
     def _has_by_http(self, database: int) -> bool:
         return not database or self._upgrade["cluster_version"] >= features.DATABASES_BY_HTTP
@@ -157,6 +198,19 @@ class Cluster:
                 raise
             advice = f"if {self._option} names a Redis port, write redis://HOST:PORT"
             raise UnavailableError(f"{error}; {advice}", error.status) from None
+
+    @property
+    def _databases(self) -> int:
+        return DATABASES if self._id else 1
+
+    @cached_property
+    def _value_bytes_max(self) -> int:
+        """Every release states it in its description of PUT."""
+        response = self._client.request("GET", "/openapi.json")
+        found = re.search(rb"The value: any bytes, at most (\d{1,19})", response.body)
+        if found is None:
+            raise ClientError(f"{response.url}: /openapi.json does not tell the node's --value-max")
+        return int(found[1])
 
     @property
     def _id(self) -> str:
@@ -173,20 +227,24 @@ class Cluster:
         response = self._first_get("/cluster/upgrade")
         return {"cluster_version": 0} if response.status == 404 else _checked(response).json()
 
-    def _redis_port(self, database: int) -> Servers:
+    def _redis_port(self, database: int) -> RedisTarget:
         """Return the Redis port, which a collection needs, or else any key of a database. Raises SkippedError."""
         port = self._found_port()
         if not isinstance(port, str):
             return port
-        advice = f"a Redis port ({port}); add redis://HOST:PORT to {self._option}"
+        advice = self._port_advice(port)
         if database:
             raise DatabaseSkippedError(f"database {database} needs {advice}")
         raise SkippedError(f"hashes, sets and lists need {advice}")
 
-    def _found_port(self) -> Servers | str:
+    def _port_advice(self, reason: str) -> str:
+        return f"a Redis port ({reason}); add redis://HOST:PORT to {self._option}"
+
+    def _found_port(self) -> RedisTarget | str:
         with self._port_lock:
             if self._port is None:
-                self._port = self._verified(self._urls) if self._urls else self._find_port()
+                found = self._verified(self._urls) if self._urls else self._find_port()
+                self._port = found if isinstance(found, str) else RedisTarget(found)
             return self._port
 
     def _find_port(self) -> Servers | str:
@@ -201,7 +259,7 @@ class Cluster:
                     self._verified([guess], is_guess=True).close()
                     found.append(guess)
                 else:
-                    reason = "the node has no --redis" if "redis_port" in info else "this release does not name it"
+                    reason = NO_REDIS if "redis_port" in info else "this release does not name it"
             except ClientError as error:
                 reason = reason or str(error)
         return self._verified(found) if found else reason

@@ -7,11 +7,13 @@ and WATCH tells whether it has changed meanwhile. If it has, or WATCH is not all
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
 
-from zephyr.client.copy.link import Address, Link
+from zephyr.client.copy.limits import is_valid_key
+from zephyr.client.copy.link import Address, Link, info_fields
 from zephyr.client.copy.resp import Command, ErrorReply
 from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import (
@@ -52,16 +54,36 @@ class RedisSource:
         self.database = servers.database
         self.identity = servers.identity
 
-    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
+    @property
+    def is_zephyr(self) -> bool:
+        """Whether the server is one of our nodes."""
+        return self._servers.first.is_zephyr
+
+    def command_calls(self) -> Counter[str]:
+        """Return how often its primaries have run each command, since their start or CONFIG RESETSTAT."""
+        calls: Counter[str] = Counter()
+        for address in self._servers.primaries():
+            [text] = self._servers.run_at(address, 0, lambda link: link.attempt([b"INFO", b"commandstats"]))
+            for name, figures in info_fields(text).items() if isinstance(text, bytes) else ():
+                if name.startswith("cmdstat_") and (count := re.match(r"calls=([1-9]\d{0,19})", figures)):
+                    calls[name.removeprefix("cmdstat_").lower()] += int(count[1])
+        if not calls and not self.is_zephyr:  # At least the commands of this program would be there.
+            raise SkippedError("the source does not answer INFO commandstats; its user needs +info")
+        return calls
+
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
         """Yield pages of keys, from each primary."""
+        only = self.database if database is None else database
         servers, pattern = self._servers, re.sub(rb"[*?[\]\\]", rb"\\\g<0>", prefix) + b"*"
         primaries = servers.primaries()
-        held = {address: servers.run_at(address, 0, self._key_counts) for address in primaries}
-        for database in sorted(set().union(*held.values())) if self.database is None else [self.database]:
-            seen, total = 0, sum(counts.get(database, 0) for counts in held.values())
-            for names in self._names(primaries, database, pattern):
+        held = {
+            address: servers.run_at(address, 0, partial(_key_counts, may_probe=only is None)) for address in primaries
+        }
+        for number in sorted(set().union(*held.values())) if only is None else [only]:
+            seen, total = 0, sum(counts.get(number, 0) for counts in held.values())
+            for names in self._names(primaries, number, pattern):
+                yield [Listed(number, name, at / max(at, total)) for at, name in enumerate(names, seen + 1)]
                 seen += len(names)
-                yield [Listed(database, name, seen / max(seen, total, 1)) for name in names]
         if servers.primaries() != primaries:
             raise ClientError("slots of the source moved during the copy, so keys may have been missed")
 
@@ -94,8 +116,16 @@ class RedisSource:
         while cursor != b"0":
             yield self._servers.run_at(address, database, page)
 
+    def has(self, database: int, key: bytes) -> bool:
+        """Return whether a key exists."""
+        return self._may_have(key) and bool(
+            self._servers.run(database, key, lambda link: link.ask([b"EXISTS", key])[0])
+        )
+
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value. The members of a collection are read as they are needed."""
+        if not self._may_have(key):
+            return None
         reader = _Reader(self._servers, database, key, has_changed=has_changed)
         [type_name] = reader.ask([b"TYPE", key])
         if type_name == "none":
@@ -113,14 +143,18 @@ class RedisSource:
             value.items = reader.items(value.kind)
         return value
 
-    def _key_counts(self, link: Link) -> dict[int, int]:
-        """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
-        link.read_info()
-        if not link.has_info:
-            return _probed_key_counts(link) if self.database is None else {}
-        found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
-        counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
-        return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
+    def _may_have(self, key: bytes) -> bool:
+        return is_valid_key(key) or not self.is_zephyr
+
+
+def _key_counts(link: Link, *, may_probe: bool) -> dict[int, int]:
+    """Return the number of keys in each database that may have any. Our nodes count only their own replicas."""
+    link.read_info()
+    if not link.has_info:
+        return _probed_key_counts(link) if may_probe else {}
+    found = ((re.fullmatch(r"db(\d+)", name), re.match(r"keys=(\d+)", text)) for name, text in link.info.items())
+    counts = {int(database[1]): int(count[1]) for database, count in found if database and count}
+    return dict.fromkeys(range(DATABASES if link.is_zephyr else 1), 0) | counts
 
 
 def _probed_key_counts(link: Link) -> dict[int, int]:

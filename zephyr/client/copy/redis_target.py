@@ -10,14 +10,16 @@ from __future__ import annotations
 
 import contextlib
 import secrets
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache, partial
 from itertools import chain, count
 
+from zephyr.client.copy.limits import Limits
 from zephyr.client.copy.link import Link
+from zephyr.client.copy.redis_source import RedisSource
 from zephyr.client.copy.resp import Command
 from zephyr.client.copy.servers import Servers
-from zephyr.client.copy.values import ChangedError, Item, Kind, Value, Written
+from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, Item, Kind, Value, Written
 from zephyr.config import SLOTS
 from zephyr.errors import ZephyrError
 from zephyr.ring.slots import key_slot
@@ -25,19 +27,25 @@ from zephyr.ring.slots import key_slot
 PAGE_BYTES = 256 << 10
 WORD_BYTES = 48
 """What a node counts for each argument. With it, a page fits in a transaction and has few members."""
-SCRATCH_PREFIX = b"zephyr-copy:"
 SCRATCH_TTL_MS = 300_000
 """Renewed with each page."""
 _CHANGED = "clients of the target kept changing it"
 
 
-class RedisTarget:
+class RedisTarget(RedisSource):
     """A `Target`."""
 
     def __init__(self, servers: Servers) -> None:
-        self._servers = servers
-        self.database = servers.database
-        self.identity = servers.identity
+        super().__init__(servers)
+        self._limits = Limits(servers)
+
+    def rehearse(self, database: int, key: bytes, value: Value) -> None:
+        """Raise what `write` would raise."""
+        self._limits.check(database, key, value)
+
+    def lacking_commands(self, names: Iterable[str]) -> set[str]:
+        """Return the commands that it does not support."""
+        return self._limits.lacking(names)
 
     def check(self) -> None:
         """Connect, and learn the slot map."""

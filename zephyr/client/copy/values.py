@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, Protocol, TypeAlias
 
@@ -14,6 +14,8 @@ Item: TypeAlias = tuple[bytes, ...]
 """One member of a collection, as the arguments of the command that adds it."""
 Warn: TypeAlias = Callable[[str], object]
 """Takes a warning, on any thread. A text may come many times, and there are only a few different ones."""
+SCRATCH_PREFIX = b"zephyr-copy:"
+"""The start of the keys under which a copy builds large collections."""
 
 
 class RefusedKeyError(ZephyrError):
@@ -75,6 +77,11 @@ class Value:
     expires_s: float | None = None
     """On the monotonic clock of this process, so that the two sides need not agree on the time."""
 
+    @property
+    def type_name(self) -> str:
+        """Its reply to TYPE."""
+        return next((name for name, kind in KINDS.items() if kind is self.kind), "string")
+
     def ttl_ms(self) -> int | None:
         """Return what is left of the TTL: 0 if it has passed, and None without one."""
         return None if self.expires_s is None else max(0, int((self.expires_s - monotonic_s()) * 1000))
@@ -93,32 +100,44 @@ class Identity(NamedTuple):
         return self.name == other.name if self.name and other.name else bool(self.peers & other.peers)
 
 
-class Side(Protocol):
-    """A source or a target. Threads share it. Its methods raise ClientError if it fails as a whole."""
+class Source(Protocol):
+    """Where keys come from. Threads share it. Its methods raise ClientError if it fails as a whole."""
 
     @property
     def database(self) -> int | None:
         """The one database that its URL names."""
 
+    @property
+    def is_zephyr(self) -> bool:
+        """Whether it is one of our clusters."""
+
     def identity(self) -> Identity:
         """Return what tells it from others."""
 
+    def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
+        """Yield pages of keys, by default of the database of its URL, or else of all. A key may appear twice."""
 
-class Source(Side, Protocol):
-    """Where keys come from."""
-
-    def keys(self, prefix: bytes) -> Iterator[list[Listed]]:
-        """Yield pages of keys. A key may appear twice."""
+    def has(self, database: int, key: bytes) -> bool:
+        """Return whether a key exists, of any type."""
 
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value, or None if it is gone. With `has_changed`, pages have failed: avoid them."""
 
+    def command_calls(self) -> Mapping[str, int]:
+        """Return how often it has run each Redis command. Raises SkippedError if it does not tell."""
 
-class Target(Side, Protocol):
-    """Where keys go."""
+
+class Target(Source, Protocol):
+    """Where keys go. It is read to compare them."""
 
     def check(self) -> None:
         """Fail if it cannot be reached."""
 
     def write(self, database: int, key: bytes, value: Value, *, overwrite: bool) -> Written:
         """Store a value with its TTL, at once or not at all."""
+
+    def rehearse(self, database: int, key: bytes, value: Value) -> None:
+        """Raise what `write` would raise for this value, but write nothing."""
+
+    def lacking_commands(self, names: Iterable[str]) -> set[str]:
+        """Return those of some Redis commands that it does not support. Raises SkippedError if it does not tell."""

@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections import deque
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import TypeVar
 
-from zephyr.client.copy.redis_target import SCRATCH_PREFIX
-from zephyr.client.copy.values import Listed, Source, Target
+from zephyr.client.copy.values import SCRATCH_PREFIX, ChangedError, Listed, Source, Target
 from zephyr.client.errors import ClientError
+
+ATTEMPTS_MAX = 3
+"""How often a collection is begun, if it changes while it is read or written."""
 
 Result = TypeVar("Result")
 
@@ -27,6 +30,14 @@ def check_sides(source: Source, target: Target) -> None:
 def target_database(target: Target, database: int) -> int:
     """Return where the keys of a database of the source go."""
     return database if target.database is None else target.database
+
+
+def until_unchanged(job: Callable[..., Result]) -> Result:
+    """Run a job on one key, and again with `has_changed` after each ChangedError but the last."""
+    for attempt in range(ATTEMPTS_MAX - 1):
+        with contextlib.suppress(ChangedError):
+            return job(has_changed=attempt > 0)
+    return job(has_changed=True)
 
 
 def each_key(

@@ -15,9 +15,11 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.node.status import StoreStatus
 from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.posts import CHANNEL, PATTERN
 from zephyr.redis.arguments import glob
 from zephyr.redis.replies import OK, CommandError
+from zephyr.store.store import VALUE_SHARE_MAX
 from zephyr.system.heap import resident_bytes
 
 REDIS_VERSION: Final = "7.0.15"
@@ -39,6 +41,7 @@ def config_get(session: Session, *patterns: bytes) -> object:
     if len(patterns) > PATTERNS_MAX:
         raise CommandError(f"ERR CONFIG GET takes at most {PATTERNS_MAX} patterns")
     settings = session.commands.settings
+    entry_bytes_max = int(memory_shares(settings).store * VALUE_SHARE_MAX)
     values = {
         b"appendonly": "no",
         b"cluster-enabled": "yes" if session.is_cluster else "no",
@@ -56,6 +59,7 @@ def config_get(session: Session, *patterns: bytes) -> object:
         b"slowlog-log-slower-than": round(settings.slowlog_threshold * 1e6),
         b"slowlog-max-len": settings.slowlog_length,
         b"timeout": 0,
+        b"zephyr-collection-max": min(max(settings.collection_max, settings.value_max), entry_bytes_max),
     }
     tests = [glob(pattern.lower()) for pattern in patterns]
     return {name: str(value).encode() for name, value in values.items() if any(test(name) for test in tests)}

@@ -1,0 +1,128 @@
+"""What a Redis port would refuse, found out without writing to it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import cached_property
+
+from zephyr.client.copy.resp import STRING_BYTES_MAX
+from zephyr.client.copy.servers import Servers
+from zephyr.client.copy.values import (
+    KINDS,
+    LIST,
+    SCRATCH_PREFIX,
+    SET,
+    SORTED_SET,
+    Kind,
+    RefusedKeyError,
+    SkippedError,
+    Value,
+)
+from zephyr.client.errors import ClientError
+from zephyr.config import KEY_BYTES_MAX, Settings
+from zephyr.protocol.versions import UPGRADE_ADVICE
+from zephyr.redis.replies import ITEM_BYTES, packed_bytes
+
+LIST_HEADER_BYTES = 5
+SCORE_BYTES = 8
+MEMBER_EXTRA_BYTES, MEMBER_EXTRA_SHARE = 15, 0.06
+"""About the most that a member of a large collection takes beyond its own bytes. A sorted set holds each twice."""
+LISTED_BUT_REFUSED = ("renamenx",)
+"""Our nodes list these commands only to explain their refusal."""
+
+
+def is_valid_key(key: bytes) -> bool:
+    """Return whether our nodes can have this key."""
+    return 0 < len(key) <= KEY_BYTES_MAX
+
+
+def check_key(key: bytes) -> None:
+    """Refuse a key that our nodes cannot have."""
+    if not is_valid_key(key):
+        raise RefusedKeyError(f"the target takes keys of 1 to {KEY_BYTES_MAX} bytes")
+
+
+def check_value(what: str, size_bytes: int, bytes_max: int) -> None:
+    """Refuse what does not fit into one value of our nodes."""
+    if size_bytes > bytes_max:
+        raise RefusedKeyError(f"{what} above the target's --value-max of {bytes_max:,} bytes")
+
+
+class Limits:
+    """The limits and commands of one target."""
+
+    def __init__(self, servers: Servers) -> None:
+        self._servers = servers
+
+    def check(self, database: int, key: bytes, value: Value) -> None:
+        """Read all of a value, and raise what writing it would."""
+        self._servers.run(database, key, lambda _link: None)
+        if not self._servers.first.is_zephyr:
+            longest_bytes = max((len(word) for item in value.items for word in item), default=len(value.data))
+            if longest_bytes > self._value_bytes_max:
+                raise RefusedKeyError(f"above the target's proto-max-bulk-len of {self._value_bytes_max:,} bytes")
+            return
+        check_key(key)
+        if value.kind is None:
+            check_value("a string", len(value.data), self._value_bytes_max)
+        elif value.kind in self._missing_kinds:
+            raise SkippedError(f"the target has no type {value.type_name} before cluster version 3")
+        else:
+            self._check_members(value)
+
+    def lacking(self, names: Iterable[str]) -> set[str]:
+        """Return those of some commands, each like `get` or `client|list`, that it lacks. Raises SkippedError."""
+        return {name for name in names if not self._has_command(name)}
+
+    def _check_members(self, value: Value) -> None:
+        whole_bytes, memory_bytes = ITEM_BYTES + LIST_HEADER_BYTES, 0.0
+        for item in value.items:
+            words = [bytes(SCORE_BYTES) + item[1]] if value.kind is SORTED_SET else item
+            item_bytes = sum(map(packed_bytes, words))
+            check_value("a member", ITEM_BYTES + item_bytes, self._value_bytes_max)
+            whole_bytes += item_bytes
+            memory_bytes += sum(map(len, words)) * (1 + MEMBER_EXTRA_SHARE) + MEMBER_EXTRA_BYTES
+        if value.kind is LIST or SET in self._missing_kinds:  # Sets came together with large collections.
+            check_value(f"a {value.type_name}", whole_bytes, self._value_bytes_max)
+        elif memory_bytes * (2 if value.kind is SORTED_SET else 1) > self._collection_bytes_max:
+            limit = f"{self._collection_bytes_max:,} bytes (--collection-max, or half of a node's store)"
+            raise RefusedKeyError(f"a collection near or above the target's limit of {limit}")
+
+    def _has_command(self, name: str) -> bool:
+        """A server from before Redis 7 lists no subcommands."""
+        command = name.partition("|")[0].encode()
+        [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"COMMAND", b"INFO", command]))
+        if not isinstance(reply, list):
+            raise SkippedError("the target refuses COMMAND INFO")
+        if not reply or not reply[0] or (self._servers.first.is_zephyr and name in LISTED_BUT_REFUSED):
+            return False
+        subcommands = [described[0] for described in reply[0][9]] if len(reply[0]) > 9 else []
+        return "|" not in name or not subcommands or name.encode() in subcommands
+
+    @cached_property
+    def _missing_kinds(self) -> set[Kind]:
+        return {kind for kind in KINDS.values() if not self._has_kind(kind)}
+
+    def _has_kind(self, kind: Kind) -> bool:
+        try:
+            self._servers.run(0, SCRATCH_PREFIX, lambda link: link.ask([kind.length, SCRATCH_PREFIX]))
+        except (RefusedKeyError, ClientError) as error:
+            if "unknown command" not in str(error) and UPGRADE_ADVICE not in str(error):
+                raise
+            return False
+        return True
+
+    @cached_property
+    def _value_bytes_max(self) -> int:
+        return self._setting("proto-max-bulk-len", STRING_BYTES_MAX)
+
+    @cached_property
+    def _collection_bytes_max(self) -> int:
+        return self._setting("zephyr-collection-max", Settings().collection_max)
+
+    def _setting(self, name: str, default: int) -> int:
+        [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"CONFIG", b"GET", name.encode()]))
+        if isinstance(reply, list) and len(reply) == 2 and reply[1].isdigit():
+            return int(reply[1])
+        self._servers.warn(f"the target does not tell its {name.removeprefix('zephyr-')}; assuming {default:,} bytes")
+        return default
