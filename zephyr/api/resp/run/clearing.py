@@ -1,9 +1,6 @@
 """Scripts that clear: they declare no key, begin with SCAN or KEYS, and then only list, read and delete.
 
-Such a script runs at the node that was asked, command by command, and is not atomic. It waits for the cluster between
-two commands, so it needs an interpreter of its own. The usual limits of a script apply from one command to the next.
-
-A failure of the cluster ends it even inside `redis.pcall`. Otherwise it could report success, and leave stale values.
+They run command by command (`zephyr.api.resp.run.stepping`).
 
 Scripts delete key by key, and a round trip for each would outlast their clients' timeouts. So the keys of the latest
 listing count as present, and their deletions are collected: until any other command, a full part, or the script's end.
@@ -11,136 +8,60 @@ listing count as present, and their deletions are collected: until any other com
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, cast
 
-from zephyr.api import errors
-from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import NAME_OVERHEAD_BYTES, list_keys
 from zephyr.api.limits import checked_key
-from zephyr.api.queues import Stage
-from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.commands import databases
 from zephyr.api.resp.run import mass_deletion
-from zephyr.api.resp.run.execution import run_alone
-from zephyr.api.resp.run.work import OnKeys
+from zephyr.api.resp.run.stepping import SteppedScript
 from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure
 from zephyr.redis.commands import COMMANDS
-from zephyr.redis.declaration import EVAL_RO, Command
-from zephyr.redis.draft import Draft
-from zephyr.redis.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
-from zephyr.redis.replies import Array, CommandError, Error, LimitError, Reply, as_resp2, error_of, reply_bytes
-from zephyr.redis.script_values import Copier
+from zephyr.redis.declaration import EVAL_RO
+from zephyr.redis.interpreter import Interpreter
+from zephyr.redis.replies import CommandError, Error, LimitError, Reply, error_of
 from zephyr.redis.scripts import LISTINGS, READ_ONLY, WRONG_ARITY, call_without_key, command_name, on_other_key
-from zephyr.system.clock import monotonic_s
 
 _DELETIONS: Final = (b"del", b"unlink")
-_UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
 
 
-async def run(session: Session, words: list[bytes]) -> Reply:
-    """Run a valid EVAL or EVAL_RO without keys. Raises `RefusedError`."""
-    limits, admission = session.api.clearing, session.commands.admission
-    deadline_s = monotonic_s() + limits.duration_max_s
-    try:
-        async with asyncio.timeout(limits.duration_max_s):
-            await limits.places.acquire()
-    except TimeoutError:
-        raise RefusedError(errors.OVERLOADED, "too many scripts are clearing keys at this node") from None
-    script = _Script(session, words, deadline_s)
-    try:
-        reply = await script.run()
-        size_bytes = reply_bytes(reply)
-        if size_bytes > TINY_BYTES and not session.caller.room.take(size_bytes):
-            await admission.room(session.caller, size_bytes)
-    except LimitError as error:
-        reply = Error(f"{str(error).removesuffix('; nothing was changed')}; {script.progress()}")
-    except RefusedError as refused:
-        if not script.has_begun_deleting:
-            raise
-        raise RefusedError(_UNKNOWN, f"{refused}; {script.progress()}") from None
-    finally:
-        limits.places.release()
-    return reply
-
-
-class _Script:
+class ClearingScript(SteppedScript):
     """One run."""
 
-    def __init__(self, session: Session, words: list[bytes], deadline_s: float) -> None:
-        self._session = session
-        self._words = words
-        self._deadline_s = deadline_s
-        self._allowance = allowance_bytes(session.commands.settings.value_max)
-        self._cpu_s = 0.0
+    def __init__(self, session: Session, words: list[bytes]) -> None:
+        super().__init__(session, words)
         self._has_listed = False
         self._listed: set[Reply] = set()
         self._doomed: list[bytes] = []
         self._deleted = 0
-        self.has_begun_deleting = False
 
     def progress(self) -> str:
+        """Return the end of an error."""
         return f"a part of the script ran, and deleted {self._deleted} keys"
 
-    async def run(self) -> Reply:
-        session, limits = self._session, self._session.api.clearing
-        await session.pass_heavy_gate(Stage.NEW)
-        session.api.splits["eval"] += 1
-        interpreter, memory_bytes = Interpreter(), self._allowance + limits.listing_bytes_max
-        interpreter.start(self._words, memory_bytes, CLUSTER_VERSION_MAX)
-        while (words := interpreter.next_call(self._copier())) is not None:
-            self._count_cpu(interpreter)
-            await self._give(interpreter, await self._reply_to(words))
+    async def perform(self, interpreter: Interpreter) -> Reply:
+        """Take the script to its end."""
+        self.session.api.splits["eval"] += 1
+        self.start(interpreter, self.session.api.clearing.listing_bytes_max)
+        while (words := await self.next_call(interpreter)) is not None:
+            await self.give(interpreter, await self._reply_to(words))
         await self._delete_doomed()
         return interpreter.reply
 
-    def _copier(self) -> Copier:
-        return Copier(Draft(None, 0, self._session.commands.settings.value_max), self._allowance)
-
-    async def _give(self, interpreter: Interpreter, reply: Reply) -> None:
-        """Pass a reply to the script. The loop turns between the pieces of a long list."""
-        interpreter.renew()
-        if isinstance(reply, Array):
-            reply = as_resp2(reply)
-        if not isinstance(reply, list) or len(reply) <= PIECE_ITEMS:
-            interpreter.give(reply, self._copier())
-            return
-        interpreter.give([], self._copier())
-        for start in range(0, len(reply), PIECE_ITEMS):
-            interpreter.give_more(reply[start : start + PIECE_ITEMS])
-            self._count_cpu(interpreter)
-            await self._take_turn()
-            interpreter.renew()
-
-    def _count_cpu(self, interpreter: Interpreter) -> None:
-        self._cpu_s += interpreter.used_s()
-        if self._cpu_s > (cpu_max_s := self._session.api.clearing.cpu_max_s):
-            raise LimitError(f"ERR the script exceeded {cpu_max_s:g} s of CPU time")
-
-    async def _take_turn(self) -> None:
-        if monotonic_s() > self._deadline_s:
-            raise LimitError(f"ERR the script took more than {self._session.api.clearing.duration_max_s:g} s")
-        await self._session.pass_heavy_gate(Stage.RUNNING)
-
     async def _reply_to(self, words: list[bytes]) -> Reply:
-        caller = self._session.caller
-        await self._take_turn()
-        before_bytes = caller.room.size_bytes
+        before_bytes = self.session.caller.room.size_bytes
         try:
             return await self._call(words[0].lower(), words)
         except CommandError as error:
             return error_of(error)
-        finally:  # The values go to Lua, within its own limit, and not to the client.
-            if caller.room.size_bytes > before_bytes:
-                caller.room.give_back(caller.room.size_bytes - before_bytes)
+        finally:
+            self.free_room(before_bytes)
 
     async def _call(self, name: bytes, words: list[bytes]) -> Reply:
-        if name in _DELETIONS and len(words) == 2 and words[1] in self._listed and self._words[0] != EVAL_RO:
+        if name in _DELETIONS and len(words) == 2 and words[1] in self._listed and self.words[0] != EVAL_RO:
             self._listed.remove(words[1])
             self._doomed.append(words[1])
             if len(self._doomed) >= PART_KEYS_MAX:
@@ -152,7 +73,7 @@ class _Script:
             return await self._list(name, words[1:])
         command = COMMANDS.get(name)
         if command is None:
-            reply = call_without_key(words, self._session.commands.now().unix_ms)
+            reply = call_without_key(words, self.session.commands.now().unix_ms)
             return _not_allowed(words) if reply is None else reply
         if not command.accepts(words):
             return Error(WRONG_ARITY)
@@ -162,25 +83,18 @@ class _Script:
             return _not_allowed(words)
         _check_keys(words[1:] if command.last_key < 0 else words[1:2])
         if command.is_read:
-            return await self._read(command, words)
-        return Error(READ_ONLY) if self._words[0] == EVAL_RO else await self._delete([*dict.fromkeys(words[1:])])
-
-    async def _read(self, command: Command, words: list[bytes]) -> Reply:
-        spec = _spec_of(command)
-        reply = await run_alone(self._session, spec, OnKeys(spec, words, None if command.last_key < 0 else words[1]))
-        if isinstance(reply, Exception):
-            raise reply
-        return cast("Reply", reply)
+            return await self.send(command, words)
+        return Error(READ_ONLY) if self.words[0] == EVAL_RO else await self._delete([*dict.fromkeys(words[1:])])
 
     async def _list(self, name: bytes, arguments: list[bytes]) -> Reply:
-        session = self._session
+        session = self.session
         if not arguments or (name == b"keys" and len(arguments) > 1):
             return Error(WRONG_ARITY)
         if name == b"scan":
             page = cast("list[Reply]", await databases.scan_page(session, arguments[0], arguments[1:], is_script=True))
             self._listed = set(cast("list[Reply]", page[1]))
             return page
-        listing = _Listing(session.api.clearing.listing_bytes_max, self._take_turn)
+        listing = _Listing(session.api.clearing.listing_bytes_max, self.take_turn)
         selection = await databases.select_keys(session, arguments[0], is_script=True)
         await list_keys(session.commands, session.caller, selection, listing.add)
         self._listed = set(listing.names)
@@ -193,13 +107,13 @@ class _Script:
 
     async def _delete(self, names: list[bytes]) -> int:
         before = self._deleted
-        self.has_begun_deleting = True
+        self.has_begun_removing = True
         self._listed.difference_update(names)
         for start in range(0, len(names), PART_KEYS_MAX):
             if start:
-                await self._take_turn()
+                await self.take_turn()
             progress = mass_deletion.Progress()
-            progress.add(await mass_deletion.delete(self._session, names[start : start + PART_KEYS_MAX]))
+            progress.add(await mass_deletion.delete(self.session, names[start : start + PART_KEYS_MAX]))
             self._deleted += progress.existed
             if progress.failure is not None:
                 raise progress.failure
@@ -235,8 +149,3 @@ def _check_keys(names: list[bytes]) -> None:
             checked_key(name)
     except RefusedError as refused:
         raise CommandError(f"ERR {refused}") from None
-
-
-def _spec_of(command: Command) -> Spec:
-    keys = command.first_key, command.last_key, command.key_step
-    return Spec(command.name, command.arity, Kind.KEYS, None, Role.READ, command.flags, keys, combine=command.combine)

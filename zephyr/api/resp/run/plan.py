@@ -16,7 +16,7 @@ from typing import Final
 
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
-from zephyr.api.resp.run import clearing
+from zephyr.api.resp.run.clearing import ClearingScript
 from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
@@ -65,7 +65,7 @@ def _script(session: Session, spec: Spec, words: list[bytes]) -> object:
     reply = scripts.run_here(session, words)
     if type(reply) is scripts.NoRoom:
         return Task(partial(scripts.run_with_room, session, words, reply), uses_keys=False)
-    return Task(partial(clearing.run, session, words)) if reply == LISTS_KEYS else reply
+    return Task(ClearingScript(session, words).run) if reply == LISTS_KEYS else reply
 
 
 def is_plain(spec: Spec, words: list[bytes]) -> bool:
