@@ -69,6 +69,14 @@ async def test_it_deletes_the_matching_keys_of_the_selected_database(redis, scri
 
 
 @pytest.mark.parametrize("script", [BY_KEYS, BY_SCAN], ids=["keys", "scan"])
+@pytest.mark.parametrize("keys", [["group:*"], ["group:*", ""]])
+async def test_it_may_declare_keys(redis, script, keys):
+    await fill(redis)
+    words = ["EVAL", script.replace("ARGV", "KEYS"), len(keys), *keys]
+    assert await redis("SET group:early v", words, "KEYS *") == ["+OK", len(NAMES) + 1, [b"other"]]
+
+
+@pytest.mark.parametrize("script", [BY_KEYS, BY_SCAN], ids=["keys", "scan"])
 async def test_the_deletions_of_listed_keys_do_not_wait_for_each_other(served, redis, script):
     await fill(redis)
     served.holding = set(NAMES)
@@ -117,10 +125,11 @@ async def test_it_reads_any_keys_and_a_read_only_one_does_nothing_else(redis):
         (after_listing("redis.call('del')"), "Wrong number of args"),
         (after_listing("redis.call('keys')"), "Wrong number of args"),
         (after_listing("redis.call('scan', '99999999999999999999')"), "invalid cursor script: "),
-        (clearing("redis.call('del', 'other') redis.call('keys', '*')"), "'DEL' uses another"),
-        (clearing("local e = redis.pcall('del', 'other') redis.call('keys', '*') return e"), "'DEL' uses another"),
-        (["EVAL", "redis.call('keys', '*')", 1, "other"], "only a script that declares no key can call 'KEYS'"),
-        (["EVAL", BY_KEYS, 2, "a", "b", "*"], "only one key"),
+        (clearing("redis.call('del', 'other') redis.call('keys', '*')"), "it sends 'KEYS'"),
+        (clearing("local e = redis.pcall('del', 'other') redis.call('keys', '*') return e"), "it sends 'KEYS'"),
+        (["EVAL", "redis.call('get', KEYS[1]) redis.call('keys', '*')", 1, "other"], "only as its first command"),
+        (["EVAL", f"redis.call('get', KEYS[1]) {BY_KEYS}", 2, "a", "b", "*"], "only one key"),
+        (["EVAL", "redis.call('keys', '*') redis.call('set', KEYS[1], 'w')", 1, "other"], "not 'SET'"),
     ],
 )
 async def test_anything_else_is_refused(redis, words, error):

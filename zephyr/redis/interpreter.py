@@ -85,6 +85,8 @@ class Interpreter:
         self._cluster_version = CLUSTER_VERSION_MAX
         self.reply: Reply = None
         """That of the script, between its end and `finish`."""
+        self.has_failed = False
+        """Whether that reply is an error that the script has raised, and not one that it has returned."""
 
     def compile(self, text: bytes) -> object:
         """Return a script as a Lua function. Raises `CommandError` if it is invalid."""
@@ -121,7 +123,7 @@ class Interpreter:
                 self.reply = copier.reply(value)
                 return None
             if state == b"failed":
-                self.reply = self._failure(problem_text(value), rest[0])
+                self.reply, self.has_failed = self._failure(problem_text(value), rest[0]), True
                 return None
             if state == b"digest":
                 self.give(script_sha(copier.word(value)), copier)
@@ -175,7 +177,7 @@ class Interpreter:
 
     def finish(self) -> float:
         """Forget the script, whether it has ended or not. Return `used_s`."""
-        self.reply = None
+        self.reply, self.has_failed = None, False
         return float(self._host["finish"](GARBAGE_KIB_MAX))
 
     def _failure(self, problem: str, line: int) -> Error:

@@ -252,7 +252,7 @@ function host.rewind(used_s) began_s = os.clock() - used_s end
 
 -- Like `used_s`, and forgets the script.
 function host.finish(garbage_max_kib)
-  debug.sethook(thread)
+  if thread then debug.sethook(thread) end
   end_attempts(1)
   if next(support.kept) then support.kept = {} end
   globals.KEYS, globals.ARGV, main, thread, input, output = nil

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, cast
+from collections.abc import Callable
+from typing import Any, Final, TypeVar, cast
 
 from zephyr.protocol.posts import Post
 from zephyr.redis import publishing
@@ -38,11 +39,12 @@ LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step
 `zephyr.api.resp.run.clearing` runs it."""
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
-_ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
+ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
+_Result = TypeVar("_Result")
 
 
-def script_key(words: Words) -> bytes | None:
-    """Return the key of an EVAL or EVALSHA, or None if it has none. Raises `CommandError`."""
+def declared_keys(words: Words) -> Words:
+    """Return the keys that an EVAL or EVALSHA declares. Raises `CommandError`."""
     if len(words) < 3:
         raise ArityError(wrong_arity(one_line(words[0].lower())))
     count = integer(words[2])
@@ -50,9 +52,15 @@ def script_key(words: Words) -> bytes | None:
         raise CommandError("ERR Number of keys can't be negative")
     if count > len(words) - 3:
         raise CommandError("ERR Number of keys can't be greater than number of args")
-    if len(set(words[3 : 3 + count])) > 1:
-        raise AcrossKeysError(_ONE_KEY)
-    return words[3] if count else None
+    return words[3 : 3 + count]
+
+
+def script_key(words: Words) -> bytes | None:
+    """Return the key of a script that runs in one step, or None if it has none. Raises `CommandError`."""
+    names = declared_keys(words)
+    if len(set(names)) > 1:
+        raise AcrossKeysError(f"{ONE_KEY}, unless it only removes")
+    return names[0] if names else None
 
 
 def command_name(words: Words) -> str:
@@ -70,6 +78,14 @@ class Scripts:
         """Check a script. Raises `CommandError`."""
         self._idle = self._idle or Interpreter()
         self._idle.compile(text)
+
+    def trying(self, attempt: Callable[[Interpreter], _Result]) -> _Result:
+        """Lend the interpreter to a function that starts a script, and need not end it."""
+        interpreter, self._idle = self._idle or Interpreter(), None
+        result = attempt(interpreter)
+        interpreter.finish()
+        self._idle = interpreter
+        return result
 
     def running(self, key: Draft, words: Words) -> Work[Reply]:
         """Run `EVAL script numkeys [key] [argument ...]`. Raises `LimitError`.
@@ -174,7 +190,7 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
 
 def on_other_key(words: Words) -> Error:
     """Return the reply to a command on a key that the script has not declared."""
-    return Error(f"{_ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
+    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
 
 
 def _refuse(name: bytes | None, words: Words) -> Error:
@@ -183,7 +199,7 @@ def _refuse(name: bytes | None, words: Words) -> Error:
         return Error(f"ERR Unknown Redis command called from script: {command_name(words)} {reason}".rstrip())
     if name is None:
         raise LimitError(LISTS_KEYS.text)
-    return Error(f"ERR only a script that declares no key can call {command_name(words)}")
+    return Error(f"ERR a script can call {command_name(words)} only as its first command")
 
 
 def call_without_key(words: Words, now_unix_ms: int) -> Reply:

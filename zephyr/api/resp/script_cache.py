@@ -22,11 +22,11 @@ from zephyr.redis.scripts import Scripts
 CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256
 CLEARING_MAX: Final = 4
-"""Limit of the scripts that clear at the same time, each with an interpreter."""
+"""Limit of the scripts that clear or remove at the same time, each with an interpreter."""
 
 
 class ClearingLimits:
-    """The limits of scripts that clear (`zephyr.api.resp.run.clearing`)."""
+    """The limits of scripts that clear or remove (`zephyr.api.resp.run.stepping`)."""
 
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(CLEARING_MAX)
@@ -36,6 +36,8 @@ class ClearingLimits:
         """For all of a script's own instructions."""
         self.listing_bytes_max = 8 << 20
         """For the reply to one KEYS. A script may allocate that much more than others."""
+        self.removals_max = 50_000
+        """The commands of a script that only removes."""
 
 
 class ScriptCache:
@@ -92,9 +94,13 @@ class ScriptCache:
             self.texts.move_to_end(sha.lower())
         return text
 
+    def text_of(self, words: list[bytes]) -> bytes | None:
+        """Return the script of an EVAL or EVALSHA, if it is known."""
+        return self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
+
     def may_publish(self, words: list[bytes], *, if_unknown: bool) -> bool:
         """Return whether the script of an EVAL or EVALSHA may publish."""
-        text = self.texts.get(words[1].lower()) if b"sha" in words[0].lower() else words[1]
+        text = self.text_of(words)
         return if_unknown if text is None else may_publish(text, words)
 
     def clear(self) -> None:

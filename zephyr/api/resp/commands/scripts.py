@@ -8,7 +8,8 @@ from zephyr.api.resp.session import Session
 from zephyr.redis.blocks import SCRIPTS_OFF
 from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
 from zephyr.redis.requests import run_without_key
-from zephyr.redis.scripts import script_key
+from zephyr.redis.script_ways import Way, may_be_split, way_of
+from zephyr.redis.scripts import declared_keys
 
 
 class NoRoom:
@@ -27,7 +28,7 @@ def _cache(session: Session) -> ScriptCache:
 def eval_(name: bytes, session: Session, text: bytes, *arguments: bytes) -> list[bytes]:
     """EVAL script numkeys [key] [argument ...], or EVAL_RO."""
     words = [name, text, *arguments]
-    script_key(words)
+    declared_keys(words)
     _cache(session).add(text)
     return words
 
@@ -38,6 +39,14 @@ def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> lis
     if text is None:
         raise CommandError("NOSCRIPT No matching script. Please use EVAL.")
     return [name, text, *arguments]
+
+
+def way(session: Session, words: list[bytes]) -> Way:
+    """Return how an EVAL runs. Raises `CommandError`."""
+    if not may_be_split(words):
+        return Way.WHOLE
+    commands = session.commands
+    return way_of(_cache(session).interpreter, words, commands.now().unix_ms, commands.settings.value_max)
 
 
 def run_here(session: Session, words: list[bytes]) -> object:

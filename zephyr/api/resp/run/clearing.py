@@ -1,4 +1,4 @@
-"""Scripts that clear: they declare no key, begin with SCAN or KEYS, and then only list, read and delete.
+"""Scripts that clear: they begin with SCAN or KEYS, and then only list, read and delete.
 
 They run command by command (`zephyr.api.resp.run.stepping`).
 

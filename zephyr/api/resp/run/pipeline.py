@@ -18,7 +18,7 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands import monitor, subscriptions
 from zephyr.api.resp.run import mass_deletion, publishing, transactions
 from zephyr.api.resp.run.execution import run_alone
-from zephyr.api.resp.run.plan import is_plain, plan, slides
+from zephyr.api.resp.run.plan import is_plain, plan, slides, sliding_plan
 from zephyr.api.resp.run.replies import Replies
 from zephyr.api.resp.run.table import TABLE, find
 from zephyr.api.resp.run.window import Call, SlidingWindow, room_bytes
@@ -234,7 +234,7 @@ class Pipeline:
             self._checked(words)
             if refusal is not None:
                 raise refusal
-            planned = plan(session, spec, words)
+            planned = sliding_plan(session, spec, words)
         except (CommandError, RefusedError) as error:
             window.add(Call(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
             return

@@ -2,7 +2,7 @@
 
     command                              plan
     on keys, or a script with a key      `OnKeys`
-    of several steps                     `Task`
+    of several steps, or a split script  `Task`
     PUBLISH                              `Publishing`, with `RECEIVERS` as its reply
     any other                            its reply. That of a script without a key may be `Publishing`
 
@@ -17,12 +17,15 @@ from typing import Final
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
 from zephyr.api.resp.run.clearing import ClearingScript
+from zephyr.api.resp.run.removing import RemovingScript
 from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.redis.arguments import wrong_arity
+from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.publishing import may_publish, post_of
-from zephyr.redis.replies import ArityError, Publishing
+from zephyr.redis.replies import ArityError, CommandError, Publishing
+from zephyr.redis.script_ways import Way
 from zephyr.redis.scripts import LISTS_KEYS, script_key
 
 _HMGET: Final = "hmget"
@@ -58,7 +61,21 @@ def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
     return OnKeys(spec, words, None)
 
 
+def sliding_plan(session: Session, spec: Spec, words: list[bytes]) -> object:
+    """Like `plan`, for a permitted command that `slides`. The way of a script is known then."""
+    if spec.kind is Kind.SCRIPT:
+        return _whole_script(session, spec, spec.call(session, words))
+    return plan(session, spec, words)
+
+
 def _script(session: Session, spec: Spec, words: list[bytes]) -> object:
+    way = scripts.way(session, words)
+    if way is Way.WHOLE:
+        return _whole_script(session, spec, words)
+    return Task(ClearingScript(session, words).run if way is Way.CLEARS else RemovingScript(session, spec, words).run)
+
+
+def _whole_script(session: Session, spec: Spec, words: list[bytes]) -> object:
     name = script_key(words)
     if name is not None:
         return OnKeys(spec, words, name, may_publish=may_publish(words[1], words))
@@ -85,6 +102,19 @@ def slides(session: Session, spec: Spec, words: list[bytes], keys_max: int) -> b
     """Return whether another command slides too: a script on a key that cannot publish, or a read of a few keys."""
     if spec.kind is Kind.SCRIPT:
         has_key = len(words) > 3 and words[2] != b"0"
-        return has_key and not session.api.scripts.may_publish(words, if_unknown=False)
+        return (
+            has_key and not session.api.scripts.may_publish(words, if_unknown=False) and _is_whole(session, spec, words)
+        )
     is_read = spec.kind is Kind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
     return is_read and 1 < len(words) - 1 <= keys_max
+
+
+def _is_whole(session: Session, spec: Spec, words: list[bytes]) -> bool:
+    """A script that gets an error counts as whole. No Lua runs for a client that lacks the role."""
+    text = session.api.scripts.text_of(words)
+    if text is None or session.caller.token.role < spec.role:
+        return True
+    try:
+        return scripts.way(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *words[2:]]) is Way.WHOLE
+    except CommandError:
+        return True

@@ -114,7 +114,11 @@ class SteppedScript:
         keys = command.first_key, command.last_key, command.key_step
         role = Role.READ if command.is_read else Role.WRITE
         spec = Spec(command.name, command.arity, Kind.KEYS, None, role, command.flags, keys, combine=command.combine)
-        reply = await run_alone(self.session, spec, OnKeys(spec, words, None if command.last_key < 0 else words[1]))
+        return await self.send_plan(OnKeys(spec, words, None if command.last_key < 0 else words[1]))
+
+    async def send_plan(self, planned: OnKeys) -> Reply:
+        """Like `send`, for a plan."""
+        reply = await run_alone(self.session, planned.spec, planned)
         if isinstance(reply, Exception):
             raise reply
         return cast("Reply", reply)
