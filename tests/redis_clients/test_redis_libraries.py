@@ -18,6 +18,7 @@ import lone_process
 import pytest
 import redis
 import redis.asyncio
+import redis_lock
 from client_secrets import SECRETS, WRONG, ClientSecrets
 from django.core.cache.backends.redis import RedisCache
 from pytheus import backends, exposition, metrics, registry
@@ -212,6 +213,27 @@ def test_limits_admits_exactly_the_limit(urls):
     assert sum(race(limiters, lambda limiter: limiter.hit(limit, "user"))) == 25
     limiters[0].clear(limit, "user")
     assert limiters[1].get_window_stats(limit, "user").remaining == 25
+
+
+def test_reset_of_limits_clears_its_keys_and_no_others(urls):
+    storage, client = limits.storage.storage_from_string(urls[0]), redis.from_url(urls[1])
+    limiter, limit = limits.strategies.FixedWindowRateLimiter(storage), limits.parse("1/hour")
+    client.set("other", "kept")
+    assert all(limiter.hit(limit, user) for user in VALUES)
+    assert storage.reset() == len(VALUES)
+    assert client.keys() == [b"other"]
+
+
+def test_the_scripts_of_python_redis_lock_are_refused_with_nothing_applied(urls):
+    client = redis.from_url(urls[0])
+    lock = redis_lock.Lock(client, "report", expire=600, id="holder")
+    assert lock.acquire(blocking=False)
+    client.rpush("lock-signal:report", 1)
+    for call in (lock.release, lock.reset, lambda: lock.extend(6000)):
+        with pytest.raises(redis.ResponseError, match="only one key"):
+            call()
+    assert (client.get("lock:report"), client.llen("lock-signal:report")) == (b"holder", 1)
+    assert client.ttl("lock:report") <= 600
 
 
 def test_the_moving_window_of_flask_limiter(urls):

@@ -8,6 +8,7 @@ import session from "express-session";
 import Redis from "ioredis";
 import { createClient } from "redis";
 import { Semaphore } from "redis-semaphore";
+import Redlock from "redlock";
 
 const { FIRST_URL, SECOND_URL, CLUSTER_URL } = process.env;
 assert(FIRST_URL && SECOND_URL && CLUSTER_URL, "run .ci/redis");
@@ -45,6 +46,25 @@ test("redis-semaphore", async (t) => {
   await semaphores[granted.indexOf(true)].release();
   assert.equal(await semaphores[granted.indexOf(false)].tryAcquire(), true);
   assert.equal(await semaphores[granted.lastIndexOf(false)].tryAcquire(), false);
+});
+
+test("redlock locks one resource, and its scripts on several are refused with nothing applied", async (t) => {
+  const client = new Redis(FIRST_URL);
+  t.after(() => client.disconnect());
+  const redlock = new Redlock([client], { retryCount: 0 });
+  const errors = [];
+  redlock.on("clientError", (error) => errors.push(error.message));
+  const both = ["resource:1", "resource:2"];
+  await assert.rejects(redlock.lock(both, 600_000));
+  assert.equal(await client.exists(both), 0);
+
+  const lock = await redlock.lock(both[0], 600_000);
+  await client.set(both[1], lock.value);
+  await assert.rejects(redlock.unlock({ ...lock, resource: both }));
+  assert.equal(await client.exists(both), 2);
+  assert.ok(errors.length >= 2 && errors.every((text) => text.includes("only one key")), errors.join());
+  await lock.unlock();
+  assert.equal(await client.exists(both[0]), 0);
 });
 
 test("connect-redis on node-redis", async (t) => {
