@@ -28,6 +28,8 @@ from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, NAME_BYTES_MAX, PA
 from zephyr.redis.arguments import glob
 from zephyr.redis.publishing import checked_name
 from zephyr.redis.replies import CommandError
+from zephyr.ring.slots import key_slot
+from zephyr.system.clock import monotonic_s
 
 SUBSCRIPTIONS_MAX: Final = 20_000
 """Limit for one connection. Checking or removing them all takes a few tens of milliseconds."""
@@ -206,10 +208,17 @@ def _encoded(items: list[object], protocol: int) -> bytes:
 
 
 async def _census(session: Session, kind: int, pattern: bytes | None, names: tuple[bytes, ...]) -> dict[bytes, int]:
-    """Cluster clients ask each node, and add up the replies."""
-    request = CensusRequest(kind, pattern, names, is_local=session.is_cluster)
+    """Cluster clients ask each node, and add up the replies, or they ask the node of a shard channel's slot.
+
+    Subscribers stay where they are when a slot moves. So that node counts those of all nodes, and the others none.
+    """
+    topology = session.api.topology if session.is_cluster and kind == SHARD_CHANNEL else None
+    request = CensusRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
     counts: dict[bytes, int] = _result(await session.commands.ask(session.caller, Role.READ, request)).replies
-    return counts
+    if topology is None:
+        return counts
+    topology.poll(monotonic_s())
+    return {name: count for name, count in counts.items() if topology.map.by_slot[key_slot(name)] is topology.map.own}
 
 
 async def channels(kind: int, session: Session, *patterns: bytes) -> object:
