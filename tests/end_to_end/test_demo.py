@@ -22,6 +22,7 @@ import pytest
 from real_etcd import require_etcd
 from waiting import WAIT_MAX_S, block_until, promised
 
+from zephyr.config import parse_address
 from zephyr.local.demo import GOSSIP_PORT_OFFSET, PEER_PORT_OFFSET, Demo, Plan
 from zephyr.local.etcd import claim_ports
 
@@ -186,7 +187,11 @@ def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_
     with os.fdopen(screen, "rb", buffering=0), os.fdopen(terminal, "wb") as stdout:
         flags = ["--base-port", str(base_port), "-n", "1", "--no-etcd", "--state-dir", str(tmp_path / "a folder")]
         process = start_demo(*flags, stdout=stdout)
+        sentinel = next(line for line in process.stderr if "sentinels of mymaster" in line).split()[-1]
         assert any(line.startswith("Running until Ctrl-C") for line in process.stderr)
+        with socket.create_connection(parse_address(sentinel), DEMO_MAX_S) as connection:
+            connection.sendall(b"ROLE\r\nQUIT\r\n")
+            assert b"sentinel" in b"".join(iter(lambda: connection.recv(1024), b""))
         ask("/kv/greeting", b"hello")
         os.kill(json.loads(ask("/info"))["pid"], signal.SIGTERM)
         assert next(process.stderr).startswith("n1 has exited with code 0")

@@ -40,6 +40,8 @@ def test_the_manual_names_every_command():
 
 
 def test_settings_that_cannot_work_are_refused():
+    with pytest.raises(ConfigError, match="--redis-standalone and --redis-cluster: set at most one"):
+        settings(redis="6379", redis_cluster="on", redis_standalone="on")
     with pytest.raises(ConfigError, match="needs a port in --redis"):
         settings(redis_cluster="yes")
     with pytest.raises(ConfigError, match="3 from --http and --redis on"):

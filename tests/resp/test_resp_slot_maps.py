@@ -5,13 +5,13 @@ from itertools import combinations, pairwise
 from types import SimpleNamespace
 
 import pytest
-from resp_wire import connected
+from resp_wire import connected, serving
 from three_nodes import cluster_flags, three_nodes
-from waiting import until
+from waiting import NEVER, until
 
 from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import EARLIER_RANGES_MAX, Topology
-from zephyr.config import MEMBERS_MAX, SLOTS, Settings
+from zephyr.config import MEMBERS_MAX, SLOTS, Settings, parse_address
 from zephyr.protocol.model import Member
 from zephyr.ring.slots import key_slot
 
@@ -41,9 +41,9 @@ def node_with(rows):
     ("fields", "is_listed_at"),
     [
         ({}, []),
-        ({"routable": False}, [299, 301]),
-        ({"in_ring": False}, [299, 301]),
-        ({"in_ring": False, "routable": False}, [299]),
+        ({"routable": False}, [29, 31]),
+        ({"in_ring": False}, [29, 31]),
+        ({"in_ring": False, "routable": False}, [29]),
         ({"in_ring": False, "routable": False, "gossip_since_s": None}, []),
         ({"routable": False, "host": "a"}, []),
     ],
@@ -53,7 +53,7 @@ def test_a_member_is_listed_as_away_while_it_may_come_back(fields, is_listed_at)
     node = node_with([row("a"), row("b", **fields)])
     topology = Topology(node, id, 0.0)
     topology.poll(0.0)
-    assert [now_s for now_s in (299, 301) if away_members(node, topology.map, now_s)] == is_listed_at
+    assert [now_s for now_s in (29, 31) if away_members(node, topology.map, now_s)] == is_listed_at
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 10, MEMBERS_MAX])
@@ -126,7 +126,8 @@ async def assert_each_answers_for_its_range(ranges):
 
 @pytest.mark.thorough
 async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_path):
-    with three_nodes(tmp_path, *COMPACT) as nodes:
+    flags = (*COMPACT, "--state-dir", str(tmp_path / "state"), "--restart-grace", NEVER)
+    with three_nodes(tmp_path, *flags) as nodes:
         first, second, last = nodes
         assert {*await ask(first, *(["SET", name, name] for name in NAMES))} == {"+OK"}
         ranges = await agreed_map(nodes, 3)
@@ -138,13 +139,31 @@ async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_pa
             return await ask(one, ["GET", foreign]) == f"-MOVED {key_slot(foreign)} 127.0.0.1:{two}"
 
         await until(is_moved)
+        async with connected(one) as subscriber:
+            await subscriber(["SSUBSCRIBE", foreign])
+            counts = [await ask(port, ["PUBSUB", "SHARDNUMSUB", foreign], "PUBSUB SHARDCHANNELS") for port in ranges]
+            assert counts == [[[foreign, 0], []], [[foreign, 1], [foreign]], [[foreign, 0], []]]
         nodes[last].terminate()
-        await assert_each_answers_for_its_range(await agreed_map([first, second], 2))
+        ranges = await agreed_map([first, second], 2)
         _, lines, shards, info = await ask(one, "HELLO 3", "CLUSTER NODES", "CLUSTER SHARDS", "CLUSTER INFO")
         away = lines.decode().splitlines()[2].split()
         assert (away[:3], away[7:]) == ([hex_id("n3"), f"127.0.0.1:{three}@0", "master,fail"], ["disconnected"])
-        assert (shards[2][b"slots"], shards[2][b"nodes"][0][b"health"]) == ([], b"fail")
+        assert [shard[b"nodes"][0][b"port"] for shard in shards] == [one, two]
         assert b"cluster_known_nodes:3\r\ncluster_size:2\r\n" in info
-        nodes[last].start(*COMPACT, *cluster_flags(nodes), "--redis", str(last))
+        await assert_each_answers_for_its_range(ranges)
+        nodes[last].start(*flags, *cluster_flags(nodes), "--redis", str(last))
         await agreed_map([first, second], 3)
         assert b"fail" not in await ask(one, "CLUSTER NODES")
+
+
+@pytest.mark.parametrize("standalone", ["on", "off"])
+async def test_a_strictly_standalone_port_knows_no_cluster(standalone):
+    commands = [f"CLUSTER {what}" for what in ("SLOTS", "SHARDS", "NODES", "INFO", "MYID", "KEYSLOT a")]
+    commands += ["READONLY", "READWRITE", "ASKING"]
+    flags = {"redis_cluster_port": "127.0.0.1:0", "redis_standalone": standalone}
+    async with serving(**flags) as served:
+        served.api.topology = Topology(node_with([row("n1")]), id, 0.0)
+        replies = await (await served.connect())(*commands)
+        assert {"cluster support disabled" in str(reply) for reply in replies} == {standalone == "on"}
+        replies = await ask(parse_address(served.api.cluster_address)[1], *commands)
+        assert not [reply for reply in replies if str(reply).startswith("-")]

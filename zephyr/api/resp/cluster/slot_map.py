@@ -23,6 +23,9 @@ CLUSTER_PORT: Final = "redis"
 """The extension of a member that holds its address for cluster clients."""
 SLOT_MAP: Final = "slots"
 """The extension that holds its `--redis-slot-map`, unless that is the default."""
+LEFT_LISTED_S: Final = 30.0
+"""A member without a state folder leaves the ring when it restarts, so one that has left stays listed this long. It may
+never return, and Lettuce's commands for all nodes fail meanwhile."""
 
 Primaries: TypeAlias = dict[NodeId, tuple[int, Address]]
 """Member that takes cluster clients -> (its epoch, its address)."""
@@ -107,17 +110,13 @@ def want_compact_map(node: Node, primaries: Primaries) -> bool:
 
 
 def away_members(node: Node, slot_map: SlotMap, now_s: float) -> list[Shard]:
-    """Return the members that are not in a map, but may get slots. Lettuce follows no MOVED to a node it does not know.
-
-    One without a state folder leaves the ring when it restarts. It gets as much time as one that keeps its place.
-    """
-    left_after_s = now_s - node.settings.restart_grace
+    """Return the members that a map lacks, but that may get slots. Lettuce follows no MOVED to an unknown node."""
     listed = {shard.node_id for shard in slot_map.shards}
     taken = {(shard.host, shard.port) for shard in slot_map.shards}
     found: list[Shard] = []
     for row in node.view.members:
         since_s = row.gossip_since_s
-        is_expected = row.in_ring or row.routable or (since_s is not None and since_s > left_after_s)
+        is_expected = row.in_ring or row.routable or (since_s is not None and now_s < since_s + LEFT_LISTED_S)
         if is_expected and row.member.id not in listed and is_address(address := row.member.extension(CLUSTER_PORT)):
             shard = Shard(row.member.id, address)
             if (shard.host, shard.port) not in taken:

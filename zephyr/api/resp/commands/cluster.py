@@ -1,7 +1,7 @@
 """The ring as a Redis Cluster, for `--redis-cluster-port` and `--redis-cluster`.
 
-Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). One that is away has
-failed, and has no slots. Both Redis ports describe the same map.
+Each member appears as a primary without replicas (`zephyr.api.resp.cluster.slot_map`). In CLUSTER NODES, one
+that is away has failed, and has no slots. `--redis` describes the same map, unless `--redis-standalone` is on.
 """
 
 from __future__ import annotations
@@ -27,7 +27,8 @@ until this node has seen its own connection to that node break, which takes a fe
 
 def accept(session: Session) -> object:
     """READONLY, READWRITE and ASKING, which change nothing here."""
-    if not session.commands.settings.cluster_listener:
+    settings = session.commands.settings
+    if not session.is_cluster and (not settings.cluster_listener or settings.redis_standalone == "on"):
         raise CommandError("ERR This instance has cluster support disabled")
     return OK
 
@@ -81,13 +82,11 @@ async def slots(session: Session) -> object:
 
 
 async def shards(session: Session) -> object:
-    """CLUSTER SHARDS."""
-    slot_map = await _settled_map(session)
-    present = [_described(session, shard, b"online") for shard in slot_map.shards]
-    return present + [_described(session, shard, b"fail") for shard in _away(session, slot_map)]
+    """CLUSTER SHARDS. It has no members that are away, because go-redis would send them its scans and flushes."""
+    return [_described(session, shard) for shard in (await _settled_map(session)).shards]
 
 
-def _described(session: Session, shard: Shard, health: bytes) -> dict[bytes, object]:
+def _described(session: Session, shard: Shard) -> dict[bytes, object]:
     node: dict[bytes, object] = {
         b"id": shard.id.encode(),
         b"port": shard.port,
@@ -96,7 +95,7 @@ def _described(session: Session, shard: Shard, health: bytes) -> dict[bytes, obj
         b"endpoint": shard.host.encode(),
         b"role": b"master",
         b"replication-offset": 0,
-        b"health": health,
+        b"health": b"online",
     }
     return {b"slots": [slot for ends in shard.ranges for slot in ends], b"nodes": [node]}
 
