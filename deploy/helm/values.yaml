@@ -34,7 +34,11 @@ failureDomain: none
 
 redis:
   enabled: true
-  cluster: true  # Opens port 7379 of each pod. Cluster clients start at the service's 6379, and are sent there.
+  # An upgrade keeps the next two as they are installed, unless you set them.
+  cluster: null  # Opens port 7379 for cluster clients. In a new installation: true.
+  standalone: null  # Keeps 6379 from describing the cluster, which rueidis takes for one. In a new installation: false.
+  sentinel: false  # Opens port 26379 for Sentinel clients.
+  sentinelNames: []  # Their service names. Default: mymaster and the cluster's name.
 
 keyring:
   existingSecret: ""  # With the key `keyring`.

@@ -13,7 +13,11 @@ from deployed import Processes, run
 from waiting import WAIT_MAX_S, block_until
 
 CONTROLLERS = "statefulset,deployment,replicaset,serviceaccount,disruption,garbagecollector"
-GROUPS = {"statefulsets": "apis/apps/v1", "poddisruptionbudgets": "apis/policy/v1"}
+GROUPS = {
+    "statefulsets": "apis/apps/v1",
+    "poddisruptionbudgets": "apis/policy/v1",
+    "networkpolicies": "apis/networking.k8s.io/v1",
+}
 
 
 class ControlPlane(Processes):

@@ -75,6 +75,8 @@ class Processes(contextlib.ExitStack):
     def start_node(self, name, arguments, environment=None):
         ports = [f"--{kind}=127.0.0.1:{self.ports[name, kind]}" for kind in ("http", "peer", "gossip", "redis")]
         ports += ["--redis-cluster-port=127.0.0.1:0"]
+        if "ZEPHYR_REDIS_SENTINEL_PORT" in (environment or {}):
+            ports += [f"--redis-sentinel-port=127.0.0.1:{self.ports[name, 'sentinel']}"]
         self.start(name, [sys.executable, "-m", "zephyr", *arguments, f"--id={name}", *ports], environment)
 
     def client(self, name, ca, token=""):

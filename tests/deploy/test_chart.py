@@ -8,8 +8,10 @@ import re
 import ssl
 
 import pytest
+import redis
 import yaml
 from deployed import DEPLOY, CommandFailedError, Processes, handshake, run
+from waiting import block_until
 
 from zephyr.config import parse_setting
 
@@ -50,7 +52,7 @@ def mount(objects, workload, root):
 
 
 def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
-    objects = render("monitoring: {enabled: true}")
+    objects = render("{monitoring: {enabled: true}, redis: {standalone: true, sentinel: true, sentinelNames: [a, b]}}")
     nodes, etcd = objects["StatefulSet/zephyr"], objects["Deployment/zephyr-etcd"]
     [scrape] = objects["ServiceMonitor/zephyr"]["spec"]["endpoints"]
     ca = tmp_path / "ca.crt"
@@ -73,6 +75,12 @@ def test_the_rendered_pods_form_a_locked_cluster_one_after_the_other(tmp_path):
             processes.start_node(name, ["node"], {key: local(value) for key, value in environment.items()})
             processes.wait_ready(name, ca)
         processes.assert_locked("zephyr-0", "zephyr-2", ca, secret(objects, "zephyr-tokens", "app"))
+        login = {"ssl": True, "ssl_ca_certs": str(ca), "password": secret(objects, "zephyr-tokens", "app")}
+        with redis.Redis("127.0.0.1", ports["zephyr-1", "sentinel"], **login) as sentinel:
+            block_until(lambda: [*sentinel.sentinel_masters()] == ["a", "b"])
+        standalone = redis.Redis("127.0.0.1", ports["zephyr-1", "redis"], **login)
+        with standalone, pytest.raises(redis.ResponseError, match="cluster support disabled"):
+            standalone.cluster("slots")
         for host in ("zephyr", "zephyr.shop.svc.cluster.local", scrape["tlsConfig"]["serverName"]):
             handshake(ports["zephyr-0", "http"], host, ca)
         with processes.client("zephyr-0", ca, secret(objects, **scrape["authorization"]["credentials"])) as prometheus:
@@ -116,6 +124,18 @@ def test_persistence_gives_each_node_a_volume_for_its_state_folder():
     assert pod_of(nodes)["terminationGracePeriodSeconds"] > drain_timeout_s
 
 
+@pytest.mark.parametrize(
+    ("size", "limit", "is_small"),
+    [("500Mi", "8Gi", True), ("8G", "8Gi", True), ("1.5Gi", 2_000_000_000, True), ("1Gi", "1024Mi", False),
+     ("2e9", "1Gi", False), ("1Mi", "null", False)],
+)  # fmt: skip
+def test_a_volume_below_the_memory_limit_gets_a_warning(size, limit, is_small):
+    values = f"persistence: {{enabled: true, size: '{size}'}}\nresources:\n  limits:\n    memory: {limit}"
+    text = run("helm", "install", "zephyr", DEPLOY / "helm", "--dry-run=client", "--values", "-", stdin=values)
+    manifest, _, notes = text.partition("\nNOTES:")
+    assert [f"WARNING: persistence.size ({size})" in part for part in (manifest, notes)] == [is_small] * 2
+
+
 def test_settings_reach_the_node_however_yaml_reads_them():
     objects = render("settings: {connections-max: 1000000, redis_scripts: off, evictAfter: 0, allowed-hosts: [a, b]}")
     environment = environment_of(objects["StatefulSet/zephyr"])
@@ -132,6 +152,10 @@ def test_settings_reach_the_node_however_yaml_reads_them():
         ("tokens: {roles: null}", "at least one token"),
         ("settings: {drain_timeout: 5m}", "the chart decides"),
         ("settings: {state-dir: /data}", "the chart decides"),
+        ("settings: {redis-sentinel-port: 26379}", "the chart decides"),
+        ("redis: {sentinelNames: [a]}", "need redis.sentinel"),
+        ("{redis: {sentinel: true}, settings: {redis-cluster: on}}", "set redis.cluster instead"),
+        ("{redis: {standalone: true}, settings: {redis-cluster: on}}", "set redis.cluster instead"),
         ("etcd: {caSecret: ca}", "etcd.endpoints"),
         ("{monitoring: {enabled: true}, tokens: {roles: {prometheus: null}}}", "needs the token"),
     ],
@@ -153,7 +177,12 @@ def test_each_release_has_a_valid_cluster_name_of_its_own():
 
 @pytest.mark.parametrize(
     ("values", "open_ports"),
-    [("", [8080, 6379, 7379]), ("redis: {cluster: false}", [8080, 6379]), ("networkPolicy: {clients: []}", [])],
+    [
+        ("", [8080, 6379, 7379]),
+        ("redis: {cluster: false, sentinel: true}", [8080, 6379, 26379]),
+        ("settings: {redisCluster: yes}", [8080, 6379]),
+        ("networkPolicy: {clients: []}", []),
+    ],
 )
 def test_only_nodes_reach_the_cluster_ports_and_etcd(values, open_ports):
     objects = render(values)

@@ -12,6 +12,7 @@ from deployed import DEPLOY, CommandFailedError, run
 from waiting import block_until
 
 from tools import releases
+from zephyr.config import Settings, parse_setting
 
 pytestmark = pytest.mark.kubernetes
 
@@ -136,3 +137,59 @@ def test_tokens_are_added_and_revoked_without_a_restart(plane):
     roles = {"admin": "admin", "prometheus": "monitor", "reports": "read"}
     assert text["tokens"].splitlines() == [f"{name} {role} {text[name]}" for name, role in roles.items()]
     assert namespace.get("statefulsets/zephyr")["metadata"]["generation"] == 1
+
+
+@pytest.fixture(scope="module")
+def charts(tmp_path_factory):
+    """Return the folders of the released charts, by release."""
+    found = {}
+    for name, version in (("0.2.0", 2), ("0.3.0", 3)):
+        folder, commit = tmp_path_factory.mktemp("chart"), releases.BY_CLUSTER_VERSION[version]
+        run("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/deploy.tar", commit, "deploy")
+        run("tar", "-C", folder, "-xf", folder / "deploy.tar")
+        found[name] = folder / "deploy/helm"
+    return found
+
+
+def redis_modes(namespace):
+    """Return what each Redis port of the installed pods is, and check that clients can reach exactly those."""
+    [container] = namespace.get("statefulsets/zephyr")["spec"]["template"]["spec"]["containers"]
+    texts = {item["name"].removeprefix("ZEPHYR_").lower(): item.get("value") for item in container["env"]}
+    settings = Settings(**{name: parse_setting(name, text) for name, text in texts.items() if "redis" in name})
+    is_standalone = not settings.cluster_listener or settings.redis_standalone == "on"
+    first = "cluster" if settings.cluster_listener == "redis" else "standalone" if is_standalone else "both"
+    modes = {settings.redis: first, settings.redis_cluster_port: "cluster", settings.redis_sentinel_port: "sentinel"}
+    modes = {int(port): mode for port, mode in modes.items() if port}
+    [_, clients] = namespace.get("networkpolicies/zephyr")["spec"]["ingress"]
+    assert {item["port"] for item in clients["ports"]} == {8080, *modes}
+    return modes
+
+
+STANDALONE, LEGACY, BOTH = {6379: "standalone"}, {6379: "cluster"}, {6379: "both", 7379: "cluster"}
+SEPARATE = {6379: "standalone", 7379: "cluster"}
+KEEP, OLDER = "--reuse-values", "--set=settings.redis-cluster=on"
+
+
+@pytest.mark.parametrize(
+    ("release", "flags", "before", "upgrades"),
+    [
+        ("0.2.0", "", STANDALONE, [("", STANDALONE), ("--set=redis.cluster=true", SEPARATE), ("", SEPARATE),
+                                   ("--set=redis.standalone=false", BOTH)]),
+        ("0.2.0", "", STANDALONE, [(KEEP, STANDALONE), (OLDER, LEGACY)]),
+        ("0.2.0", OLDER, LEGACY, [(OLDER, LEGACY), ("--set=redis.cluster=true", BOTH)]),
+        ("0.3.0", "", BOTH, [("", BOTH), ("--set=redis.standalone=true", SEPARATE),
+                             ("--set=redis.cluster=false,redis.sentinel=true", STANDALONE | {26379: "sentinel"})]),
+        ("0.3.0", "", BOTH, [(KEEP, BOTH)]),
+        ("0.3.0", "--set=redis.cluster=false", STANDALONE, [("", STANDALONE)]),
+        ("0.3.0", OLDER, BOTH, [(OLDER, BOTH)]),
+    ],
+)  # fmt: skip
+def test_an_upgrade_changes_a_redis_ports_mode_only_if_told_to(plane, charts, *, release, flags, before, upgrades):
+    """A port that is `both` is standalone, but describes the cluster."""
+    namespace = Namespace(plane)
+    namespace.run("helm", "install", "zephyr", charts[release], *flags.split())
+    assert redis_modes(namespace) == before
+    for values, expected in upgrades:
+        namespace.run(*HELM, "--set=image.tag=next", *values.split())  # Without any, Helm would reuse the values.
+        assert redis_modes(namespace) == expected, values
+        assert {item["port"] for item in namespace.get("services/zephyr")["spec"]["ports"]} == {8080, *expected}

@@ -43,6 +43,23 @@ labels: {{- include "zephyr.labels" (list (first .) (last .)) | nindent 2 }}
 {{ if kindIs "string" . }}{{ . }}{{ else if kindIs "slice" . }}{{ join "," . }}{{ else }}{{ toJson . }}{{ end }}
 {{- end -}}
 
+{{/* Takes a quantity such as 512Mi or 1.5G. Gives its bytes, or 0 if it cannot be read. */}}
+{{- define "zephyr.bytes" -}}
+{{- $text := include "zephyr.text" . -}}
+{{- $number := regexFind "^[0-9.]+([eE][+]?[0-9]+)?" $text -}}
+{{- $units := dict "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 -}}
+{{ mulf (float64 $number) (get $units (trimPrefix $number $text) | default 0) | int64 }}
+{{- end -}}
+
+{{- define "zephyr.volumeWarning" -}}
+{{- $size := (.Values.persistence).size | default "1Gi" -}}
+{{- $limit := ((.Values.resources).limits).memory | default "0" -}}
+{{- $bytes := include "zephyr.bytes" $size | int64 -}}
+{{- if and (.Values.persistence).enabled $bytes (lt $bytes (include "zephyr.bytes" $limit | int64)) -}}
+persistence.size ({{ $size }}) is below the memory limit ({{ include "zephyr.text" $limit }}), so a full node may be unable to save its data. An upgrade cannot change the size.
+{{- end -}}
+{{- end -}}
+
 {{- define "zephyr.pod" -}}
 automountServiceAccountToken: false
 # Variables such as ZEPHYR_PORT would look like settings.

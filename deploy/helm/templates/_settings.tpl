@@ -16,8 +16,18 @@ tls-key: /etc/zephyr/tls.key
 {{- end }}
 {{- if .Values.redis.enabled }}
 redis: "6379"
-{{- if .Values.redis.cluster }}
+{{- $redis := include "zephyr.redis" . | fromJson }}
+{{- if $redis.cluster }}
 redis-cluster-port: "7379"
+{{- end }}
+{{- if $redis.standalone }}
+redis-standalone: "on"
+{{- end }}
+{{- if $redis.sentinel }}
+redis-sentinel-port: "26379"
+{{- with .Values.redis.sentinelNames }}
+redis-sentinel-names: {{ toJson . }}
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if eq .Values.failureDomain "zone" }}
@@ -43,7 +53,7 @@ etcd-password: {secretKeyRef: {name: {{ quote . }}, key: password}}
 {{- $settings := include "zephyr.settings" . | fromYaml -}}
 {{- range $key, $value := .Values.settings -}}
   {{- $setting := kebabcase $key -}}
-  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "processes" "state-dir")) -}}
+  {{- if or (hasKey $settings $setting) (has $setting (list "id" "http" "peer" "gossip" "redis" "redis-cluster-port" "redis-standalone" "redis-sentinel-port" "redis-sentinel-names" "processes" "state-dir")) -}}
     {{- fail (printf "settings.%s: the chart decides this setting; see its values.yaml" $key) -}}
   {{- else if not (kindIs "invalid" $value) -}}
     {{- $_ := set $settings $setting $value -}}

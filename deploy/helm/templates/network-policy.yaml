@@ -16,11 +16,8 @@ spec:
     - from: {{- toYaml . | nindent 8 }}
       ports:
         - port: 8080
-        {{- if $.Values.redis.enabled }}
-        - port: 6379
-        {{- if $.Values.redis.cluster }}
-        - port: 7379
-        {{- end }}
+        {{- range (include "zephyr.redisPorts" $ | fromYaml).ports }}
+        - port: {{ .port }}
         {{- end }}
     {{- end }}
     {{- with and .Values.monitoring.enabled .Values.networkPolicy.scrapers }}

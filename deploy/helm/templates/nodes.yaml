@@ -49,11 +49,8 @@ spec:
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           ports:
             - {name: http, containerPort: 8080}
-            {{- if .Values.redis.enabled }}
-            - {name: redis, containerPort: 6379}
-            {{- if .Values.redis.cluster }}
-            - {name: redis-cluster, containerPort: 7379}
-            {{- end }}
+            {{- range (include "zephyr.redisPorts" . | fromYaml).ports }}
+            - {name: {{ .name }}, containerPort: {{ .port }}}
             {{- end }}
             - {name: peer, containerPort: 7846}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
@@ -102,6 +99,9 @@ spec:
                   items: [{key: tls.crt, path: etcd.crt}, {key: tls.key, path: etcd.key}]
               {{- end }}
   {{- if (.Values.persistence).enabled }}
+  {{- with include "zephyr.volumeWarning" . }}
+  # WARNING: {{ . }}
+  {{- end }}
   volumeClaimTemplates:
     - metadata: {name: state}
       spec:

@@ -7,8 +7,8 @@ spec:
   selector: {{- include "zephyr.labels" (list . "node") | nindent 4 }}
   ports:
     - {name: http, port: 8080, targetPort: http, appProtocol: {{ $protocol }}}
-    {{- if .Values.redis.enabled }}
-    - {name: redis, port: 6379, targetPort: redis, appProtocol: tcp}
+    {{- range (include "zephyr.redisPorts" . | fromYaml).ports }}
+    - {name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}, appProtocol: tcp}
     {{- end }}
 ---
 # Lists all nodes, ready or not, for gossip and for Prometheus.
