@@ -292,6 +292,9 @@ def test_a_redis_cluster_is_a_source_and_a_target(ours, copy, tmp_path, between_
             other.set("a", 1)
         code, out, _ = copy(ours, first, "-o", "json")
         assert (code, json.loads(out)["databases_left_out"], contents(cluster)) == (1, [1], expected)
+        assert b"unsupported: 1 key: database 1" in copy(ours, first, "--dry-run")[1]
+        assert b"unchecked\t1\ta\t" in copy(ours, first, "--verify")[1]
+        assert copy(f"redis://127.0.0.1:{ours}/0", first, "--verify")[0] == 0
 
 
 @pytest.mark.thorough
@@ -310,6 +313,8 @@ async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(
     with lone_process.node("--http", http, "--redis", str(port), *files.token_flags, *files.tls_flags) as locked:
         block_until(lambda: "in-sync" in locked.log.text())
         assert copy(nodes[1].http, f"https://{http}", "--ca", ca, "--token", SECRETS["write"])[0] == 0
+        for flag in ("--dry-run", "--verify"):
+            assert copy(nodes[1].http, f"https://{http}", "--ca", ca, "--token", SECRETS["read"], flag)[0] == 0
         with client(port, password=SECRETS["read"], ssl=True, ssl_ca_certs=ca) as target:
             assert contents(target) == dump(old)
         assert copy(f"https://{http}", back, "--ca", ca, "--from-token", SECRETS["read"])[0] == 0
