@@ -128,6 +128,11 @@ def test_a_sentinel_of_valkey_is_recognised(old, ours, copy, replies):
     assert "is a Sentinel" in refused(copy(old, ours), 1)
 
 
+def test_two_users_of_a_proxy_may_have_different_keys(old, copy, replies):
+    replies[b"INFO"] = lambda _words, text: text.replace(b"run_id:", b"hidden:")
+    assert copy(old, user_url(old, "+@all"))[0] == 0
+
+
 @pytest.mark.parametrize("command", [b"HPTTL", b"HTTL", None])
 def test_the_expiry_of_fields_is_found_with_whichever_command_the_source_has(old, ours, copy, replies, command):
     with client(old) as source:

@@ -84,7 +84,8 @@ class Servers:
             for address in self.primaries()
         ]
         name = " ".join(sorted(run_id for run_id, _ in marks)).strip()
-        return Identity(name, frozenset(peer for _, peer in marks))
+        may_be_shared = self.first.has_info and not name  # A proxy can give each user other keys at one address.
+        return Identity(name, frozenset(() if may_be_shared else (peer for _, peer in marks)))
 
     def primaries(self) -> dict[Address | None, list[int]]:
         """Return the servers that together hold all keys, with their slots. None stands for the one of the URLs."""
