@@ -34,7 +34,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -47,6 +47,7 @@ help:
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
+	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; and Laravel (also needs Java 17, Maven and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
@@ -117,7 +118,7 @@ $(INSTALLED)-redis: tests/redis_clients/requirements.txt $(INSTALLED)
 etcd: $(INSTALLED)-runtime
 	@deploy/fetch-etcd.sh $(BIN)
 
-test thorough browser redis-clients redis-failover redis-suites chaos etcd-faults convergence bench soak: etcd
+test thorough browser redis-clients redis-failover redis-java-php redis-suites chaos etcd-faults convergence bench soak: etcd
 
 # Only these targets enforce the documented time bounds, so they need a quiet machine.
 chaos etcd-faults convergence: export ZEPHYRCACHE_TIMED = 1
@@ -144,6 +145,24 @@ redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
 
 redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
 	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_following.py
+
+# The programs run too briefly to gain from the optimising compiler.
+JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
+build/java/.fetched: tests/redis_clients/java/pom.xml
+	rm -rf $(@D)
+	MAVEN_OPTS="$(JVM) $$MAVEN_OPTS" mvn --batch-mode --quiet --file $< -DoutputDirectory="$(CURDIR)/$(@D)" \
+		org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+	@touch $@
+
+build/java/Application.class: tests/redis_clients/java/Application.java build/java/.fetched
+	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
+
+build/php/php: tests/redis_clients/php/fetch.sh
+	$< $(@D)
+
+redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/php/php
+	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_laravel.py tests/redis_clients/test_redisson.py \
+		tests/redis_clients/test_following_java_php.py
 
 redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites

@@ -16,7 +16,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import json
+import math
 import os
 import re
 import socket
@@ -172,6 +174,13 @@ class Site:
                         yield f"{lane[0]} counted from {before} to {count} in {(step - earlier) // COUNTERS} steps"
                     known[step % COUNTERS] = step, count
 
+    def outages(self, starts, steps_max):
+        """Describe each lane that has since failed more than so many steps in a row."""
+        for lane, start in starts.items():
+            for is_served, run in itertools.groupby(self.results[lane][start:], str.isdigit):
+                if not is_served and len(steps := [*run]) > steps_max:
+                    yield f"{lane[0]} lost {len(steps)} steps in a row ({steps[-1]})"
+
     def failures(self, starts):
         steps = [(lane[0], result) for lane, start in starts.items() for result in self.results[lane][start:]]
         return [step for step in steps if not step[1].isdigit()]
@@ -255,8 +264,8 @@ async def open_site(folder, *flags, pause_ms, ports=None):
         yield site
 
 
-async def follow(site, changes, figure):
-    """Take the clients through the changes. Return the problems, one a line."""
+async def follow(site, changes, figure, outage_steps_max=math.inf):
+    """Take the clients through the changes. Return the problems, one a line. Only planned changes bound outages."""
     await site.check("at the start")
     for change, kind in changes:
         starts = site.lengths()
@@ -267,5 +276,6 @@ async def follow(site, changes, figure):
         figure(f"{change.__name__}, longest wait ({slowest})", site.waits_s.get(slowest, 0))
         figure(f"{change.__name__}, failed steps", len(site.failures(starts)), "")
         if kind == "planned":
-            site.problems += [f"{text} during the {change.__name__}" for text in site.miscounts(starts)]
+            texts = [*site.miscounts(starts), *site.outages(starts, outage_steps_max)]
+            site.problems += [f"{text} during the {change.__name__}" for text in texts]
     return "\n".join(site.problems)
