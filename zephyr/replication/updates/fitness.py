@@ -57,6 +57,8 @@ PROBE_BYTES: Final = 16 << 10
 PROBE_KEYS_MAX: Final = 4096
 """Limit of keys that are tried to find one whose first owner is a given member."""
 PASSES_MIN: Final = 3
+PASSES_LATE: Final = 6
+"""For an owner that was late. Three probes in a row can all meet one of its bursts by chance."""
 PASSES_MAX: Final = 24
 RELAPSE_S: Final = 60.0
 """An owner that is unfit again within this time has relapsed."""
@@ -191,9 +193,8 @@ class Fitness:
             since_s = now.monotonic_s - RELAPSE_S
             self._recoveries = {owner: item for owner, item in self._recoveries.items() if item.recovered_s > since_s}
             last = self._recoveries.get(node_id)
-            self._recoveries[node_id] = _Recovery(
-                PASSES_MIN if last is None else min(2 * last.passes_needed, PASSES_MAX)
-            )
+            first = PASSES_LATE if self._late.get(node_id) == LATE_MAX else PASSES_MIN
+            self._recoveries[node_id] = _Recovery(first if last is None else min(2 * last.passes_needed, PASSES_MAX))
             detail = f"is passed over for updates; its probe failed: {reason}"
             self._news.append(TimelineEntry(now.unix_ms, "owner-unfit", node_id, "node", detail))
         self._recoveries[node_id].passes = 0
