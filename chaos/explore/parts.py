@@ -92,11 +92,15 @@ _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
 """A read finds a write that promises keep out of a majority."""
 _FORGOTTEN = "incr at n1, incr at n2; present; clocks n1 n2; doubters n2; earlier n1"
 """An owner restarts between the phases of one round, after it has accepted another."""
+_LAST_COPY = "get at n2, getdel at n1; last copy at n3; clocks n2 n1"
+"""A removal finds nothing in its quorum, while the third owner has the value."""
+_LOST_ANSWER = "incr at n1, incr at n4; present; clocks n4 n1; doubters n4"
+"""One peer refuses a guess, and the other stores it but answers too late."""
 
 PARTS = {
-    "pairs": Part(_PAIRS, 4, Bounds(calls=20)),
+    "pairs": Part(_PAIRS, 4, Bounds(calls=20), always=(_LAST_COPY,)),
     "duels": Part(_DUELS, 2, Bounds(calls=8), ("set", "incr", "cas", "getdel")),
-    "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True)),
+    "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True), always=(_LOST_ANSWER,)),
     "restarts": Part(_DUELS, 2, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
 }

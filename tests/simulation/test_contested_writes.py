@@ -273,14 +273,19 @@ def test_an_uncontested_write_needs_no_round():
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("prefix", [KEY, b"other"])
-def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix):
+@pytest.mark.parametrize("quorum", [None, "quorum"], ids=["short rounds", "long rounds"])
+def test_a_flush_amid_updates_fails_none_and_removes_just_its_keys(prefix, quorum):
     scene, results = Scene(), []
+
+    def count_at(sender):
+        results.append(scene.begin(sender, increment(quorum=quorum)))
+
     for node_id in IDS * 2:
         scene.finish(node_id, WriteRequest(KEY, b"1000000"))
         results.clear()
         for number in range(100):
             at_s, sender = scene.simulation.now_s + number * 0.001, IDS[number % 5]
-            scene.simulation.at(at_s, lambda sender=sender: results.append(scene.begin(sender, increment())))
+            scene.simulation.at(at_s, lambda sender=sender: count_at(sender))
         scene.wait(0.01)
         version = scene.node(node_id).clock.stamp(scene.simulation.instant().unix_ms)
         assert scene.finish(node_id, FlushRequest(prefix, version, 5.0)).failure is None
@@ -332,8 +337,8 @@ MUTANTS = {
     "a use report copies a new write": (
         History, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
-    "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY)),
-    "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY)),
+    "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY, None)),
+    "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
 }  # fmt: skip
 
 

@@ -149,11 +149,18 @@ def takes_any_messages_for_the_next(inbox, request, now_s):
     [
         ((Inbox, "receive", takes_any_messages_for_the_next), (17, 35, 47, 19), "at most once"),
         ((Subscribers, "missed", lambda *_: None), (19, 35, 47, 17), "no silent loss"),
-        ((Parting, "_is_settled", lambda _parting: True), (66, 56, 38), "no silent loss"),
         ((Watch, "take_farewell", lambda *_: None), (10, 24), "undisturbed"),
     ],
-    ids=["without numbers", "without disconnections", "farewell before the messages", "without farewells"],
+    ids=["without numbers", "without disconnections", "without farewells"],
 )
 def test_a_mutant_is_red(monkeypatch, mutant, seeds, red):
     monkeypatch.setattr(*mutant)
     assert any(verdict.name == red for seed in seeds for verdict in MessagesRun(seed).run().red)
+
+
+@pytest.mark.thorough
+def test_a_farewell_before_the_messages_of_slow_scripts_is_red(monkeypatch):
+    monkeypatch.setattr("zephyr.chaos.sim.message_scenarios.SLOW_SHARE", 1.0)
+    assert not MessagesRun(30).run().red
+    monkeypatch.setattr(Parting, "_is_settled", lambda _parting: True)
+    assert any(verdict.name == "no silent loss" for seed in (30, 56, 66) for verdict in MessagesRun(seed).run().red)

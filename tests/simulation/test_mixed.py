@@ -76,7 +76,11 @@ def applies_a_change_to_the_latest_body(bodies, key, step, snapshot=None):
     holding = bodies.holdings[key]
     if holding.body is None or base_of(step) == NO_STATE:
         return APPLY_STEP(bodies, key, step, snapshot)
-    bodies.install(key, state_of(step), holding.body.changed(changes_in(step)))
+    try:
+        changes = changes_in(step)
+    except ValueError:  # Long steps and cuts stay right.
+        return APPLY_STEP(bodies, key, step, snapshot)
+    bodies.install(key, state_of(step), holding.body.changed(changes))
     return None
 
 

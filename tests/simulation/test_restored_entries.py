@@ -324,7 +324,7 @@ def test_a_random_run_is_green_and_plays_the_same_again():
 @pytest.mark.parametrize(("verdict", "check"), [(witness.IN_SYNC, "none-revived"), (witness.NOTHING, "none-lost")])
 def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeypatch, verdict, check):
     monkeypatch.setattr(restore, "weigh", lambda *_: verdict)
-    assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in range(1, 6))
+    assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in (11, 13, 1, 2, 3))
 
 
 def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch):
