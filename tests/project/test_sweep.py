@@ -35,7 +35,7 @@ def test_each_kind_of_argument_has_small_values():
 
 
 def test_each_limit_in_the_manual_has_cases():
-    manual = (TESTS.parent / "docs/redis.md").read_text()
+    manual = (TESTS.parent / "docs/redis-reference.md").read_text()
     tables = re.findall(r"^\| \w+ \| Limit \|\n\|[-|]+\n((?:\|.*\n)+)", manual, re.MULTILINE)
     rows = [line.split("|")[1].strip() for table in tables for line in table.splitlines()]
     assert len(tables) == 3

@@ -35,7 +35,7 @@ def test_a_port_beyond_loopback_must_be_locked_or_declared_open(texts):
 
 
 def test_the_manual_names_every_command():
-    named = re.findall(rb"[A-Z][-_A-Z]*", (Path(__file__).parents[2] / "docs/redis.md").read_bytes())
+    named = re.findall(rb"[A-Z][-_A-Z]*", (Path(__file__).parents[2] / "docs/redis-reference.md").read_bytes())
     assert {word.upper() for name, spec in TABLE.items() for word in (name, *spec.subcommands)} - {*named} == {b"HELP"}
 
 

@@ -16,7 +16,7 @@ def generated() -> dict[str, str]:
     return {
         "docs/settings.md": settings_page(),
         "docs/commands.md": commands_page(),
-        "docs/redis.md": with_command_rows((ROOT / "docs/redis.md").read_text()),
+        "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
     }
 
 

@@ -1,4 +1,4 @@
-"""The rows of docs/redis.md that list the commands on one key."""
+"""The rows of docs/redis-reference.md that list the commands on one key."""
 
 from __future__ import annotations
 
@@ -13,5 +13,5 @@ def with_command_rows(page: str) -> str:
         names = [command.name.upper() for group in GROUPS if group.title == title for command in group.commands]
         page, count = re.subn(rf"(?m)^\| {title} \| `[A-Z ]+` \|$", f"| {title} | `{' '.join(sorted(names))}` |", page)
         if count != 1:
-            raise ValueError(f"docs/redis.md needs one row for {title}")
+            raise ValueError(f"docs/redis-reference.md needs one row for {title}")
     return page

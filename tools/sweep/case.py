@@ -29,7 +29,7 @@ class Expected(enum.Enum):
 
 
 class Limit(enum.StrEnum):
-    """The start of each row in the tables of limits of docs/redis.md."""
+    """The start of each row in the tables of limits of docs/redis-reference.md."""
 
     KEY = "Key"
     EXPIRY = "Expiry"

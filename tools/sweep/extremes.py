@@ -1,6 +1,6 @@
 """Cases that follow from the shapes: each argument at its limit and just above it, and each repetition likewise.
 
-The figures are those of docs/redis.md, and on purpose not the product's constants.
+The figures are those of docs/redis-reference.md, and on purpose not the product's constants.
 """
 
 from __future__ import annotations
