@@ -97,7 +97,9 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
             "Refused and failed requests, without misses and unmet conditions. `/debug` names the commands.",
             "protocol", "reason", series_max=2 * REASONS_MAX,
         ),
-        "zephyr_slow_requests": _counter("Slow or large requests. Like commands in a row of a pipeline count once."),
+        "zephyr_slow_requests": _counter(
+            "Slow or large requests. Repeats of one command in a pipeline, such as 100 GETs, can count as one."
+        ),
         "zephyr_hits": _counter("Cache hits."),
         "zephyr_misses": _counter("Cache misses."),
         "zephyr_connections": _gauge("Open client connections."),
