@@ -12,7 +12,7 @@ from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
-from zephyr.redis.missing import why_missing
+from zephyr.redis.missing import why_not_in_script
 from zephyr.redis.replies import (
     ACROSS_KEYS,
     WRONG_ARGUMENT_COUNT,
@@ -195,7 +195,7 @@ def on_other_key(words: Words) -> Error:
 
 def _refuse(name: bytes | None, words: Words) -> Error:
     if words[0].lower() not in LISTINGS:
-        reason = why_missing(words[0][:NAME_BYTES_MAX])
+        reason = why_not_in_script(words[0][:NAME_BYTES_MAX])
         return Error(f"ERR Unknown Redis command called from script: {command_name(words)} {reason}".rstrip())
     if name is None:
         raise LimitError(LISTS_KEYS.text)

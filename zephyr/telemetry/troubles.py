@@ -20,6 +20,8 @@ DETAIL_CHARACTERS_MAX: Final = 200
 OTHERS: Final = "(others)"
 CONNECTION: Final = "(connection)"
 """Stands for the command if a connection was refused or ended before one could be read."""
+UNKNOWN_COMMAND: Final = "unknown-command"
+"""The reason for a Redis command that does not exist here. Its detail is advice, if Redis has the command."""
 
 
 class Sender:

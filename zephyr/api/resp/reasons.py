@@ -6,10 +6,10 @@ import re
 from typing import Final
 
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
-from zephyr.redis.missing import why_missing
+from zephyr.redis.missing import MISSING_WORDS, is_of_module
 from zephyr.redis.replies import Error
+from zephyr.telemetry.troubles import UNKNOWN_COMMAND
 
-UNKNOWN_COMMAND: Final = "unknown-command"
 ROUTINE_CODES: Final = frozenset(("MOVED", "NOSCRIPT"))
 """Errors that client libraries handle by themselves, as a part of the protocol. They are no trouble."""
 ROUTINE_PROBES: Final = frozenset(("CLIENT MAINT_NOTIFICATIONS", "COMMAND DOCS"))
@@ -30,15 +30,6 @@ OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"
 _CODE: Final = re.compile(r"[A-Z]{2,15}(?= |$)")
 
 _NAME: Final = re.compile(rb"[a-z][a-z0-9._-]*")
-_OF_A_MODULE: Final = re.compile(rb"(?:json|ft|ts|bf|cf)\.[a-z]+")
-_WORDS_OF_REDIS: Final = frozenset(
-    b"acl bitfield_ro debug fcall fcall_ro function geohash georadius_ro georadiusbymember geosearchstore hexpire "
-    b"hgetdel hgetex hpersist hpexpire hsetex httl lcs migrate module move shutdown sort sort_ro substr swapdb "
-    b"caching countkeysinslot docs doctor freq getkeysandflags getkeysinslot history idletime kill links "
-    b"maint_notifications no-evict no-touch pause purge refcount replicas reply reset rewrite set stats tracking "
-    b"unblock unpause".split()
-)
-"""Commands and subcommands that applications send, beyond those of `zephyr.redis.missing`."""
 
 
 def code_of(text: str) -> str:
@@ -59,8 +50,8 @@ def unknown_name(word: bytes) -> tuple[str, bool]:
     mistyped one, is not kept at all.
     """
     name = word[: 2 * SECRET_CHARACTERS_MIN].lower()
-    if name in _WORDS_OF_REDIS or why_missing(name):
+    if name in MISSING_WORDS:
         return name.decode().upper(), True
     if len(name) < SECRET_CHARACTERS_MIN - 1 and _NAME.fullmatch(name):
-        return name.decode().upper(), _OF_A_MODULE.fullmatch(name) is not None
+        return name.decode().upper(), is_of_module(name)
     return UNREADABLE, True

@@ -13,14 +13,13 @@ from zephyr.api.resp.reasons import (
     REJECTIONS,
     ROUTINE_CODES,
     ROUTINE_PROBES,
-    UNKNOWN_COMMAND,
     code_of,
     reason_of,
 )
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.redis.replies import INTERNAL_ERROR, Error
 from zephyr.system.clock import monotonic_s
-from zephyr.telemetry.troubles import Sender, Troubles
+from zephyr.telemetry.troubles import UNKNOWN_COMMAND, Sender, Troubles
 
 CODES_MAX: Final = 64
 """Once there are this many error codes, a further one that a script has made up counts as ERR."""
