@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from zephyr.errors import RequestError
 from zephyr.protocol.model import Failure
+from zephyr.store.record import ValueType, type_words
 
 PROBLEM_TYPE_PREFIX: Final = "urn:zephyr:problem:"
 SHOWN_CHARACTERS_MAX: Final = 64
@@ -50,9 +51,6 @@ CANNOT_DRAIN: Final = Problem("cannot-drain", 409, "That member cannot be draine
 CANNOT_UPGRADE: Final = Problem("cannot-upgrade", 409, "The upgrade cannot be finished now")
 CANNOT_STOP: Final = Problem("cannot-stop", 409, "The cluster cannot save and stop now")
 WRONG_TYPE: Final = Problem("wrong-type", 409, "The value is of a type that HTTP cannot read")
-NO_STRING: Final = (
-    "the key holds a hash or another type of Redis: read it with a Redis client, or overwrite or delete it"
-)
 PRECONDITION_FAILED: Final = Problem("precondition-failed", 412, "The current value does not meet the condition")
 VALUE_TOO_LARGE: Final = Problem("value-too-large", 413, "The value is too large")
 ANSWER_TOO_LARGE: Final = Problem("answer-too-large", 413, "The values of this batch are too large for one answer")
@@ -127,6 +125,11 @@ def method_not_allowed(allowed: tuple[str, ...]) -> RefusedError:
     """Build the refusal of a method. It names the allowed ones."""
     text = ", ".join(allowed)
     return RefusedError(METHOD_NOT_ALLOWED, f"allowed here: {text}", f"Allow: {text}\r\n".encode())
+
+
+def no_string(value_type: ValueType) -> str:
+    """Return the detail for a read of a value that is not a string."""
+    return f"the key holds {type_words(value_type)}: read it with a Redis client, or overwrite or delete it"
 
 
 def is_trouble(problem: Problem) -> bool:

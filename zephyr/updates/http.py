@@ -9,7 +9,7 @@ from zephyr.protocol.model import Failure, Outcome, UpdateRequest
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
 from zephyr.redis.draft import Draft
 from zephyr.store.entry import Entry
-from zephyr.store.record import ValueType
+from zephyr.store.record import ValueType, type_words
 
 COUNTER_MIN: Final = INTEGER_MIN
 COUNTER_MAX: Final = INTEGER_MAX
@@ -37,7 +37,7 @@ def run_http(key: Draft, request: UpdateRequest) -> Outcome:
 
 def _increment(key: Draft, entry: Entry, step: int) -> Outcome:
     if entry.value_type is not ValueType.STRING:
-        return Outcome(Failure.WRONG_TYPE, "the key holds a hash or another type of Redis, not a counter")
+        return Outcome(Failure.WRONG_TYPE, f"the key holds {type_words(entry.value_type)}, not a counter")
     number = int(entry.value) if _COUNTER.fullmatch(entry.value) else COUNTER_MAX + 1
     if not COUNTER_MIN <= number <= COUNTER_MAX:
         return Outcome(Failure.NOT_A_NUMBER, "the value is not an integer of 64 bits")

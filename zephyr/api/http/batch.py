@@ -188,7 +188,7 @@ class JsonBatch:
         if outcome.record is None:
             return self._problem(errors.NOT_FOUND, "no value is stored under this key")
         if record_type(outcome.record):
-            return self._problem(errors.WRONG_TYPE, errors.NO_STRING)
+            return self._problem(errors.WRONG_TYPE, errors.no_string(record_type(outcome.record)))
         value = record_value(outcome.record)
         is_text_wanted = place in self._text_places and self._values_bytes + len(value) <= VALUES_BYTES_MAX
         text = _json_text(value) if is_text_wanted else None
