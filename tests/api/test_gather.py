@@ -327,6 +327,12 @@ async def test_the_document_says_why_a_member_cannot_be_reached():
             assert (found["answered"], found["reason"]) == (False, reason)
 
 
+@pytest.mark.parametrize(("state", "reason"), [("dead", "declared it dead"), ("left", "has left the cluster")])
+async def test_a_member_that_is_gone_is_not_explained_by_its_connection(state, reason):
+    async with serving(real_node=a_node(a_row("n2", "", gossip=state))) as served:
+        assert (await gathered(served))["nodes"][1]["reason"].endswith(reason)
+
+
 async def test_all_peers_are_asked_before_any_has_answered():
     peers = [Peer(b"", silent_s=NEVER_S) for _ in range(20)]
     async with listening(*peers):

@@ -152,6 +152,25 @@ async def test_the_text_of_clients_stays_text(new_page, width):
     assert seen.complaints == []
 
 
+async def test_a_refusal_and_a_flush_are_called_what_they_are(new_page):
+    refused = [
+        trouble("LPOP", summary="not supported", detail="ZephyrCache keeps job queues out", recent=9),
+        trouble("SET", reason="too-large", summary="value above --value-max"),
+    ]
+    flush = {"at_unix_ms": time.time_ns() // 1_000_000, "member": ""}
+    flush["detail"] = "number 2 by n1: an operator removed keys (settled)"
+    events = ({**flush, "kind": "ring-proposed", "source": "etcd"}, {**flush, "kind": "ring-record", "source": "ring"})
+    page, _ = await open_page(new_page, Backend(with_infos({"troubles": refused}, {}, {}), events))
+    await expect(page.locator(".causes li")).to_contain_text(
+        [
+            re.compile(r"LPOP is not supported\.[\s\S]*keeps job queues out"),
+            "A value above --value-max was refused (SET).",
+        ]
+    )
+    await expect(page.locator(".timeline tbody tr")).to_contain_text(["keys flushed", "flush proposed"])
+    await expect(page.locator(".ring-change-name")).to_have_text("keys flushed")
+
+
 async def test_only_the_dead_are_red_and_each_mark_of_the_timeline_is_explained(new_page):
     members = (*(member(f"n{number}") for number in range(1, 25)), dead("n25"))
     events = tuple(

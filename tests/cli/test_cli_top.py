@@ -44,6 +44,6 @@ def test_in_a_pipe_stdout_has_one_table_and_show_chooses_it(node, capsys):
     printed = capsys.readouterr()
     assert ([line.split("\t")[0] for line in printed.out.splitlines()], "LPOP" in printed.err) == (["node", "n1"], True)
     assert main(["top", "--show", "errors"]) == 0
-    assert capsys.readouterr().out.splitlines()[1] == "redis\tLPOP\tunknown-command\t2\t9\t1\tn1\t\t\tno\\x1b[2J"
+    assert capsys.readouterr().out.splitlines()[1] == "redis\tLPOP\tunknown-command\t2\t9\t1\tn1\t\t\tno\\x1b[2J\t"
     assert main(["top", "--show", "slow", "-o", "json"]) == 0
     assert capsys.readouterr().out == "[]\n"

@@ -149,6 +149,18 @@ def test_errors_and_slow_requests_are_summed_over_the_nodes_and_large_ones_come_
     ]
 
 
+def test_errors_that_have_stopped_share_one_line_and_a_summary_replaces_the_reason():
+    said, table = troubled("n1"), Table()
+    lpop = said["info"]["troubles"][0]
+    stopped = [{**lpop, "command": f"X{number}", "recent": 0, "age_s": 70.0} for number in range(20)]
+    said["info"] |= {"slow": [], "troubles": [{**lpop, "summary": "not supported"}, *stopped]}
+    table.take(answer(0, said), None)
+    assert [" ".join(line.split()) for line, _ in table.lists(24)][1:] == [
+        "5 1 s LPOP not supported 10.0.0.7:5 shop",
+        "20 kinds of errors have stopped; see zephyr top --show errors",
+    ]
+
+
 @pytest.mark.parametrize("is_terminal", [False, True])
 def test_many_nodes_leave_room_for_both_lists_and_their_text_stays_text(monkeypatch, is_terminal):
     monkeypatch.setattr("sys.stdout.isatty", lambda: is_terminal)

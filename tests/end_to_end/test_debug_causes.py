@@ -87,9 +87,7 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await running.enter_async_context(application(n1, "shop", browse, 0.02))
         await asyncio.sleep(PICTURES_AFTER_S if PICTURES_FOLDER else 0)
         await running.enter_async_context(application(n1, "worker", pop_jobs, 0.2))
-        await named(
-            "an unknown command", r"XREAD fails: unknown command\. .* last from worker \(127\.0\.0\.1:\d+\) at n1"
-        )
+        await named("an unknown command", r"XREAD is not supported\. .* last from worker \(127\.0\.0\.1:\d+\) at n1")
         await running.enter_async_context(application(n2, "reports", read_report, 0.3, database=2))
         await named("a huge key", rf"The key {HUGE_KEY} in database 2 is huge\. GET read 900 KiB .* from reports")
         await page.locator(".causes").get_by_role("button", name=HUGE_KEY).click()
@@ -107,7 +105,7 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
 
     late, seen_late = await show(new_page, n2)
     await expect(late.locator(".causes")).to_contain_text("n4 died.")
-    await expect(late.locator(".troubles tr", has_text="XREAD")).to_contain_text("unknown command")
+    await expect(late.locator(".troubles tr", has_text="XREAD")).to_contain_text("not supported")
     await expect(late.locator(".slowest tr", has_text=HUGE_KEY).first).to_contain_text("900 KiB")
     histories = (await cluster.json(n2, "/debug/history"))["nodes"]
     assert {node["id"] for node in histories} == {"n1", "n2", "n3"}

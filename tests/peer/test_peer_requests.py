@@ -143,7 +143,7 @@ async def test_a_request_to_nobody_fails_in_a_later_turn(world):
     n1 = await world.node("n1")
     call_id = n1.send("n9", Operation.READ, b"k")
     assert not n1.failures
-    assert await n1.failure(call_id) == ("n9 is no peer of this node", False)
+    assert await n1.failure(call_id) == ("n9 is dead, has left, or is not known here yet", False)
 
 
 async def test_a_name_is_resolved(world):

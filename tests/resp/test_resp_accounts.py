@@ -73,6 +73,39 @@ async def test_an_error_is_counted_once_by_command_and_reason(command, name, rea
         assert f'zephyr_request_errors_total{{protocol="redis",reason="{reason}"}} 1.0' in served.metrics()
 
 
+async def test_what_redis_has_is_not_supported_for_people_and_keeps_its_reason_for_programs(served, redis):
+    await redis("LPOP a", "CLIENT PAUSE 1", "JSON.GET a", "LPSH a", "CLIENT PAUS")
+    rows = (await info(served))["troubles"]
+    assert {row["reason"] for row in rows} == {"unknown-command"}
+    assert {row["command"]: (row["summary"], row["detail"].startswith("ZephyrCache ")) for row in rows} == {
+        **dict.fromkeys(("LPOP", "CLIENT PAUSE", "JSON.GET"), ("not supported", True)),
+        **dict.fromkeys(("LPSH", "CLIENT PAUS"), ("", False)),
+    }
+
+
+@pytest.mark.parametrize("size", [VALUE_MAX + 1, 12_000_000], ids=["parsed", "skipped"])
+async def test_a_refused_value_is_named_by_its_command_and_makes_no_key_huge(size):
+    async with serving(slowlog_threshold=NEVER_S) as served:
+        redis, value = await served.connect(), bytes(size)
+        for words in (["SET", "a"], ["HSET", "a", "f"], ["MSET", "a", 1, "b"]):
+            await redis([*words, value])
+        found = await info(served)
+        summaries = {row["command"]: row["summary"] for row in found["troubles"]}
+        assert summaries == dict.fromkeys(("SET", "HSET", "MSET"), "value above --value-max")
+        assert found["slow"] == []
+
+
+@pytest.mark.parametrize(
+    ("command", "words"),
+    [("HSET k f 1", "hash"), ("SADD k m", "set"), ("ZADD k 1 m", "sorted set"), ("RPUSH k m", "list")],
+)
+async def test_http_names_the_type_that_it_cannot_use(served, redis, command, words):
+    await redis(command)
+    batch = await http(served, "POST", "/batch", json=[{"op": "get", "key": "k"}])
+    for body in (await http(served, "GET", "/kv/k"), await http(served, "POST", "/kv/k?incr=1"), batch):
+        assert f"the key holds a Redis {words}".encode() in body
+
+
 async def test_data_that_is_no_command_is_counted(served, redis):
     redis.writer.write(b"*1\r\nx\r\n")
     await redis.ended()

@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 from zephyr.cli.keys import reprinted
 from zephyr.cli.top_figures import number, seconds, size
 
+REASON_WIDTH_MIN = 19
 ERROR_SHOWN_S = 600.0
-"""The screen keeps an error for this long after it last occurred."""
+"""The screen counts an error that has ended for this long after it last occurred."""
 
 
 class Errors(NamedTuple):
@@ -25,6 +26,8 @@ class Errors(NamedTuple):
     client: str
     client_name: str
     detail: str
+    summary: str
+    """Words for people in place of the reason. It may be empty."""
 
 
 class Slow(NamedTuple):
@@ -53,7 +56,7 @@ def _rows(now: Mapping[str, Any], field: str, shape: type[Errors | Slow]) -> Ite
     for said in now["nodes"]:
         for row in (said["info"] or {}).get(field, ()):
             known = {**row, "node": said["id"], "total": row["count"], "times": row["count"]}
-            texts = {"protocol", "command", "reason", "key", "node", "client", "client_name", "detail"}
+            texts = {"protocol", "command", "reason", "key", "node", "client", "client_name", "detail", "summary"}
             empty = {name: "" if name in texts else 0 for name in shape._fields}
             yield {name: nothing if known.get(name) is None else known[name] for name, nothing in empty.items()}
 
@@ -83,17 +86,17 @@ def _weight(row: Slow) -> tuple[bool, float]:
 
 
 def error_lines(errors: list[Errors]) -> list[tuple[str, str]]:
-    """Return a heading and the lines of the latest errors, each with its style. Without any, return nothing."""
-    lines = [
-        (
-            f"{number(row.recent):>10} {_ago(row.age_s):>5} {row.command:<16} {row.reason:<19} "
-            f"{row.client} {row.client_name}".rstrip(),
-            "red" if row.recent else "dim",
-        )
-        for row in errors
-        if row.age_s < ERROR_SHOWN_S
-    ]
-    return [(f"Errors/min   Ago {'Command':<16} {'Reason':<19} Last client", "reverse"), *lines] if lines else []
+    """Return a heading and the lines of the last minute's errors, each with its style. Earlier ones share a line."""
+    recent = [(row, row.summary or row.reason) for row in errors if row.recent]
+    width = max([REASON_WIDTH_MIN, *(len(reason) for _, reason in recent)])
+    lines = [(f"Errors/min   Ago {'Command':<16} {'Reason':<{width}} Last client", "reverse")] if recent else []
+    for row, reason in recent:
+        counts = f"{number(row.recent):>10} {_ago(row.age_s):>5}"
+        lines.append((f"{counts} {row.command:<16} {reason:<{width}} {row.client} {row.client_name}".rstrip(), "red"))
+    if ended := sum(not row.recent and row.age_s < ERROR_SHOWN_S for row in errors):
+        kinds = "1 kind of error has" if ended == 1 else f"{ended} kinds of errors have"
+        lines.append((f"{kinds} stopped; see zephyr top --show errors", "dim"))
+    return lines
 
 
 def slow_lines(slow: list[Slow]) -> list[tuple[str, str]]:

@@ -112,15 +112,19 @@ class SlowLog:
         self._longest_s = max(self._longest_s, took_s)
         return bool(self.entries.maxlen)
 
-    def add(self, entry: SlowRequest) -> None:
-        """Append the entry of the request that was just admitted."""
+    def add(self, entry: SlowRequest, status: int = 200) -> None:
+        """Append the entry of the request that was just admitted. `status` is that of HTTP, in either protocol.
+
+        A refused request says nothing about the size of its key, and so does not rank as large.
+        """
         if entry.key is not None and not 0 < len(entry.key) <= KEY_BYTES_MAX:
             entry.key = None
         entry.id = self.total - 1
         self.entries.append(entry)
-        if (size_bytes := entry.request_bytes + entry.reply_bytes) >= self.size_bytes:
+        size_bytes = entry.request_bytes + entry.reply_bytes
+        if size_bytes >= self.size_bytes and not 400 <= status < 500:
             self.largest.add(entry, float(size_bytes))
-        else:
+        elif size_bytes < self.size_bytes or entry.took_s >= self.threshold_s:
             self.slowest.add(entry, entry.took_s)
 
     def clear(self) -> None:

@@ -5,11 +5,13 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from zephyr.api.errors import VALUE_TOO_LARGE
 from zephyr.api.http.targets import key_text
 from zephyr.protocol.keys import key_database, key_name
 from zephyr.protocol.tokens import SECRET_CHARACTERS_MIN
+from zephyr.redis.replies import TOO_LARGE
 from zephyr.telemetry.slow_log import Rank, SlowLog
-from zephyr.telemetry.troubles import Sender, Trouble, Troubles
+from zephyr.telemetry.troubles import UNKNOWN_COMMAND, Sender, Trouble, Troubles
 
 SLOW_SHOWN_S = 300.0
 """Older entries are only in SLOWLOG."""
@@ -43,12 +45,22 @@ def _trouble(row: Trouble, now_s: float) -> dict[str, Any]:
     return {
         **_sent(row.sender, row.command),
         "reason": row.reason,
+        "summary": _summary(row),
         "count": row.count,
         "recent": row.recent(now_s),
         "age_s": round(now_s - row.last_s, 3),
         "detail": _shown(row.detail),
         "is_public": row.is_public,
     }
+
+
+def _summary(row: Trouble) -> str:
+    """Return words for people where the reason would mislead them or say too little. Programs rely on the reason."""
+    if row.reason == UNKNOWN_COMMAND and row.detail:  # Only a command that Redis has comes with advice.
+        return "not supported"
+    if row.reason in (TOO_LARGE, VALUE_TOO_LARGE.name) and row.detail.endswith("(--value-max)"):
+        return "value above --value-max"
+    return ""
 
 
 def _shown(detail: str) -> str:

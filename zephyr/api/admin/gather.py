@@ -52,6 +52,8 @@ TEXT_CHARACTERS_MAX = 300
 """Limit of one text. Reasons are half as long."""
 NUMBER_MAX = 2**53
 """Larger integers are not exact in a browser."""
+_GONE = {"dead": "gossip has declared it dead", "left": "it has left the cluster"}
+"""Why a member in these states does not answer. The error of its connection is only a consequence."""
 
 Document: TypeAlias = dict[str, Any]
 _Answer = TypeVar("_Answer")
@@ -202,7 +204,8 @@ class Gatherer:
                     lacking = await self._get(member, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
             if not said["answered"]:
-                said["reason"] = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
+                failure = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
+                said["reason"] = _GONE.get(row.gossip, failure)
         said["took_ms"] = _ms_since(began_s)
         texts = _texts(said)
         if said["answered"]:

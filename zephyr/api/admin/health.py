@@ -114,7 +114,7 @@ def _of_errors(answered: Iterable[Said], *, sees_keys: bool) -> Iterable[str]:
     counts: Counter[str] = Counter()
     for node in answered:
         for row in (_info(node) if sees_keys else without_clients_text(_info(node))).get("troubles", ()):
-            counts[f"{row['command']}, {row['reason']}"] += row["recent"] or 0
+            counts[f"{row['command']}, {row.get('summary') or row['reason']}"] += row["recent"] or 0
     if counts.total() >= MANY_ERRORS:
         named = "; ".join(f"{name}: {count}" for name, count in (+counts).most_common(TROUBLES_NAMED_MAX))
         yield f"{counts.total()} requests were refused or failed in the last {RECENT_S} s ({named}); see zephyr top"

@@ -496,7 +496,7 @@ _STEP = _object(
 HISTORY = _object(id=_Id, steps=[_STEP])
 """One node's part of `/debug/history`."""
 _SENT = _object(protocol=str, command=str, client=str, client_name=str, count=int, age_s=float)
-_TROUBLE = _object(_SENT, reason=str, recent=int, detail=str, is_public=bool)
+_TROUBLE = _object(_SENT, reason=str, summary=str, recent=int, detail=str, is_public=bool)
 _SLOW = _object(
     _SENT, key=str | None, database=int, took_s=float, wait_s=float, run_s=float, reply_s=float, request_bytes=int,
     reply_bytes=int, is_large=bool,

@@ -24,6 +24,9 @@ const THRASHING_HIT_RATIO = 0.5;
 const RATE_MIN = 5;
 /** These can be huge although each key is small. */
 const OF_MANY_KEYS = new Set("MGET MSET DEL UNLINK EXISTS TOUCH EXEC SUNION SINTER SDIFF".split(" "));
+/** Summaries of errors (experience.py). */
+const NOT_SUPPORTED = "not supported";
+const ABOVE_VALUE_MAX = "value above --value-max";
 
 export function findCauses(known) {
   const { gathered } = known.link;
@@ -114,10 +117,17 @@ function refusals(gathered) {
   const others = recent.length - ALIKE_MAX;
   return recent.slice(0, ALIKE_MAX).map((row, index) => ({
     level: "watch",
-    title: html`${outside(row.command)} fails: ${reasonOf(row)}`,
+    title: refusalTitle(row),
     text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${row.node}.
+    ${row.summary === NOT_SUPPORTED && row.detail ? html`${outside(row.detail)}.` : ""}
     ${others > 0 && index === ALIKE_MAX - 1 ? `The table below has ${others} more.` : ""}`,
   }));
+}
+
+function refusalTitle(row) {
+  const command = outside(row.command);
+  if (row.summary === ABOVE_VALUE_MAX) return html`A value above --value-max was refused (${command})`;
+  return row.summary === NOT_SUPPORTED ? html`${command} is not supported` : html`${command} fails: ${reasonOf(row)}`;
 }
 
 /** The write of a huge key and its reads are one cause. The command that is sent most often tells it. */

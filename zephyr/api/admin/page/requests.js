@@ -53,7 +53,7 @@ function sums(group) {
 }
 
 export function reasonOf(row) {
-  return (row.reason ?? "").replaceAll("-", " ");
+  return row.summary || (row.reason ?? "").replaceAll("-", " ");
 }
 
 /** The name that the client gave itself, if any, and its address. */

@@ -154,7 +154,7 @@ function legend(entries) {
   return html`<ul class="legend" aria-label="Legend">
     ${[...new Set(kinds)].map(eventWords).map(item)}
     <li><span class="mark" aria-hidden="true">×2</span> several at once</li>
-    <li><span class="mark ring-line" aria-hidden="true">|</span> change of the ring</li>
+    <li><span class="mark ring-line" aria-hidden="true">|</span> change of the ring, or flush</li>
     <li><span class="mark shade" aria-hidden="true">&nbsp;</span> a witness is missing</li>
   </ul>`;
 }

@@ -73,7 +73,9 @@ const EVENTS = {
   "settings-differ": ["≠", "settings differ from the cluster's"],
   "unusable-key": ["?", "a registration that cannot be read"],
   "ring-proposed": ["P", "new ring proposed"],
-  "ring-record": ["#", "new ring"],
+  "ring-record": ["#", "new ring record"],
+  "flush-proposed": ["F", "flush proposed"],
+  flush: ["F", "keys flushed"],
   "ring-changed": ["◯", "ring changed"],
   authority: ["a", "other witnesses"],
   "saving-unrecorded": ["H", "saves, although the ring does not show its stop"],
@@ -85,6 +87,12 @@ const EVENTS = {
   "peer-disconnected": ["-", "connection ended"],
   overflow: ["…", "earlier entries are no longer kept"],
 };
+/** A flush travels in the ring's record, but leaves the ring as it is. The page gives it kinds of its own. */
+const FLUSH_KINDS = new Map([
+  ["ring-proposed", "flush-proposed"],
+  ["ring-record", "flush"],
+]);
+const ONLY_FLUSH = /^number \d+ by \S+: an operator removed keys \(/;
 const GRAVE = new Set([
   "member-dead",
   "registration-gone",
@@ -434,10 +442,15 @@ export function ringChange(before, after) {
   return signs.join(" ") || "of new lives";
 }
 
-/** The entries of the timeline, each change of the ring with the owners `before` and `after` it and the `change`. */
+/**
+ * The entries of the timeline, each change of the ring with the owners `before` and `after` it and the `change`, and
+ * each flush with its own kind.
+ */
 export function withRingChanges(events) {
   let owners = null;
   return [...events].map((entry) => {
+    if (FLUSH_KINDS.has(entry.kind) && ONLY_FLUSH.test(entry.detail))
+      return { ...entry, kind: FLUSH_KINDS.get(entry.kind) };
     if (entry.kind !== "ring-changed" || !entry.detail.startsWith("owners: ")) return entry;
     const before = owners;
     owners = entry.detail.slice("owners: ".length).split(", ").filter(Boolean);

@@ -58,9 +58,9 @@ class Accounts:
         took_s = now_s - first.began.monotonic_s
         self._count(first.spec, status, took_s, count)
         if self._slow_log.admits(took_s + first.queued_s, reply_bytes + sent_bytes(first.words), now_s):
-            self._log_call(first, reply_bytes, encoding_s or now_s, now_s)
+            self._log_call(first, status, reply_bytes, encoding_s or now_s, now_s)
 
-    def _log_call(self, call: Call, reply_bytes: int, encoding_s: float, now_s: float) -> None:
+    def _log_call(self, call: Call, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
         words, group = call.words, call.group
         if group is not None:
             words = [words[0], *[item.words[1] for item in group]]
@@ -70,7 +70,7 @@ class Accounts:
         ended_s = encoding_s if call.ended is None or group is not None else call.ended.monotonic_s
         entry.wait_s = call.queued_s + started_s - call.began.monotonic_s
         entry.run_s, entry.reply_s, entry.reply_bytes = ended_s - started_s, now_s - ended_s, reply_bytes
-        self._slow_log.add(entry)
+        self._slow_log.add(entry, status)
 
     def begin_barrier(self, words: Parsed, began_s: float, queued_s: float) -> None:
         """Note a command that runs outside the window. `queued_s` is its wait at the gate."""
@@ -96,7 +96,7 @@ class Accounts:
             entry = self._entry(spec, listed, key, now_s)
             entry.request_bytes, entry.reply_bytes = request_bytes, reply_bytes
             entry.wait_s, entry.run_s = self._queued_s, took_s
-            self._slow_log.add(entry)
+            self._slow_log.add(entry, status)
         self.end_barrier()
 
     def _entry(self, spec: Spec, words: list[bytes], key: Key | None, now_s: float) -> SlowRequest:
@@ -112,24 +112,29 @@ class Accounts:
         words, sender, statistics = self._words, self._session.sender(), self._statistics
         self.end_barrier()
         self._counts.observe(operation, status, monotonic_s() - self._began_s)
-        if isinstance(words, Error):
-            statistics.of("unknown").replies += 1
-            statistics.count_nameless(sender, UNREADABLE, error)
-            return
-        names = [words.name] if isinstance(words, PackedKeys) else words[:2]
-        spec, prefix = TABLE.get(names[0][:WORD_BYTES_MAX].lower()), ""
+        names = _first_words(words)
+        spec, prefix = TABLE.get(names[0].lower()) if names else None, ""
+        full_name = names[0] if names else b""
         if spec is not None and spec.subcommands and len(names) > 1:
-            prefix, names = f"{spec.title} ", names[1:]
-            spec = spec.subcommands.get(names[0][:WORD_BYTES_MAX].lower())
+            prefix, full_name = f"{spec.title} ", b"|".join(names)
+            spec = spec.subcommands.get(names[1].lower())
         statistics.of("unknown" if spec is None else spec.name).replies += 1
         if spec is not None:
             statistics.count_error(sender, spec, error)
             if isinstance(words, list) and not spec.accepts(len(words)):
                 statistics.wrong_arities[spec.name] += 1
+        elif isinstance(words, Error):
+            statistics.count_nameless(sender, UNREADABLE, error)
         else:
-            name, is_public = unknown_name(names[0])
-            advice = "" if prefix else why_missing(names[0][:WORD_BYTES_MAX]).strip("()")
-            statistics.count_unknown(sender, prefix + name, advice, is_public=is_public)
+            name, is_public = unknown_name(names[1 if prefix else 0])
+            statistics.count_unknown(sender, prefix + name, why_missing(full_name).strip("()"), is_public=is_public)
+
+
+def _first_words(words: Parsed) -> list[bytes]:
+    """Return the beginnings of the two words that can name a command."""
+    if isinstance(words, Error):
+        return list(words.skipped)
+    return [words.name] if isinstance(words, PackedKeys) else [word[:WORD_BYTES_MAX] for word in words[:2]]
 
 
 def _room_bytes(call: Call) -> int:

@@ -29,6 +29,8 @@ WORD_OVERHEAD_BYTES: Final = 48
 STRANGER_WORDS_MAX: Final = 10
 STRANGER_WORD_BYTES_MAX: Final = 16 << 10
 """As in Redis, a client that has not logged in may announce no more."""
+NAME_BYTES_MAX: Final = 32
+"""What remains of the name of a skipped command or subcommand. No name is that long."""
 COMMANDS_MAX: Final = 128
 """Limit of parsed commands that wait. They take many times the memory of their bytes."""
 
@@ -113,9 +115,15 @@ class Parser:
         """Free the unfinished command, and drop its rest. `refusal` takes its place."""
         if not self._words_left:
             self.failure = refusal  # Only people type inline commands, and not long ones.
-        self._refusal = refusal
+        self._refusal = Error(refusal.text, refusal.reason, self._first_words())
         self._words, self._packed, self._pieces = [], None, self._pieces[-1:]
         self.size_bytes = WORD_OVERHEAD_BYTES + len(self._line)
+
+    def _first_words(self) -> tuple[bytes, ...]:
+        if self._refusal is not None:
+            return self._refusal.skipped
+        words = self._words[:2] if self._packed is None else [self._packed.name]
+        return tuple([word[:NAME_BYTES_MAX] for word in words])
 
     def distrust(self) -> None:
         """End the parser if the unfinished command announces more than a login needs."""
