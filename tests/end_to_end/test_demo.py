@@ -195,7 +195,9 @@ def test_a_node_that_exits_is_named_with_a_command_that_brings_it_back_with_its_
         ask("/kv/greeting", b"hello")
         os.kill(json.loads(ask("/info"))["pid"], signal.SIGTERM)
         assert next(process.stderr).startswith("n1 has exited with code 0")
-        with subprocess.Popen(shlex.split(next(process.stderr))) as node:
+        command = shlex.split(next(process.stderr))
+        assert "--memory" in command
+        with subprocess.Popen(command) as node:
             try:
                 block_until(lambda: ask("/readyz"), "the node is back")
                 assert ask("/kv/greeting") == b"hello"

@@ -96,3 +96,12 @@ def test_every_container_gets_a_default_that_can_be_used_and_leaves_room_for_the
     memory_bytes = default_memory_bytes(root(files))
     assert validated(Settings(id="n1", memory=memory_bytes)).memory == memory_bytes
     assert memory_bytes == MEMORY_BYTES_MIN or memory_bytes + PROCESS_BYTES < limit_mib * MIB
+
+
+@pytest.mark.parametrize("limit", ["max", str(1000 * MIB)])
+@pytest.mark.parametrize("nodes", [2, 5])
+def test_several_nodes_together_fit_where_one_would(root, limit, nodes):
+    folder = root({"proc/self/cgroup": "0::/\n", "sys/fs/cgroup/memory.max": limit})
+    together_bytes = nodes * default_memory_bytes(folder, nodes)
+    assert together_bytes <= default_memory_bytes(folder)
+    assert limit == "max" or together_bytes * 4 / 3 + nodes * PROCESS_BYTES <= int(limit)

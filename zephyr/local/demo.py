@@ -30,6 +30,7 @@ from zephyr.client import AsyncClient, ClientError
 from zephyr.errors import ZephyrError
 from zephyr.local.etcd import EmbeddedEtcd, find_etcd, free_port
 from zephyr.local.process import NodeProcess
+from zephyr.system.cgroup import default_memory_bytes
 from zephyr.text.address_settings import DEFAULT_PORTS, REDIS_LISTENERS, REDIS_PORT
 
 PEER_PORT_OFFSET = -234
@@ -242,6 +243,7 @@ class Demo:
             seeds = ",".join(node.gossip for node in self.nodes)
             self.arguments = ["--etcd", "none", "--join", seeds]
         self.arguments += ["--cluster", plan.cluster, "--allowed-hosts", "localhost"]
+        self.arguments += ["--memory", f"{default_memory_bytes(nodes=plan.nodes) >> 20}MiB"]
         self.arguments += ["--state-dir", plan.state_dir] if plan.state_dir else []
         stack.push_async_callback(self._stop)
         self.say(f"Starting {plan.nodes} nodes ...")

@@ -27,15 +27,18 @@ MEMORY_BYTES_MIN = 16 << 20
 """Lower bound of the default, for the smallest containers."""
 
 
-def default_memory_bytes(root: Path = Path("/")) -> int:
-    """Return the default of `--memory`, in whole MiB. `root` is the folder that has `proc` and `sys`."""
+def default_memory_bytes(root: Path = Path("/"), nodes: int = 1) -> int:
+    """Return the default of `--memory`, in whole MiB. `root` is the folder that has `proc` and `sys`.
+
+    Several `nodes` share what one would take.
+    """
     machine_bytes = _machine_bytes()
     limit_bytes = container_limit_bytes(root)
     if limit_bytes is None or limit_bytes >= machine_bytes:
         memory_bytes = machine_bytes * MACHINE_SHARE
     else:
-        memory_bytes = (limit_bytes - PROCESS_BYTES) * CONTAINER_SHARE
-    return max(int(memory_bytes) >> 20 << 20, MEMORY_BYTES_MIN)
+        memory_bytes = (limit_bytes - nodes * PROCESS_BYTES) * CONTAINER_SHARE
+    return max(int(memory_bytes / nodes) >> 20 << 20, MEMORY_BYTES_MIN)
 
 
 def process_limit_bytes(root: Path = Path("/")) -> int:
