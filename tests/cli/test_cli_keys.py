@@ -123,6 +123,13 @@ def test_a_miss_of_a_key_that_looks_encoded_gets_a_hint(command, node, capfdbina
     assert "--encoded" in refused(run(capfdbinary, command, "u%3Aa"), 3)
 
 
+@pytest.mark.parametrize(("prefix", "advice"), [("s:*", "s:"), ("a b*", "'a b'"), ("*", "''"), ("a*b*", "user:")])
+def test_a_flush_by_a_pattern_succeeds_and_names_the_prefix_that_was_meant(prefix, advice, node, capfdbinary):
+    node.will_answer(200, {"prefix": prefix, "flushed": True, "version": "0"})
+    code, _, err = run(capfdbinary, "flush", "--prefix", prefix)
+    assert (code, err.splitlines()[-1].partition("write --prefix ")[2]) == (0, advice)
+
+
 def test_a_flush_by_what_looks_like_a_pattern_ends_with_the_warning_unless_it_is_meant(node, capfdbinary):
     for _ in range(2):
         node.will_answer(200, {"prefix": "u%3A%2A", "flushed": True, "version": "0"})

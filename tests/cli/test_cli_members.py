@@ -47,6 +47,14 @@ def test_members_are_tab_separated_when_piped(slots_pending, copied_in_s, in_syn
     assert [request[1] for request in node.requests] == ["/debug/views", "/debug/cluster"], "no member is contacted"
 
 
+def test_the_redis_addresses_are_the_last_column(node, capfdbinary):
+    ports = ({"sentinel": "h:6379", "redis": "h:7379", "sentinel_port": "h:26379"}, {"redis": "h:6380"}, {})
+    node.will_answer(200, {**VIEWS, "members": [{**VIEWS["members"][1], "extensions": each} for each in ports]})
+    node.will_answer(200, gathered())
+    lines = run(capfdbinary, "members")[1].decode().splitlines()
+    assert [line.split("\t")[8:] for line in lines] == [["release", "redis"], ["", "h:6379"], ["", "h:6380"], ["", ""]]
+
+
 def test_a_member_that_gossip_declared_dead_is_not_shown_as_serving(node, capfdbinary):
     dead = {**VIEWS["members"][1], "gossip": {"state": "dead"}}
     node.will_answer(200, {**VIEWS, "members": [dead]})

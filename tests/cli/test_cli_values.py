@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from stand_in import refused, run
-from waiting import WAIT_MAX_S
+from waiting import NEVER_S, WAIT_MAX_S
 
 
 @pytest.mark.parametrize("value", [b"", b"text", bytes(range(256)), b"\r\n\x00" * 1000])
@@ -230,6 +230,32 @@ def test_explain_shows_what_each_node_holds(node, capfdbinary):
     assert json.loads(run(capfdbinary, "explain", "a/b", "-o", "json")[1]) == EXPLAINED
     node.will_answer(200, {"hello": "world"})
     assert "not come from a ZephyrCache node" in refused(run(capfdbinary, "explain", "k"), 1)
+
+
+@pytest.mark.parametrize(
+    "command", [["get", "k"], ["get", "k", "--literal"], ["ttl", "k"], ["ttl", "k", "5m"]], ids=str
+)
+def test_a_miss_hints_at_other_databases_unless_one_was_chosen(command, node, capfdbinary):
+    for chosen in ([], ["-n", "0"]):
+        node.will_answer(404)
+        assert ("--database" in refused(run(capfdbinary, *command, *chosen), 3)) == (not chosen)
+
+
+def test_explain_names_the_other_databases_that_have_a_missing_key(node, capfdbinary, monkeypatch):
+    monkeypatch.setattr("zephyr.cli.databases.SEARCH_MAX_S", NEVER_S)
+    absent = {**EXPLAINED, "database": 0, "replicas": EXPLAINED["replicas"][1:]}
+    node.will_answer(200, absent)
+    code, table, err = run(capfdbinary, "explain", "k", "-n", "0")
+    assert (code, "database" in err) == (0, False)
+    for database in range(16):
+        node.will_answer(200, EXPLAINED if database in (3, 15) else absent)
+    code, out, err = run(capfdbinary, "explain", "k")
+    assert (code, out, node.requests[-1][1]) == (0, table, "/cluster/explain/k?database=15")
+    assert err.endswith("the key is in databases 3, 15: add --database 3\n")
+    node.will_answer(200, absent)
+    node.will_answer(400, {"detail": "no"})
+    code, out, err = run(capfdbinary, "explain", "k")
+    assert (code, out, "from 1 on were not searched" in err) == (0, table, True)
 
 
 def test_an_etag_may_end_with_the_line_break_of_its_header(node, capfdbinary):

@@ -14,6 +14,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import click
 
 from zephyr.cli.client import connect, exit_codes, query_of, quoted
+from zephyr.cli.databases import OTHER_DATABASES_HINT, is_database_chosen
 from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_NOT_FOUND, CommandError, print_warnings
@@ -94,9 +95,24 @@ def key_argument(*, creates: bool = False) -> Callable[[Command], Command]:
                     raise CommandError(f"{error}; {ENCODED_HINT}", EXIT_NOT_FOUND) from None
                 raise
 
-        return click.argument("key")(encoding_options(database_option(cast("Command", with_key))))
+        return click.argument("key")(
+            encoding_options(database_option(cast("Command", _hinting_at_databases(with_key))))
+        )
 
     return decorate
+
+
+def _hinting_at_databases(command: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(command)
+    def with_hint(**options: Any) -> Any:
+        try:
+            return command(**options)
+        except CommandError as error:
+            if error.exit_code == EXIT_NOT_FOUND and not is_database_chosen():
+                raise CommandError(f"{error}; {OTHER_DATABASES_HINT}", EXIT_NOT_FOUND) from None
+            raise
+
+    return with_hint
 
 
 def _named_key(text: str, lookup: Lookup, *, creates: bool) -> bytes:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import sys
 from collections.abc import Sequence
 from urllib.parse import quote, unquote_to_bytes
@@ -76,6 +77,15 @@ def prefix_warnings(prefix: str) -> list[str]:
     if looks_encoded(os.fsencode(prefix)):
         warnings.append("percent-escapes in --prefix are not decoded: for a%20b, write --prefix 'a b'")
     return warnings
+
+
+def flush_warnings(prefix: str) -> list[str]:
+    """Like `prefix_warnings`. If the pattern stands for a prefix, say which keys remain, and what removes them."""
+    meant = re.fullmatch(r"([^*?\[\\^%]*)\*", prefix)
+    if meant is None:
+        return prefix_warnings(prefix)
+    others = f"the other keys that begin with {meant[1]}" if meant[1] else "all other keys"
+    return [f"--prefix is literal text, not a pattern, so {others} remain: write --prefix {shlex.quote(meant[1])}"]
 
 
 def deletion_warnings(texts: Sequence[str], *, is_encoded: bool) -> list[str]:

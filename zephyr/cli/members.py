@@ -47,7 +47,11 @@ def members(urls: list[str], timeout_s: float, output: str) -> int:
         for cells, row in zip(table, rows, strict=True):
             cells[1] = _state_cell(row)
             cells.insert(2, _sync_cell(row["slots_pending"], row["copied_in_s"]))
-        print_table((*columns[:2], "in sync", *columns[2:]), table)
+        titles = [*columns[:2], "in sync", *columns[2:]]
+        if any(map(_redis_cell, rows)):  # It comes last, because scripts count the columns before it.
+            titles.append("redis")
+            table = [[*cells, _redis_cell(row)] for cells, row in zip(table, rows, strict=True)]
+        print_table(titles, table)
     check_agreement(document)
     return 0
 
@@ -87,6 +91,12 @@ def _state_cell(row: Mapping[str, Any]) -> str | None:
         return "restarting"
     gossip = row.get("gossip", {}).get("state")
     return gossip if gossip in ("dead", "left") else row.get("state")
+
+
+def _redis_cell(row: Mapping[str, Any]) -> str | None:
+    """Return the address of a member's `--redis`. It is the extension `sentinel`, unless it serves cluster clients."""
+    extensions = row.get("extensions") or {}
+    return extensions.get("sentinel") or extensions.get("redis")
 
 
 def _sync_cell(slots_pending: int | None, copied_in_s: float | None) -> str | None:

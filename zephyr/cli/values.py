@@ -15,6 +15,7 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
+from zephyr.cli.databases import hint_at_other_databases
 from zephyr.cli.key_arguments import (
     Deletion,
     Lookup,
@@ -24,7 +25,15 @@ from zephyr.cli.key_arguments import (
     encoding_options,
     key_argument,
 )
-from zephyr.cli.keys import deletion_warnings, key_of, keys_from_stdin, prefix_warnings, readable, reprinted
+from zephyr.cli.keys import (
+    deletion_warnings,
+    flush_warnings,
+    key_of,
+    keys_from_stdin,
+    prefix_warnings,
+    readable,
+    reprinted,
+)
 from zephyr.cli.options import WholeNumber, whole_number
 from zephyr.cli.output import (
     EXIT_ERROR,
@@ -365,7 +374,7 @@ def flush(
     server_timeout_s = min(timeout_s * ANSWER_SHARE, FLUSH_TIMEOUT_MAX_S)
     path = f"/kv/?{query_of([('prefix', prefix), ('database', database or None)])}&timeout={server_timeout_s:.3f}"
     document = document_of(ask(urls, timeout_s, "DELETE", path), "prefix", "flushed", "version")
-    warnings = [] if is_literal else prefix_warnings(prefix)
+    warnings = [] if is_literal else flush_warnings(prefix)
     if output == "json":
         print_json(document)
     else:
@@ -387,6 +396,7 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
         print_json(document)
         return
     click.echo(f"{readable(key)}: slot {document.get('slot')}, owners {', '.join(document['owners'])}", err=True)
+    hint_at_other_databases(key, document, urls, timeout_s)
     rows = [_replica_cells(row) for row in document["replicas"]]
     print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
 

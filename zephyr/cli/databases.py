@@ -1,0 +1,51 @@
+"""Hints for a user who misses a key because it is in another Redis database.
+
+Only `explain` looks there. It asks all members once for each database, which is too much for every miss of `get`.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import click
+from click.core import ParameterSource
+
+from zephyr.cli.client import ask, document_of, quoted
+from zephyr.cli.output import CommandError
+
+SEARCH_MAX_S = 2.0
+"""No further database is tried after this time. A silent member delays each by a second."""
+OTHER_DATABASES_HINT = "only database 0 was asked: --database selects another, and `zephyr explain` looks in all"
+
+
+def is_database_chosen() -> bool:
+    """Return whether the running command was given --database."""
+    return click.get_current_context().get_parameter_source("database") is not ParameterSource.DEFAULT
+
+
+def hint_at_other_databases(key: bytes, explained: Mapping[str, Any], urls: Sequence[str], timeout_s: float) -> None:
+    """Name the other databases that have a key, if the default one has not. A failure only shortens the search."""
+    if is_database_chosen() or "database" not in explained or _has_value(explained):
+        return
+    from zephyr.protocol.key_types import DATABASES  # noqa: PLC0415  # slow
+
+    deadline_s, found, database = time.monotonic() + SEARCH_MAX_S, [], 1
+    while database < DATABASES and time.monotonic() < deadline_s:
+        try:
+            answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}?database={database}")
+            if _has_value(document_of(answer, "replicas")):
+                found.append(database)
+        except CommandError:
+            break
+        database += 1
+    if found:
+        which = f"database{'s' if len(found) > 1 else ''} {', '.join(map(str, found))}"
+        click.echo(f"this is database 0, but the key is in {which}: add --database {found[0]}", err=True)
+    if database < DATABASES:
+        click.echo(f"the databases from {database} on were not searched; --database selects one", err=True)
+
+
+def _has_value(explained: Mapping[str, Any]) -> bool:
+    return any(row.get("state") == "value" for row in explained["replicas"])
