@@ -54,3 +54,12 @@ def test_members_that_were_removed_while_cut_off_list_nothing(cluster):
     asked = cluster.simulation.submit("n4", ScanRequest(b"", 10, ScanCursor(key_slot(key), b"")))
     cluster.wait(3)
     assert cluster.simulation.surveys[asked].failure is not None
+
+
+def test_a_scan_that_lacks_owners_names_those_that_are_absent(cluster):
+    absent = [node_id for node_id in cluster.node("n1").ring.owners(0) if node_id != "n1"][:2]
+    cluster.cut_from_etcd(*cluster.rings())
+    cluster.split(*absent)
+    cluster.wait(10)
+    detail = scan(cluster, "n1").detail
+    assert sorted(detail.partition("; absent: ")[2].split(", ")) == sorted(absent), detail

@@ -190,11 +190,12 @@ def _progress(report: Report[Any]) -> Iterator[Callable[[KeyResult | Comparison]
         report.add(result)
         listed = result.listed
         place = f" of database {listed.database}" if listed.database else ""
+        share = int(listed.share * 100) / 100  # Rounded down, so that 100% is the last key.
         if is_terminal:
-            bar.update(task, completed=listed.share, description=report.headline())
+            bar.update(task, completed=share, description=report.headline())
         elif monotonic_s() >= line_at_s:
             line_at_s = monotonic_s() + PROGRESS_LINE_S
-            click.echo(f"{listed.share:.0%}{place}: {report.summary()}", err=True)
+            click.echo(f"{share:.0%}{place}: {report.summary()}", err=True)
 
     try:
         with bar if is_terminal else contextlib.nullcontext():

@@ -81,9 +81,7 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
     if end <= start:
         if replies and question.is_counting and question.rank and answered_slot > question.first:
             return ScanPage(cursor=request.cursor)
-        replica = context.replica
-        detail = "too few replicas of some keys answered" if replica.ring.members else context.no_ring_detail()
-        return ScanPage(Failure.UNAVAILABLE, detail)
+        return ScanPage(Failure.UNAVAILABLE, _shortfall(context, question.first))
     places = [place for place in _live_places(question, replies) if start < place <= end]
     counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}
     if request.is_primary_only or request.slots:
@@ -164,6 +162,14 @@ def _counts_from(first_slot: int, end_slot: int, reply: KeyList) -> list[int]:
         if first_slot <= slot < end_slot:
             counts[slot - first_slot] = count
     return counts
+
+
+def _shortfall(context: Context, slot: int) -> str:
+    """Say why a page cannot begin at a slot."""
+    if not context.replica.ring.members:
+        return context.no_ring_detail()
+    absent = ", ".join(context.placements.of(slot).unreachable) if slot < SLOTS else ""
+    return "too few replicas of some keys answered" + (f"; absent: {absent}" if absent else "")
 
 
 def _first_unanswered(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> int:
