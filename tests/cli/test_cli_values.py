@@ -12,6 +12,8 @@ import pytest
 from stand_in import refused, run
 from waiting import NEVER_S, WAIT_MAX_S
 
+from zephyr.api.http.responses import _MISS
+
 
 @pytest.mark.parametrize("value", [b"", b"text", bytes(range(256)), b"\r\n\x00" * 1000])
 def test_get_writes_the_value_byte_for_byte(value, node, capfdbinary):
@@ -237,7 +239,7 @@ def test_explain_shows_what_each_node_holds(node, capfdbinary):
 )
 def test_a_miss_hints_at_other_databases_unless_one_was_chosen(command, node, capfdbinary):
     for chosen in ([], ["-n", "0"]):
-        node.will_answer(404)
+        node.will_answer(404, _MISS)
         assert ("--database" in refused(run(capfdbinary, *command, *chosen), 3)) == (not chosen)
 
 

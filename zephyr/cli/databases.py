@@ -17,6 +17,8 @@ from zephyr.cli.output import CommandError
 
 SEARCH_MAX_S = 2.0
 """No further database is tried after this time. A silent member delays each by a second."""
+NO_VALUE = "no value is stored under this key"
+"""How a node's error for a miss begins. Other errors have the status 404 too."""
 OTHER_DATABASES_HINT = "only database 0 was asked: --database selects another, and `zephyr explain` looks in all"
 
 

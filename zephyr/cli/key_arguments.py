@@ -14,7 +14,7 @@ from typing import Any, NamedTuple, TypeVar, cast
 import click
 
 from zephyr.cli.client import connect, exit_codes, query_of, quoted
-from zephyr.cli.databases import OTHER_DATABASES_HINT, is_database_chosen
+from zephyr.cli.databases import NO_VALUE, OTHER_DATABASES_HINT, is_database_chosen
 from zephyr.cli.keys import ENCODED_HINT, key_of, looks_encoded, other_key_printed_as
 from zephyr.cli.options import WholeNumber
 from zephyr.cli.output import EXIT_NOT_FOUND, CommandError, print_warnings
@@ -108,7 +108,7 @@ def _hinting_at_databases(command: Callable[..., Any]) -> Callable[..., Any]:
         try:
             return command(**options)
         except CommandError as error:
-            if error.exit_code == EXIT_NOT_FOUND and not is_database_chosen():
+            if str(error).startswith(NO_VALUE) and not is_database_chosen():
                 raise CommandError(f"{error}; {OTHER_DATABASES_HINT}", EXIT_NOT_FOUND) from None
             raise
 

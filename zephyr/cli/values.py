@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import click
 
 from zephyr.cli.client import ask, client_options, document_of, query_of, quoted
-from zephyr.cli.databases import hint_at_other_databases
+from zephyr.cli.databases import NO_VALUE, hint_at_other_databases
 from zephyr.cli.key_arguments import (
     Deletion,
     Lookup,
@@ -298,7 +298,7 @@ def _show_ttl(key: bytes, database: int, urls: list[str], timeout_s: float, outp
         answer = ask(urls, timeout_s, "HEAD", _path(key, database), accepts=_describes_hash)
     except CommandError as error:
         if error.exit_code == EXIT_NOT_FOUND:  # An answer to HEAD has no body with the reason.
-            raise CommandError("no value is stored under this key", EXIT_NOT_FOUND) from None
+            raise CommandError(NO_VALUE, EXIT_NOT_FOUND) from None
         raise
     expires_s = _expires_s(answer)
     if output == "json":
