@@ -141,6 +141,7 @@ async def test_a_key_is_explained():
         answer = await client.ask("GET", "/cluster/explain/a/b%00?whatever")
         assert answer.headers["cache-control"] == "no-store"
         assert json.loads(answer.body) == {
+            "miss": None,
             "key": "a%2Fb%00",
             "database": 0,
             "slot": key_slot(b"a/b\x00"),

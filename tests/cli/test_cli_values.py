@@ -289,3 +289,18 @@ def test_a_negative_number_as_a_value_stands_behind_two_dashes(node, capfdbinary
     assert "Put -- before -5." in refused(run(capfdbinary, "put", "k", "-5"), 64)
     node.will_answer(204)
     assert run(capfdbinary, "put", "k", "--", "-5")[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("cause", "unix_ms", "node_id", "words"),
+    [
+        ("expired", 1_700_000_000_123, None, "expired at 2023-11-14T22:13:20.123Z"),
+        ("evicted", 1_700_000_000_123, "n2", "evicted at 2023-11-14T22:13:20.123Z, last by n2"),
+        ("deleted", 1_700_000_000_123, "n2", "deleted at 2023-11-14T22:13:20.123Z, through n2"),
+        ("unknown", None, None, "the cause is not known; the key was never written, or its end is forgotten"),
+    ],
+)
+def test_explain_says_why_a_read_misses(node, capfdbinary, *, cause, unix_ms, node_id, words):
+    node.will_answer(200, {**EXPLAINED, "miss": {"cause": cause, "unix_ms": unix_ms, "node": node_id}})
+    code, _, err = run(capfdbinary, "explain", "a/b")
+    assert (code, err.splitlines()[1:]) == (0, [f"a read misses: {words}"])

@@ -23,6 +23,7 @@ from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
 from zephyr.replication.updates.deciding import TAKES_LONG
 from zephyr.ring.ring import RingMember, build_ring
+from zephyr.store.endings import DELETION, eviction_ending
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import Span, empty_body
 from zephyr.store.large.head import pack_cut, pack_pair, pack_step, step_of, without_change
@@ -149,6 +150,15 @@ RANKED = empty_body(is_ranked=True).changed({b"member": bytes(8)})
 CUT = step_of(VERSION, BALLOT, [pack_pair(b"member", bytes(8)), pack_cut(1, 70_000, Span(b"a", b"bc"))], RANKED)
 VERSION_4 = {
     "write guess": (op.WriteGuess(KEY, RECORD, b"", VERSION), op.Refusal(Status.OTHER_BASE)),
+    "read with an ending": (op.ReadRecord(KEY), op.Found(None, True, VERSION + eviction_ending(NOW_MS))),
+    "explain with an ending": (
+        op.Explain(KEY),
+        op.KeyState("ghost", VERSION, 0, True, True, (), mark=VERSION + eviction_ending(NOW_MS)),
+    ),
+    "write of a deletion": (
+        op.WriteRecord(KEY, pack_record(BALLOT, DELETION, tombstone=True)),
+        op.Refusal(Status.NO_BODY),
+    ),
     "farewell": (op.Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), op.Done()),
     "readiness": (op.ReportReadiness("n1", NOW_MS, is_ready=True), op.Done()),
     "write of a cut": (

@@ -131,6 +131,12 @@ CACHE = Board(
         Panel("Hit ratio", "Share of reads that found a value, by the node that was asked.", "percentunit",
               {"{{instance}}": f"rate(zephyr_hits_total[{RATE}]) "
                                f"/ (rate(zephyr_hits_total[{RATE}]) + rate(zephyr_misses_total[{RATE}]))"}),
+        Panel("Misses by cause", "`unknown` covers keys that were never written, or went long ago.", "reqps",
+              {"{{cause}}": f"sum by (cause) (rate(zephyr_misses_by_cause_total[{RATE}]))"}, "areas"),
+        Panel("Misses that more memory would save",
+              "Share of the misses that are of evicted keys. Above a tenth, more memory would help.", "percentunit",
+              {"evicted": f'sum(rate(zephyr_misses_by_cause_total{{cause="evicted"}}[{RATE}])) '
+                          f"/ sum(rate(zephyr_misses_total[{RATE}]))"}),
         Panel("Entries", "Live entries of each node, including copies.", "none",
               {"{{instance}}": "zephyr_store_items"}, "areas"),
         Panel("Entries that go", "Entries evicted for lack of memory, or expired by their time to live.", "cps",

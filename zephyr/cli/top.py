@@ -113,6 +113,21 @@ def _row(said: Mapping[str, Any], before: Mapping[str, Any] | None, elapsed_s: f
     )
 
 
+def miss_lines(now: Mapping[str, Any]) -> list[str]:
+    """Return the shares of the causes of misses, and the node's conclusion. Earlier releases tell neither."""
+    misses = now.get("misses") or {"causes": {}}
+    total = sum(misses["causes"].values())
+    if not total:
+        return []
+    shares = ", ".join(
+        f"{percent(count / total)} {'not known' if cause == 'unknown' else cause}"
+        for cause, count in sorted(misses["causes"].items(), key=lambda item: -item[1])
+        if count
+    )
+    lines = [f"Misses ({'last minute' if misses['is_recent'] else 'since start'}): {shares}", misses["conclusion"]]
+    return [printable(line) for line in lines if line]
+
+
 def quantile_s(durations: Mapping[str, float]) -> float | None:
     """Return the smallest bound that `QUANTILE` of the requests did not exceed.
 
@@ -155,6 +170,7 @@ class Table:
         self.summary = "asking ..."
         self.hot_keys = ""
         """The hottest keys. Each has its share of the work of its hottest owner."""
+        self.misses: list[str] = []
         self.errors: list[Errors] = []
         self.slow: list[Slow] = []
         self.is_paused = False
@@ -183,6 +199,7 @@ class Table:
     def take(self, now: Mapping[str, Any], before: Mapping[str, Any] | None) -> None:
         """Replace the contents by a new answer."""
         self.rows, self.errors, self.slow = rows_of(now, before), errors_of(now), slow_of(now)
+        self.misses = miss_lines(now)
         self.hot_keys = ", ".join(
             f"{_hot_key_text(key)} ({percent(share)} at {node})" for share, key, node in hot_keys_of(now)
         )
@@ -214,8 +231,8 @@ class Table:
         yield ("paused; " * self.is_paused + state)[:width], "dim"
         yield " ".join(_heading(field, column, self._sorted_by) for field, column in COLUMNS.items()), "reverse"
         rows = self.shown()
-        lists = self.lists(max(height - 5 - len(rows), min(2 * LIST_LINES_MIN, height // 3)))
-        room = max(1, height - 5 - len(lists))
+        lists = self.lists(max(height - 5 - len(self.misses) - len(rows), min(2 * LIST_LINES_MIN, height // 3)))
+        room = max(1, height - 5 - len(self.misses) - len(lists))
         for row in rows[:room]:
             if row.silence:
                 style = "yellow" if row.silence == "restarting" else "red"
@@ -224,6 +241,7 @@ class Table:
                 yield " ".join(_cells(row)), "yellow" if row.copies_missing or row.ring == "none" else ""
         if len(rows) > room:
             yield f"and {len(rows) - room} more", "dim"
+        yield from ((line[:width], "") for line in self.misses)
         if self.hot_keys:
             yield f"Hot keys: {self.hot_keys}"[:width], ""
         yield from ((line[:width], style) for line, style in lists)
@@ -279,7 +297,7 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         table.take(look(), first)
         _print(Row._fields, table.shown(), output)
         if show is None and output == "table":  # Programs expect one table on stdout.
-            for line, _ in table.lists(2 * LIST_LINES_MIN):
+            for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
 
 

@@ -387,7 +387,7 @@ def flush(
 @key_argument()
 @client_options
 def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, output: str) -> None:
-    """Show a key's owners and the state of each replica."""
+    """Show a key's owners, the state of each replica, and why a read misses."""
     answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}{f'?database={database}' if database else ''}")
     document = document_of(answer, "key", "owners", "replicas")
     if document.get("database", 0) != database:
@@ -399,6 +399,15 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     hint_at_other_databases(key, document, urls, timeout_s)
     rows = [_replica_cells(row) for row in document["replicas"]]
     print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
+    if miss := document.get("miss"):
+        click.echo(f"a read misses: {_miss_text(miss)}", err=True)
+
+
+def _miss_text(miss: Mapping[str, Any]) -> str:
+    if miss.get("unix_ms") is None:
+        return "the cause is not known; the key was never written, or its end is forgotten"
+    node = f", {'last by' if miss['cause'] == 'evicted' else 'through'} {miss['node']}" if miss.get("node") else ""
+    return f"{miss['cause']} at {moment(miss['unix_ms'])}{node}"
 
 
 def _replica_cells(row: Mapping[str, Any]) -> tuple[Any, ...]:

@@ -65,5 +65,7 @@ SCRIPT_PATTERNS: Final = 4
 """Scripts have string patterns and `pcall`."""
 SHORT_ROUNDS: Final = 4
 """An owner promises and accepts in one call, so that most updates take one round trip."""
+ENDINGS: Final = 4
+"""Marks and the tombstones of updates tell why their key has no value."""
 READINESS_REPORTS: Final = 4
 """Nodes tell those with a Sentinel port whether they are ready."""

@@ -32,7 +32,7 @@ def prune(key: Draft, members: Ranked, start: int, stop: int) -> Work[None]:
     count = members.count()
     kept = count - (stop - start)
     if not kept:
-        key.delete()
+        key.vacate()
         return
     if start == stop:
         return

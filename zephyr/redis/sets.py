@@ -74,7 +74,7 @@ def spop(key: Draft, *words: bytes) -> Work[Reply]:
     members = _members(key)
     chosen = yield from sample(key, members, count)
     if len(chosen) == members.count():
-        key.delete()
+        key.vacate()
     else:
         yield from remove_all(key, members, chosen)
     return _as_set(chosen) if words else next(iter(chosen), None)

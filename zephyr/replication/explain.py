@@ -1,4 +1,4 @@
-"""Explanations: what each member has of one key, for `/cluster/explain`."""
+"""Explanations: what each member has of one key, and why a read would miss it, for `/cluster/explain`."""
 
 from __future__ import annotations
 
@@ -8,18 +8,31 @@ from typing import Final
 
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import ExplainRequest, Explanation, Instant, NodeId, ReplicaState, RingVersion
+from zephyr.protocol.model import ExplainRequest, Explanation, Instant, Miss, NodeId, ReplicaState, RingVersion
 from zephyr.protocol.operations import Explain, KeyState
+from zephyr.replication.causes import Copy, agreed_ending
 from zephyr.replication.jobs import Context
 from zephyr.replication.survey import Survey
 from zephyr.ring.slots import key_slot
+from zephyr.store.endings import (
+    CAUSES,
+    DELETED,
+    EVICTED,
+    UNKNOWN,
+    ending_cause,
+    ending_unix_ms,
+    is_retold,
+)
 from zephyr.store.large.head import body_bytes, is_head
 from zephyr.store.record import (
+    VERSION_ZERO,
+    node_tag,
     record_expires_unix_ms,
     record_is_tombstone,
     record_type,
     record_value_at,
     record_version,
+    version_tag,
 )
 
 TIMEOUT_S: Final = 1.0
@@ -37,7 +50,33 @@ def _explanation(context: Context, key: Key, replies: dict[NodeId, KeyState]) ->
     owners = context.placements.of(slot).owners
     holders = [node_id for node_id, reply in replies.items() if reply.state != "absent" or reply.hinted]
     rows = [_row(node_id, replies.get(node_id)) for node_id in dict.fromkeys((*owners, *sorted(holders)))]
-    return Explanation(key, slot, owners, tuple(rows))
+    return Explanation(key, slot, owners, tuple(rows), miss=_miss(context, slot, replies))
+
+
+def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss | None:
+    """Judge the owners' states as a read of all of them would."""
+    placement = context.placements.of(slot)
+    copies = {node_id: _copy(replies[node_id]) for node_id in placement.owners if node_id in replies}
+    newest = max([copy.version or copy.mark for copy in copies.values() if copy.counts or copy.version], default=b"")
+    searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
+    if any(reply.state == "value" and reply.version >= newest for reply in searched):
+        return None
+    ending = agreed_ending(copies, newest, placement.default_read_need)
+    cause = ending_cause(ending)
+    if cause == UNKNOWN:
+        return Miss(CAUSES[cause])
+    nodes: list[NodeId] = []
+    if cause == EVICTED and not is_retold(ending):
+        nodes = [node_id for node_id, copy in copies.items() if copy.ending == ending]
+    elif cause == DELETED and not is_retold(ending):
+        nodes = [node_id for node_id in context.replica.member_ids() if node_tag(node_id) == version_tag(newest)]
+    return Miss(CAUSES[cause], ending_unix_ms(ending), nodes[0] if nodes else "")
+
+
+def _copy(reply: KeyState) -> Copy:
+    if reply.state in ("value", "tombstone"):
+        return Copy(reply.version, reply.mark, reply.is_in_sync)
+    return Copy(b"", reply.mark or reply.version, reply.is_in_sync)
 
 
 def _row(node_id: NodeId, reply: KeyState | None) -> ReplicaState:
@@ -53,13 +92,14 @@ def serve_explain(context: Context, request: Explain, _version: RingVersion, now
     replica, key, slot = context.replica, request.key, key_slot(request.key)
     is_owner = context.placements.of(slot).is_owner
     role = is_owner and replica.is_in_sync(slot), is_owner, replica.hints.targets_of(key)
-    record, _ = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms))
+    record, mark = replica.store.current(slot, key, replica.clock.now_unix_ms(now.unix_ms), with_ending=True)
+    mark = mark if mark != VERSION_ZERO and context.calls.has(features.ENDINGS) else b""
     if record is None:
         ghost = replica.store.ghost(slot, key)
-        return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role)
+        return KeyState("absent" if ghost is None else "ghost", ghost or b"", 0, *role, mark=mark)
     version, expires_unix_ms = record_version(record), record_expires_unix_ms(record)
     if record_is_tombstone(record):
-        return KeyState("tombstone", version, expires_unix_ms, *role)
+        return KeyState("tombstone", version, expires_unix_ms, *role, mark=mark)
     if not context.calls.has(features.GROWING_MESSAGES):  # A node of version 1 refuses a reply with more fields.
         return KeyState("value", version, expires_unix_ms, *role)
     size_bytes = body_bytes(record) if is_head(record) else len(record) - record_value_at(record)

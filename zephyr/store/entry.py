@@ -71,10 +71,10 @@ def unpack_entry(record: bytes | None) -> Entry | None:
     return Entry(value, content_type, expires_unix_ms, record_type(record), record_extensions(record))
 
 
-def pack_entry(entry: Entry | None, version: Version, origin: Version = b"") -> bytes:
-    """Return the record of an entry, or a tombstone."""
+def pack_entry(entry: Entry | None, version: Version, origin: Version = b"", cause: bytes = b"") -> bytes:
+    """Return the record of an entry, or a tombstone with `cause` as its value (`zephyr.store.endings`)."""
     if entry is None:
-        return pack_record(version, b"", tombstone=True, origin=origin)
+        return pack_record(version, cause, tombstone=True, origin=origin)
     return pack_record(
         version, entry.value, entry.expires_unix_ms, entry.content_type, extensions=entry.extensions, origin=origin
     )

@@ -11,6 +11,7 @@ from typing import Final
 
 from zephyr.protocol.model import Version
 from zephyr.protocol.pages import GHOST, SlotPart
+from zephyr.store.endings import TIME_BYTES
 from zephyr.store.ranges import key_hash_bytes
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_is_tombstone
 
@@ -43,10 +44,16 @@ class Forgotten:
         elif version > self._newest:
             self._newest = version
 
+    def _newest_of(self, slot: int) -> Version:
+        return max(self._newest, self._newest_of_full.get(slot, VERSION_ZERO))
+
+    def is_all_before(self, slot: int, ending: bytes) -> bool:
+        """Return whether no write after an ending has been forgotten."""
+        return not self.count or self._newest_of(slot) < ending[:TIME_BYTES]
+
     def may_hide(self, slot: int, record: bytes) -> bool:
         """Return whether a record is a value whose deletion may be forgotten by now."""
-        newest = max(self._newest, self._newest_of_full.get(slot, VERSION_ZERO))
-        return record[:VERSION_BYTES] < newest and not record_is_tombstone(record)
+        return record[:VERSION_BYTES] < self._newest_of(slot) and not record_is_tombstone(record)
 
     def knows_since(self, count: int) -> bool:
         """Return whether all ghosts that were forgotten after this `count` are still listed."""

@@ -34,6 +34,7 @@ from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.model import Authority, ClusterView, Instant
 from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.store.endings import CAUSES
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.telemetry.request_counts import DURATION_BOUNDS_S, OPERATIONS, RequestCounts
 
@@ -102,6 +103,9 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
         "zephyr_hits": _counter("Cache hits."),
         "zephyr_misses": _counter("Cache misses."),
+        "zephyr_misses_by_cause": _counter(
+            "Cache misses: `expired`, `evicted`, `deleted`, `flushed` or `unknown`.", "cause", series_max=len(CAUSES)
+        ),
         "zephyr_connections": _gauge("Open client connections."),
         "zephyr_plaintext_connections": _gauge("Open client connections without TLS."),
         "zephyr_access_denied": _counter("Requests refused for their token, role or host.", "cause", series_max=5),
@@ -405,6 +409,7 @@ def _requests(counts: RequestCounts) -> Iterator[tuple[str, Value]]:
     yield "zephyr_request_errors", dict.fromkeys(FAILED_REASONS, 0) | counts.troubles.by_reason()
     yield "zephyr_hits", counts.hits
     yield "zephyr_misses", counts.misses
+    yield "zephyr_misses_by_cause", counts.by_cause()
 
 
 def _data(node: NodeStatus) -> Iterator[tuple[str, Value]]:

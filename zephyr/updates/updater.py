@@ -21,6 +21,8 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outco
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.large import Growth
+from zephyr.redis.replies import Error
+from zephyr.store.endings import DELETION, retold
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES
@@ -47,6 +49,8 @@ class Base:
         """The origin of the new record (`zephyr.store.record`). Empty before cluster version 3."""
         self.is_ghost = is_ghost
         """Whether only a ghost was found. Updates then act on a miss, which a tombstone must make final."""
+        self.ending = b""
+        """Why the key has no value, if that is known. A tombstone that deletes nothing passes it on."""
         self.body: Body | None = None
         """That of the record, if it is a head."""
         self.applied: tuple[Version, ...] = ()
@@ -93,6 +97,7 @@ class Decision:
         self._now_unix_ms = now_unix_ms
         self._entry = base.entry()
         self._must_write = base.is_ghost
+        self._has_deleted = False
         self._last_change: Outcome | None = None
         self._paused: BlockRun | None = None
 
@@ -116,7 +121,7 @@ class Decision:
         if not self.builds_on(base):
             return False
         if self.record:
-            self.record = pack_entry(self._entry, version, base.origin)
+            self.record = self._pack(self._entry, version, base)
         if self._last_change is not None:
             self._last_change.version = version
         return True
@@ -136,7 +141,7 @@ class Decision:
         if self._last_change is not None:
             self._last_change.version = self._version
         elif self._must_write:
-            self.record, self.body = pack_entry(self._entry, self._version, self._base.origin), self._base.body
+            self.record, self.body = self._pack(self._entry, self._version, self._base), self._base.body
         self.is_made = True
 
     def _begins(self, request: UpdateRequest) -> bool:
@@ -187,9 +192,11 @@ class Decision:
 
     def _end(self, draft: Draft, request: UpdateRequest, changed: Entry | None, outcome: Outcome) -> None:
         entry = self._entry
+        if changed is None and draft.has_deleted and not isinstance(outcome.replies, Error):
+            self._has_deleted = True
         try:
             is_change = changed is not entry or request.kind == "delete"
-            packed = pack_entry(changed, self._version, self._base.origin) if is_change else b""
+            packed = self._pack(changed, self._version, self._base) if is_change else b""
         except Exception as error:  # noqa: BLE001
             self._fail(draft, error)
             return
@@ -206,6 +213,11 @@ class Decision:
                 self._entry, self.record, self._last_change = changed, packed, outcome
                 self.body = None if changed is None else changed.body
         self.outcomes.append(outcome)
+
+    def _pack(self, entry: Entry | None, version: Version, base: Base) -> bytes:
+        if entry is not None or not self._updater.has_endings():
+            return pack_entry(entry, version, base.origin)
+        return pack_entry(None, version, base.origin, DELETION if self._has_deleted else retold(base.ending))
 
 
 class Updater:
@@ -234,6 +246,10 @@ class Updater:
     def objection(self, request: UpdateRequest) -> str:
         """Return why this node cannot run an update, or an empty string. Another node may be able to."""
         return objection(request.commands, self._cluster_version(), runs_scripts=self._scripts is not None)
+
+    def has_endings(self) -> bool:
+        """Return whether tombstones may tell their cause."""
+        return self._cluster_version() >= features.ENDINGS
 
     def is_slow(self, request: UpdateRequest) -> bool:
         """Return whether an update calls a script that has been slow."""

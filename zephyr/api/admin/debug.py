@@ -78,6 +78,7 @@ def info_page(node: Node, counts: RequestCounts, pid: int, started: Instant, now
         "shed": dict(counts.shed),
         "hits": counts.hits,
         "misses": counts.misses,
+        "miss_causes": counts.by_cause(),
         "evictions": store.evictions,
         "expired": store.expired,
         "durations": counts.by_duration(),
@@ -215,11 +216,13 @@ def ring_key_page(node: Node, key: bytes) -> dict[str, Any]:
 
 def explain_page(explanation: Explanation) -> dict[str, Any]:
     """Return the state of one key at each node. A version is the value's ETag without the quotes."""
+    miss = explanation.miss
     return {
         "key": key_text(key_name(explanation.key)),
         "database": key_database(explanation.key),
         "slot": explanation.slot,
         "owners": list(explanation.owners),
+        "miss": miss and {"cause": miss.cause, "unix_ms": miss.unix_ms or None, "node": miss.node_id or None},
         "replicas": [
             {
                 "node": replica.node_id,

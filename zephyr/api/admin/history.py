@@ -21,6 +21,7 @@ STEPS_MAX = 150
 """Five minutes, in about 100 kB."""
 RECENT_STEPS = 3
 """Steps in `/info`. A reader that looks every few seconds misses none, and needs the whole history only once."""
+MINUTE_STEPS = 60 // STEP_S
 
 
 class _Reading(NamedTuple):
@@ -40,6 +41,13 @@ class History:
         self.steps: deque[dict[str, Any]] = deque(maxlen=STEPS_MAX)
         self._counts = counts
         self._last: _Reading | None = None
+        self._causes: deque[dict[str, int]] = deque(maxlen=MINUTE_STEPS)
+        """The misses by cause when each of the last steps began."""
+
+    def recent_causes(self) -> dict[str, int]:
+        """Return the misses of the last minute by cause."""
+        before = self._causes[0] if self._causes else {}
+        return {cause: count - before.get(cause, 0) for cause, count in self._counts.by_cause().items()}
 
     def recent(self) -> list[dict[str, Any]]:
         """Return the last few steps."""
@@ -57,6 +65,7 @@ class History:
         counts, last = self._counts, self._last
         reading = _Reading(now.monotonic_s, counts.hits, counts.misses, store.evictions, Counter(counts.by_duration()))
         self._last = reading
+        self._causes.append(counts.by_cause())
         if last is None:
             return
         durations = reading.durations - last.durations  # Empty buckets drop out.

@@ -312,7 +312,8 @@ class Pages:
         problems, notices = ([], []) if self.disk is None else self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": notices}
         page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
-        return {**page, "redis_port": self.redis_port, "recent": self.history.recent(), **self.security_status()}
+        recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
+        return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}
 
     def _own_history(self) -> dict[str, Any]:
         return {"id": self.settings.id, "steps": list(self.history.steps)}

@@ -26,6 +26,7 @@ from zephyr.membership.upgrade import UpgradeState
 from zephyr.protocol.keys import DATABASES
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
+from zephyr.store.endings import CAUSES
 
 DURATION_PATTERN = r"^(0*[1-9][0-9]*(\.[0-9]+)?|0*\.0*[1-9][0-9]*)((ms|s|m|h|d|w)([0-9]+(\.[0-9]+)?(ms|s|m|h|d))*)?$"
 """The canonical spellings of a duration above 0."""
@@ -325,9 +326,11 @@ def _refusal(status: int, kinds: list[Problem]) -> Json:
     types = [errors.PROBLEM_TYPE_PREFIX + kind.name for kind in kinds]
     narrowed = {"properties": {"type": {"enum": types}, "status": {"const": status}}}
     names = ("Cache-Control", "Retry-After") if status in errors.WAIT_STATUSES else ("Cache-Control",)
+    miss = ("X-Zephyr-Miss", "X-Zephyr-Miss-Unix-Ms") if errors.NOT_FOUND in kinds else ()
     return _answer(
         "; or ".join(f"{kind.title} (`{kind.name}`)" for kind in kinds) + ".",
         *names,
+        *miss,
         content={"application/problem+json": {"allOf": [_ref("schemas", "Problem"), narrowed]}},
     )
 
@@ -436,6 +439,8 @@ def _headers() -> dict[str, Json]:
             cache_control.SERVED_PATTERN,
         ),
         "X-Zephyr-Ttl": header("Remaining ttl of the value, in whole seconds.", "^[0-9]+$"),
+        "X-Zephyr-Miss": header("Why a GET or HEAD has found no value.", f"^({'|'.join(CAUSES)})$"),
+        "X-Zephyr-Miss-Unix-Ms": header("When that happened, unless the cause is `unknown`.", "^[0-9]+$"),
         "Content-Encoding": header("As the writer named it.", r"^[A-Za-z0-9_, \t-]+$"),
         "Location": header("The page for people.", "^/debug$"),
         "Retry-After": header("Seconds after which the client may try again.", "^[0-9]+$"),
@@ -489,6 +494,7 @@ VIEWS = _object(
     disagreements=int, members=[_MEMBER], upgrade=_UPGRADE,
 )  # fmt: skip
 """The part of `/debug/views` that other nodes pass on. They select it by this schema."""
+_MISS = _object(cause={"enum": list(CAUSES)}, unix_ms=int | None, node=_Id | None)
 _STEP = _object(
     until_unix_ms=int, seconds=float, requests=int, hits=int, misses=int, evictions=int, bytes=int,
     durations=dict[str, int],
@@ -507,7 +513,7 @@ INFO = _object(
     requests=dict[str, int], hits=int, misses=int, durations=dict[str, int], hot_keys=dict[str, float],
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
-    troubles=[_TROUBLE], slow=[_SLOW],
+    troubles=[_TROUBLE], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
     state_file=_object(
         losses=list[str], waiting_values=int, waiting_for=list[_Id], problems=list[str], notices=list[str]
     ),
@@ -577,6 +583,7 @@ def _schemas() -> dict[str, Json]:
         "Explanation": _object(
             key_owners,
             database=int,
+            miss={"anyOf": [_MISS, {"type": "null"}]},
             replicas=[
                 _object(
                     node=_Id, owner=bool, in_sync=bool, state=get_type_hints(ReplicaState)["state"],
@@ -594,6 +601,7 @@ def _schemas() -> dict[str, Json]:
         "Views": _object(VIEWS, members=[member]),
         "Cluster": _object(
             node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said], slots_by_copies=list[int],
+            misses=_object(is_recent=bool, causes=dict[str, int], conclusion=str),
         ),
         "History": _object(nodes=[HISTORY]),
         "Health": _object(

@@ -252,6 +252,7 @@ class Rebalancing:
             owners = self.ring.owners(group[0])
             if not self._is_owner(group[0], self._held):
                 self._sources.add(self.others(group[0]), group)
+                self.transfers.store.watch.begin(group, self.changed_unix_ms)
             elif self._is_shrinking and self._id in owners:
                 self._hand_over.add(self.others(group[0]), group)
             self._sources.note_staying(owners, group)

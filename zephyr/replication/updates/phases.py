@@ -59,6 +59,7 @@ class Prepare(Read):
         """Records up to this version need no repair, because a frozen round is about to write over them."""
         self.is_guess = False
         """Whether only this node's replica was asked."""
+        self._guessed_ending = b""
 
     def guess(self, placement: Placement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
@@ -67,6 +68,8 @@ class Prepare(Read):
         if isinstance(found, Refusal) or not found.is_in_sync:
             return False
         entry, mark = found.entry or b"", found.mark
+        if len(mark) > VERSION_BYTES:
+            mark, self._guessed_ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
         if is_head(entry) or replica.store.may_be_evicted(mark):  # A read would search all owners for the last copy.
             return False
         self.placement, self.best, self.mark, self.is_guess = placement, entry, mark, True
@@ -77,6 +80,10 @@ class Prepare(Read):
         if self.is_guess:
             self.best, self.mark, self.is_guess = b"", NO_VERSION, False
         Read.begin(self, now)
+
+    def ending(self) -> bytes:
+        """Take this node's word for a guess, which stands only if a peer knows nothing newer."""
+        return self._guessed_ending if self.is_guess else Read.ending(self)
 
     def promisers(self) -> list[NodeId]:
         """Return the owners whose promises count."""

@@ -8,8 +8,17 @@ const STATES = {
   value: "has a value",
   tombstone: "has a deletion",
   absent: "has nothing",
-  ghost: "had a value that expired or was evicted",
+  ghost: "remembers only a version",
   unreachable: "cannot be asked",
+};
+
+/** Why a read misses. */
+const MISSES = {
+  expired: (at) => html`it <b>expired</b> at ${at}`,
+  evicted: (at, node) => html`it was <b>evicted</b> at ${at}${node ? `, last by ${node}` : ""}, for lack of memory`,
+  deleted: (at, node) => html`it was <b>deleted</b> at ${at}${node ? `, through ${node}` : ""}`,
+  flushed: (at) => html`it was <b>flushed</b> at ${at}`,
+  unknown: () => html`the cause is <b>not known</b>. The key was never written, or its end is forgotten`,
 };
 
 const TYPES = { zset: "sorted set", unknown: "value of a later release" };
@@ -106,8 +115,16 @@ export class KeyOwners {
         ${owners.map(holder)}
       </ol>
       ${others.length ? besides : nothing}
+      ${missed(this.#explanation?.miss)}
       ${refusal ? html`<p class="quiet">The replicas are not shown: ${refusal}.</p>` : nothing}`;
   }
+}
+
+function missed(miss) {
+  if (!miss) return nothing;
+  const day = new Date(miss.unix_ms).toDateString();
+  const at = `${clock(miss.unix_ms)}${day === new Date().toDateString() ? "" : ` on ${day}`}`;
+  return html`<p class="miss">A read misses: ${(MISSES[miss.cause] ?? MISSES.unknown)(at, miss.node)}.</p>`;
 }
 
 /** The content of one node. Versions compare as their texts do. */

@@ -12,6 +12,7 @@ import { figures } from "./figures.js";
 import { KeyOwners } from "./key.js";
 import { Link } from "./link.js";
 import { matrix } from "./matrix.js";
+import { misses } from "./misses.js";
 import { quiet } from "./parts.js";
 import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
@@ -90,7 +91,8 @@ function page(said, found, known) {
       <div class="columns ${link.views.members.length > BESIDE_MEMBERS_MAX ? "stacked" : ""}">
         ${matrix(known)} ${ring(known)}
       </div>
-      ${figures(known)} ${timeline.show(known)} ${troubles(known)} ${slowest(known)} ${keyOwners.show(known)}
+      ${figures(known)} ${misses(known)}
+      ${timeline.show(known)} ${troubles(known)} ${slowest(known)} ${keyOwners.show(known)}
     </main>
     <footer>
       <p>

@@ -140,6 +140,7 @@ def _counters(session: Session, store: StoreStatus) -> dict[str, int]:
         "evicted_keys": store.evictions,
         "keyspace_hits": session.commands.counts.hits,
         "keyspace_misses": session.commands.counts.misses,
+        **{f"keyspace_misses_{cause}": count for cause, count in session.commands.counts.by_cause().items()},
     }
 
 

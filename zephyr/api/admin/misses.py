@@ -1,0 +1,40 @@
+"""The misses of the whole cluster by cause, and what an operator can conclude. `/debug` and `zephyr top` show both."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import Any
+
+from zephyr.store.endings import CAUSES
+
+MISSES_MIN = 10
+"""Fewer misses prove nothing."""
+CONCLUSIONS = (
+    ("evicted", 0.1, "evicted keys; more memory would help"),
+    ("expired", 0.5, "expired keys; longer TTLs would help"),
+    ("deleted", 0.5, "keys that clients have deleted"),
+    ("flushed", 0.5, "keys under a flush"),
+    ("unknown", 0.5, "keys that were never written, or went too long ago to tell"),
+)
+"""(cause, least share of the misses, words). The first that applies is drawn."""
+
+
+def misses_summary(infos: Iterable[Mapping[str, Any] | None]) -> dict[str, Any]:
+    """Add up the `/info` of the nodes: the last minute, or all since their starts if it has too few misses."""
+    known = [info for info in infos if info]
+    recent, ever = _total(known, "miss_causes_recent"), _total(known, "miss_causes")
+    is_recent = sum(recent.values()) >= MISSES_MIN
+    causes = recent if is_recent else ever
+    return {"is_recent": is_recent, "causes": causes, "conclusion": _conclusion(causes)}
+
+
+def _total(infos: list[Mapping[str, Any]], field: str) -> dict[str, int]:
+    return {cause: sum(max(0, int(info.get(field, {}).get(cause, 0))) for info in infos) for cause in CAUSES}
+
+
+def _conclusion(causes: dict[str, int]) -> str:
+    total = sum(causes.values())
+    for cause, share_min, words in CONCLUSIONS:
+        if total >= MISSES_MIN and causes[cause] >= share_min * total:
+            return f"{100 * causes[cause] // total} % of the misses are of {words}"
+    return ""

@@ -1,0 +1,90 @@
+"""Endings: why a key has no value, and since when. A miss names its cause by them (docs/misses.md).
+
+An *ending* is seven bytes, or empty if the cause is not known. Of two endings, the later one is the higher.
+
+    0..6   unix ms
+    6      the cause. `RETOLD` is added if an update has taken the ending over from what it found
+
+Ghosts, tombstones and marks carry endings as passengers: no decision about a record reads one.
+
+The value of a tombstone is empty, an ending, or only the cause `DELETED`, whose time is that of the version. Updates
+write such values from cluster version 4 on. An empty one is a deletion unless an update has made it, because updates
+also write tombstones that only make a miss final.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.protocol.model import Version
+from zephyr.store.record import DEADLINE_END, HEADER_BYTES, record_value, version_is_of_update
+
+UNKNOWN: Final = 0
+"""Causes are numbers, because they index lists."""
+EXPIRED: Final = 1
+EVICTED: Final = 2
+DELETED: Final = 3
+FLUSHED: Final = 4
+CAUSES: Final[tuple[str, ...]] = ("unknown", "expired", "evicted", "deleted", "flushed")
+"""Their names in headers, metrics and pages."""
+RETOLD: Final = 8
+TIME_BYTES: Final = 6
+ENDING_BYTES: Final = TIME_BYTES + 1
+DELETION: Final = bytes([DELETED])
+"""The value of the tombstone of an update that has deleted its key."""
+_EXPIRY: Final = bytes([EXPIRED])
+_EVICTION: Final = bytes([EVICTED])
+_FLUSH: Final = bytes([FLUSHED])
+
+
+def ending_cause(ending: bytes) -> int:
+    """Return the cause in an ending. Bytes from a peer may be anything, and then it is `UNKNOWN`."""
+    if len(ending) != ENDING_BYTES:
+        return UNKNOWN
+    cause = ending[TIME_BYTES] & ~RETOLD
+    return cause if cause <= FLUSHED else UNKNOWN
+
+
+def ending_unix_ms(ending: bytes) -> int:
+    """Return the time of an ending."""
+    return int.from_bytes(ending[:TIME_BYTES], "big")
+
+
+def is_retold(ending: bytes) -> bool:
+    """Return whether an ending with a cause says nothing of the node that has it, or of the version beside it."""
+    return ending[TIME_BYTES] & RETOLD != 0
+
+
+def retold(ending: bytes) -> bytes:
+    """Return the value of a tombstone that makes a miss with this ending final."""
+    return ending[:TIME_BYTES] + bytes([ending[TIME_BYTES] | RETOLD]) if ending_cause(ending) else b""
+
+
+def expiry_ending(record: bytes) -> bytes:
+    """Return the ending of a value whose TTL has ended."""
+    return record[HEADER_BYTES:DEADLINE_END] + _EXPIRY
+
+
+def eviction_ending(now_unix_ms: int) -> bytes:
+    """Return the ending of a value that finds no room now."""
+    return now_unix_ms.to_bytes(TIME_BYTES, "big") + _EVICTION
+
+
+def flush_ending(version: Version) -> bytes:
+    """Return the ending of the keys under a flush mark."""
+    return version[:TIME_BYTES] + _FLUSH
+
+
+def tombstone_ending(record: bytes) -> bytes:
+    """Return the ending in a tombstone."""
+    if len(record) == HEADER_BYTES:
+        return b"" if version_is_of_update(record) else record[:TIME_BYTES] + DELETION
+    value = record_value(record)
+    if value == DELETION:
+        return record[:TIME_BYTES] + DELETION
+    return value if ending_cause(value) else b""
+
+
+def after_all_endings(unix_ms: int) -> bytes:
+    """Return bytes that are higher than all endings up to that millisecond, and lower than all later ones."""
+    return unix_ms.to_bytes(TIME_BYTES, "big") + b"\xff"
