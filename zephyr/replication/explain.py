@@ -23,14 +23,13 @@ from zephyr.store.endings import (
     ending_unix_ms,
     is_retold,
 )
-from zephyr.store.large.head import body_bytes, is_head
+from zephyr.store.large.head import value_bytes
 from zephyr.store.record import (
     VERSION_ZERO,
     node_tag,
     record_expires_unix_ms,
     record_is_tombstone,
     record_type,
-    record_value_at,
     record_version,
     version_tag,
 )
@@ -102,5 +101,5 @@ def serve_explain(context: Context, request: Explain, _version: RingVersion, now
         return KeyState("tombstone", version, expires_unix_ms, *role, mark=mark)
     if not context.calls.has(features.GROWING_MESSAGES):  # A node of version 1 refuses a reply with more fields.
         return KeyState("value", version, expires_unix_ms, *role)
-    size_bytes = body_bytes(record) if is_head(record) else len(record) - record_value_at(record)
+    size_bytes = value_bytes(record)
     return KeyState("value", version, expires_unix_ms, *role, record_type(record).name.lower(), size_bytes)

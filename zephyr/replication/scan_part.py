@@ -13,8 +13,8 @@ from zephyr.protocol.keys import DatabaseKey, Key, in_database
 from zephyr.protocol.limits import LIST_PAGE_BYTES_MAX, LIST_PAGE_SLOTS_MAX
 from zephyr.protocol.model import Instant, RingVersion, Version
 from zephyr.protocol.operations import KeyList, ListKeys, Refusal, bad_request
-from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context
+from zephyr.replication.survey import ring_refusal
 from zephyr.store.ranges import POSITIONS, key_position, range_positions
 from zephyr.store.record import VERSION_BYTES, record_expires_unix_ms, record_is_tombstone, record_type, record_version
 from zephyr.store.store import Store
@@ -37,10 +37,8 @@ def serve_list(context: Context, request: ListKeys, version: RingVersion, now: I
         return bad_request("no range of slots")
     if request.is_counting and (request.prefix or request.value_type is not None):
         return bad_request("a count has no filter")
-    if version != replica.version:
-        return replica.other_ring(version)
-    if now.monotonic_s >= replica.confirmed_until_s:
-        return Refusal(Status.UNCONFIRMED)
+    if refusal := ring_refusal(context, version, now):
+        return refusal
     part, wanted = _Part(replica.store, request, replica.clock.now_unix_ms(now.unix_ms)), {*request.slots}
     for slot in range(request.first, request.end):
         if (wanted and slot not in wanted) or not context.placements.of(slot).is_owner:

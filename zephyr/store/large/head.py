@@ -70,6 +70,11 @@ def body_bytes(step: bytes) -> int:
     return int.from_bytes(step[_SIZE_AT:], "big")
 
 
+def value_bytes(record: bytes) -> int:
+    """Return the size that users see of any record: the length of its value, or the memory of a head's body."""
+    return body_bytes(record) if is_head(record) else len(record) - record_value_at(record)
+
+
 def pairs_in(step: bytes) -> int:
     """Return how many pairs a step has. Each changes one member, except for a cut."""
     return int.from_bytes(step[_PAIRS_AT:_BASE_AT], "big")
