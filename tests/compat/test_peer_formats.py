@@ -14,7 +14,7 @@ from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
-from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, UpdateRequest
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, PrefixSum, Preview, UpdateRequest, ValueFacts, Word
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
 from zephyr.redis.draft import Draft
@@ -161,6 +161,11 @@ VERSION_4 = {
     ),
     "farewell": (op.Farewell("n1", "n1/17", (("n1/17", 6, 40), ("n2/9", 1, 2500))), op.Done()),
     "readiness": (op.ReportReadiness("n1", NOW_MS, is_ready=True), op.Done()),
+    "inspect": (
+        op.Inspect(15, (KEY,), wants_preview=True),
+        op.Inspected((op.KeyFacts(VERSION, True, ValueFacts("set", 9, EXPIRY_MS, Preview(2, (Word(b"a", 300),)))),)),
+    ),
+    "sample": (op.SampleKeys(15, b"k", 2048, ("n1", "n2"), 256), op.Sampled(700, 256, (PrefixSum(b"ey:", 5, 900),))),
     "write of a cut": (
         op.WriteRecord(KEY, pack_record(BALLOT, CUT, extensions=head_extensions(ValueType.ZSET))),
         op.Refusal(Status.NO_BODY),

@@ -57,6 +57,8 @@ LENDING: Final = 4
 """RENAME and COPY pass a large body by reference, with the command LEND."""
 PROLONGED_UPDATES: Final = 4
 """An owner returns a long update to its coordinator, which grants it more time."""
+BROWSING: Final = 4
+"""Owners describe, preview and sample their keys for `/debug`."""
 FAREWELLS: Final = 4
 """A node that stops in good order tells the others where its messages end."""
 STOPS_AT_ANY_STEP: Final = 4

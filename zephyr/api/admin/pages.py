@@ -11,6 +11,7 @@ import json
 import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, cast
 from urllib.parse import quote
 
@@ -21,6 +22,7 @@ from zephyr.api import errors
 from zephyr.api.access import Access, Role, audit
 from zephyr.api.admin import debug
 from zephyr.api.admin.assets import PAGE_PATH, assets
+from zephyr.api.admin.browser import Browser
 from zephyr.api.admin.copies import Copies, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.experience import experience
@@ -108,6 +110,7 @@ class Pages:
         self._copies = Copies(self.served_node)
         self._reservations: Reservations | None = None
         self._stop_turn = asyncio.Lock()
+        browser = Browser(self.backend, self.now, self.served_node)
         self.application = web.Application(middlewares=[self._answer])
         self.application.on_response_prepare.append(_hide_server)
         # The connection has already checked the size of the headers.
@@ -135,6 +138,9 @@ class Pages:
                 web.get("/debug/ring", self._ring),
                 web.get("/debug/timeline", self._timeline),
                 web.get("/debug/hotkeys", self._hot_keys),
+                web.get("/debug/keys", partial(self._browse, browser.keys)),
+                web.get("/debug/value", partial(self._browse, browser.value)),
+                web.get("/debug/prefixes", partial(self._browse, browser.prefixes)),
                 web.get("/debug/certificate/{id:[^/]*}", self._certificate),
                 web.get("/debug/events", self._events),
                 web.get(EXPLAIN_PREFIX + "{key:(?s:.*)}", self._explain),  # A key may contain line breaks.
@@ -376,6 +382,9 @@ class Pages:
 
     async def _hot_keys(self, _request: web.Request) -> web.Response:
         return self._json(debug.hot_keys_page(self.served_node().status(self.now())))
+
+    async def _browse(self, make: Callable[[bytes], Awaitable[dict[str, Any]]], request: web.Request) -> web.Response:
+        return self._json(await make(_target(request).query))
 
     async def _timeline(self, request: web.Request) -> web.Response:
         node = self.served_node()

@@ -24,6 +24,7 @@ from zephyr.compat import routes as old_routes
 from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, NODE_ID_PATTERN, SLOTS, Settings
 from zephyr.membership.upgrade import UpgradeState
 from zephyr.protocol.keys import DATABASES
+from zephyr.protocol.limits import INSPECTED_KEYS_MAX
 from zephyr.protocol.model import Authority, EtcdState, EtcdWitness, Failure, GossipWitness, ReplicaState, TimelineEntry
 from zephyr.ring.plan import Move
 from zephyr.store.endings import CAUSES
@@ -41,6 +42,7 @@ _EVERYWHERE = (
 )  # fmt: skip
 """Refusals that any request may get before the node knows its purpose."""
 _WITH_BODY = (errors.TOO_MANY_BODIES, errors.EXPECTATION_FAILED, errors.NOT_SUPPORTED)
+_ON_BROWSING = (errors.BAD_PARAMETER, errors.OVERLOADED, FAILURES[Failure.UNAVAILABLE])
 _ON_READ = tuple(FAILURES[kind] for kind in (Failure.UNAVAILABLE, Failure.UNKNOWN, Failure.OVERLOADED))
 _ON_WRITE = (*_ON_READ, *(FAILURES[kind] for kind in (Failure.TOO_LARGE, Failure.CLOCK_SKEW)))
 _ON_KEY = (
@@ -235,6 +237,18 @@ def _pages() -> dict[str, Json]:
             "timeline", "What happened, the oldest first", "Timeline", errors.BAD_PARAMETER, parameters=("since",)
         ),
         "/debug/hotkeys": page("hotKeys", "Which of this node's keys are used most", "HotKeys"),
+        "/debug/keys": page(
+            "browseKeys", "Keys with their types, sizes and TTLs", "BrowsedKeys", *_ON_BROWSING,
+            parameters=("prefix", "database", "browseLimit", "cursor"),
+        ),
+        "/debug/value": page(
+            "previewValue", "The beginning of a value, without using it", "Preview", *_ON_BROWSING, errors.NOT_FOUND,
+            parameters=("previewKey", "database"),
+        ),
+        "/debug/prefixes": page(
+            "prefixes", "Keys and memory by prefix, estimated from a sample", "Prefixes", *_ON_BROWSING,
+            parameters=("prefix", "database"),
+        ),
         "/debug/events": _read(
             "pages", "events", "What happens, as it happens (Server-Sent Events)",
             text("Events without an end.", "text/event-stream"), errors.NOT_READY, errors.TOO_MANY_STREAMS,
@@ -411,6 +425,10 @@ def _parameters(settings: Settings) -> dict[str, Json]:
             "query", {"type": "boolean", "default": False}, "Stop even if a member cannot save all its data.",
         ),
         "since": _parameter("query", Annotated[str, Meta(pattern="^[0-9]{0,15}$")], "A moment in unix ms."),
+        "previewKey": _parameter("query", key, "A key.", name="key", required=True),
+        "browseLimit": _parameter(
+            "query", Annotated[int, Meta(ge=1, le=INSPECTED_KEYS_MAX)], "Most keys of a page.", name="limit"
+        ),
         "ringKey": _parameter("query", key, "A key.", name="key"),
         "If-Match": _parameter("header", tags, "The current value must have one of these tags (RFC 9110, 13.1.1)."),
         "If-None-Match": _parameter(
@@ -570,6 +588,8 @@ def _schemas() -> dict[str, Json]:
     versions: Json = {"release": str | None, "version_max": int | None}
     member = _object(_MEMBER, **versions, http=str, peer=str, zone=str, weight=float, gossip=gossip)
     owner = _object(id=_Id, share=_Share, replica_share=_Share, tokens=Annotated[int, Meta(ge=1)])
+    browsed = _object(key=_Key, type=str | None, size_bytes=int | None, ttl_ms=int | None)
+    estimate = _object(keys=int, memory_bytes=int)
     page = dict[str, Any] | None
     said = _object(id=_Id, http=str, answered=bool, reason=str, took_ms=float, views=page, info=page)
     return {
@@ -617,6 +637,12 @@ def _schemas() -> dict[str, Json]:
         "Ring": _object(epoch=str, digest=str, virtual_nodes=int, owners=[owner], pending=list[_Id]),
         "RingOrKey": {"oneOf": [_ref("schemas", "Ring"), _ref("schemas", "KeyOwners")]},
         "HotKeys": _object(node=_Id, keys=[_object(key=_Key, share=_Share)]),
+        "BrowsedKeys": _object(keys=[browsed], cursor=str | None, searched=_Share, detailed=bool),
+        "Preview": _object(
+            browsed, length=int | None,
+            items=[{"type": "object", "additionalProperties": _object(text=str, size_bytes=int)}],
+        ),
+        "Prefixes": _object(estimate, sampled=int, slots=int, prefixes=[_object(estimate, prefix=_Key)]),
         "Timeline": _object(events=[_object(**get_type_hints(TimelineEntry), sequence=int)]),
         "Certificate": {
             **CERTIFICATE,

@@ -17,7 +17,10 @@ _PATHS: Final = {
         "/debug", "/debug/cluster", "/debug/views", "/debug/ring", "/debug/timeline", "/debug/events",
         "/debug/certificate/{id}", "/debug/cluster/certificate/{id}", "/debug/history",
     ),
-    ("GET", Role.READ): (KEY_ROUTE, "/scan", "/debug/hotkeys", "/cluster/explain/{key}"),
+    ("GET", Role.READ): (
+        KEY_ROUTE, "/scan", "/debug/hotkeys", "/debug/keys", "/debug/value", "/debug/prefixes",
+        "/cluster/explain/{key}",
+    ),
     ("POST", Role.READ): ("/batch",),  # The command layer checks each of its operations.
     ("PUT", Role.WRITE): (KEY_ROUTE,),
     ("POST", Role.WRITE): (KEY_ROUTE,),

@@ -1,0 +1,184 @@
+"""The documents of the key browser on `/debug`: a page of keys, the preview of one, and the memory by prefix.
+
+They consist of surveys (`zephyr.replication.survey`), which change nothing. Each document has a limit for its surveys
+and for its time, which is below the 4 s for which the page waits. Below cluster version 4, there are only names.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from typing import Any
+
+from zephyr.api import errors
+from zephyr.api.backend import Backend, ask
+from zephyr.api.errors import RefusedError
+from zephyr.api.http.parameters import lenient_parameter, parse_count, parse_database, parse_prefix
+from zephyr.api.http.scan import cursor_text, parse_cursor
+from zephyr.api.http.targets import key_text
+from zephyr.api.limits import checked_key
+from zephyr.api.scan import BEGINNING, Scan
+from zephyr.config import SLOTS
+from zephyr.node import Node
+from zephyr.protocol import features
+from zephyr.protocol.limits import INSPECTED_KEYS_MAX, LIST_PAGE_SLOTS_MAX
+from zephyr.protocol.model import (
+    Failure,
+    Inspection,
+    InspectRequest,
+    Instant,
+    Preview,
+    Sample,
+    SampleRequest,
+    ScanRequest,
+    ValueFacts,
+)
+
+REQUESTS_MAX = 4
+"""Limit of documents under way at one node, so that browsing leaves most surveys to applications."""
+SEARCH_S = 1.0
+"""After this time, a listing ends with the keys that it has found, and a cursor."""
+SAMPLING_S = 2.0
+"""After this time, a sample covers no further slots."""
+PREFIXES_MAX = 20
+"""The largest prefixes are named. The others count only in the sums."""
+_ITEM_NAMES = {"hash": ("field", "value"), "zset": ("member", "score"), "set": ("member",)}
+"""The words of one item by type. Strings and lists have only a `value`."""
+
+Json = dict[str, Any]
+
+
+class Browser:
+    """Makes the documents from the query of a request. Each method raises `RefusedError`."""
+
+    def __init__(self, backend: Backend, now: Callable[[], Instant], node: Callable[[], Node]) -> None:
+        self._backend = backend
+        self._now = now
+        self._node = node
+        self._under_way = 0
+
+    async def keys(self, query: bytes) -> Json:
+        """Return the next keys with a prefix, each with its type, size and TTL."""
+        database, cursor = _database(query), _text(query, "cursor")
+        limit = parse_count("limit", _text(query, "limit", str(INSPECTED_KEYS_MAX)), INSPECTED_KEYS_MAX)
+        start = parse_cursor(cursor) if cursor else BEGINNING
+        scan = Scan(ScanRequest(parse_prefix(_text(query, "prefix")), limit, start, database=database), SEARCH_S)
+        with self._turn():
+            began_s = self._now().monotonic_s
+            while (request := scan.due(self._now().monotonic_s - began_s)) is not None:
+                scan.take(await ask(self._backend, request, self._now()))
+            is_detailed = self._node().calls.has(features.BROWSING)
+            if is_detailed and scan.keys:
+                rows = await self._inspected(InspectRequest(database, tuple(scan.keys)))
+            else:
+                rows = [{"key": key_text(name), "type": None, "size_bytes": None, "ttl_ms": None} for name in scan.keys]
+        return {
+            "keys": rows,
+            "cursor": None if scan.cursor is None else cursor_text(scan.cursor),
+            "searched": 1.0 if scan.cursor is None else scan.cursor.slot / SLOTS,
+            "detailed": is_detailed,
+        }
+
+    async def value(self, query: bytes) -> Json:
+        """Return the same of one key, and the beginning of its value."""
+        if not (name := _text(query, "key").encode("latin-1")):
+            raise RefusedError(errors.BAD_PARAMETER, "name a key: key=NAME")
+        request = InspectRequest(_database(query), (checked_key(name),), wants_preview=True)
+        with self._turn():
+            rows = await self._inspected(request)
+        if not rows:
+            raise RefusedError(errors.NOT_FOUND, "the key has no value")
+        return rows[0]
+
+    async def prefixes(self, query: bytes) -> Json:
+        """Return estimates for the keys with a prefix, in all and by their next segment."""
+        request = SampleRequest(_database(query), parse_prefix(_text(query, "prefix")))
+        samples: list[Sample] = []
+        with self._turn():
+            until_s = self._now().monotonic_s + SAMPLING_S
+            for first_slot in range(0, SLOTS, LIST_PAGE_SLOTS_MAX):
+                request.first_slot = first_slot
+                samples.append(await ask(self._backend, request, self._now()))
+                request.passed_over += samples[-1].silent  # The next owners take their slots.
+                if samples[-1].failure is not None or self._now().monotonic_s >= until_s:
+                    break
+        _check(samples[0])
+        return _prefixes_page(request.prefix, samples)
+
+    @contextmanager
+    def _turn(self) -> Iterator[None]:
+        self._node()  # It refuses while the node starts.
+        if self._under_way >= REQUESTS_MAX:
+            raise RefusedError(errors.OVERLOADED, f"this node already browses keys for {REQUESTS_MAX} requests")
+        self._under_way += 1
+        try:
+            yield
+        finally:
+            self._under_way -= 1
+
+    async def _inspected(self, request: InspectRequest) -> list[Json]:
+        """Return a row for each key that has a value at this moment."""
+        inspection: Inspection = await ask(self._backend, request, self._now())
+        _check(inspection)
+        unix_ms = self._node().clock.now_unix_ms(self._now().unix_ms)
+        return [
+            _row(name, value, unix_ms) | (_preview(value.value_type, value.preview) if request.wants_preview else {})
+            for name, value in zip(request.names, inspection.values, strict=True)
+            if value is not None and not 0 < value.expires_unix_ms <= unix_ms
+        ]
+
+
+def _text(query: bytes, name: str, default: str = "") -> str:
+    """Return a parameter with a character for each byte."""
+    if [part.partition(b"=")[0] for part in query.split(b"&")].count(name.encode()) > 1:
+        raise RefusedError(errors.BAD_PARAMETER, f"{name} is given twice")
+    value = lenient_parameter(query, name)
+    return default if value is None else value.decode("latin-1")
+
+
+def _database(query: bytes) -> int:
+    return parse_database(_text(query, "database", "0"))
+
+
+def _check(result: Inspection | Sample) -> None:
+    if result.failure is not None:
+        raise RefusedError(errors.FAILURES[result.failure], result.detail)
+
+
+def _row(name: bytes, value: ValueFacts, unix_ms: int) -> Json:
+    ttl_ms = value.expires_unix_ms - unix_ms if value.expires_unix_ms else None
+    return {"key": key_text(name), "type": value.value_type, "size_bytes": value.size_bytes, "ttl_ms": ttl_ms}
+
+
+def _preview(value_type: str, preview: Preview | None) -> Json:
+    if preview is None:
+        return {"length": None, "items": []}
+    names = _ITEM_NAMES.get(value_type, ("value",))
+    words = [{"text": key_text(word.start), "size_bytes": word.size_bytes} for word in preview.words]
+    items = [dict(zip(names, words[at:], strict=False)) for at in range(0, len(words), len(names))]
+    return {"length": preview.length, "items": items}
+
+
+def _prefixes_page(prefix: bytes, samples: list[Sample]) -> Json:
+    """Add the samples up, and extend them to the slots that they lack."""
+    slots = sum(sample.slots for sample in samples)
+    if not slots:
+        raise RefusedError(
+            errors.FAILURES[Failure.UNAVAILABLE], "the owners of all slots are absent or still catching up"
+        )
+    keys, size_bytes = Counter[bytes](), Counter[bytes]()
+    for found in (found for sample in samples for found in sample.sums):
+        keys[found.segment] += found.keys
+        size_bytes[found.segment] += found.size_bytes
+
+    def estimate(some_keys: int, some_bytes: int) -> Json:
+        return {"keys": round(some_keys * SLOTS / slots), "memory_bytes": round(some_bytes * SLOTS / slots)}
+
+    largest = [segment for segment, _ in size_bytes.most_common(PREFIXES_MAX + 1) if segment][:PREFIXES_MAX]
+    return {
+        **estimate(keys.total(), size_bytes.total()),
+        "sampled": sum(sample.picked for sample in samples),
+        "slots": slots,
+        "prefixes": [{"prefix": key_text(prefix + item), **estimate(keys[item], size_bytes[item])} for item in largest],
+    }
