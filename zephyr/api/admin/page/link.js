@@ -83,8 +83,9 @@ export class Link {
   }
 
   /** Ask the node for one page. Throws where there is no answer, or one without success: then with its `status`. */
-  async get(path) {
-    const response = await fetch(ownUrl(path), { signal: AbortSignal.timeout(ANSWER_MS_MAX), cache: "no-store" });
+  async get(path, ...signals) {
+    const signal = AbortSignal.any([AbortSignal.timeout(ANSWER_MS_MAX), ...signals]);
+    const response = await fetch(ownUrl(path), { signal, cache: "no-store" });
     const document = await response.json();
     if (!response.ok)
       throw Object.assign(new Error(document.detail ?? `status ${response.status}`), { status: response.status });

@@ -6,6 +6,7 @@
 
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { banner } from "./banner.js";
+import { KeyBrowser } from "./browser.js";
 import { causes, findCauses } from "./causes.js";
 import { Certificates } from "./certificate.js";
 import { figures } from "./figures.js";
@@ -33,6 +34,7 @@ const spoken = document.getElementById("spoken");
 const link = new Link(draw);
 const timeline = new Timeline(draw);
 const keyOwners = new KeyOwners(link, draw);
+const keyBrowser = new KeyBrowser(link, draw, showReplicas);
 const certificates = new Certificates(link, draw);
 const chosen = { isPaused: false, areGoneShown: false };
 const colours = new Map();
@@ -60,6 +62,7 @@ function draw() {
     if (chosen.isPaused) {
       render(header(), root.querySelector(".top-holder"));
       certificates.draw();
+      keyBrowser.draw(root.querySelector(".browser"));
       return;
     }
     drawAll();
@@ -78,6 +81,7 @@ function drawAll() {
   render(page(said, found, known), root);
   render(header(), root.querySelector(".top-holder"));
   certificates.draw();
+  keyBrowser.draw(root.querySelector(".browser"));
   timeline.observe(root.querySelector(".timeline-picture"));
   const level = said.level === "calm" && isSuffering ? "watch" : said.level;
   document.title = `${TITLE_SIGNS[level]}${link.views.cluster} · ${link.views.node} · ZephyrCache`;
@@ -92,7 +96,9 @@ function page(said, found, known) {
         ${matrix(known)} ${ring(known)}
       </div>
       ${figures(known)} ${misses(known)}
-      ${timeline.show(known)} ${troubles(known)} ${slowest(known)} ${keyOwners.show(known)}
+      ${timeline.show(known)} ${troubles(known)} ${slowest(known)}
+      <section class="panel browser" id="keys"></section>
+      ${keyOwners.show(known)}
     </main>
     <footer>
       <p>
@@ -114,6 +120,7 @@ function header() {
       cluster <b>${views.cluster}</b>, as <b>${views.node}</b> sees it
       ${self?.info ? quiet(`· ${self.http} · ${self.info.version}`) : nothing}
     </p>
+    <a href="#keys">Keys</a>
     <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused ? "paused" : state}</p>
     <button type="button" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
       ${chosen.isPaused ? "Go on" : "Pause"}
@@ -124,6 +131,12 @@ function header() {
 function linkState() {
   if (link.lostSinceS !== null) return ["lost", "no answer"];
   return link.isFollowing ? ["calm", "live"] : ["watch", "asking each second"];
+}
+
+/** The key box is not drawn while the page is paused. */
+function showReplicas(encoded, database) {
+  chosen.isPaused = false;
+  keyOwners.choose(encoded, database);
 }
 
 function togglePause() {
