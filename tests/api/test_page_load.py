@@ -187,3 +187,9 @@ async def test_only_the_dead_are_red_and_each_mark_of_the_timeline_is_explained(
     *living, red = (colorsys.rgb_to_hsv(*map(int, re.findall(r"\d+", colour)))[0] for colour in colours)
     assert len(living) == 24
     assert min(min(abs(hue - red), 1 - abs(hue - red)) for hue in living) > 1 / 8
+
+
+async def test_a_subscription_to_keyspace_events_is_not_said_to_fail(new_page):
+    waiting = {"troubles": [trouble("PSUBSCRIBE", reason="no-keyspace-events")]}
+    page, _ = await open_page(new_page, Backend(with_infos(waiting, {}, {})))
+    await expect(page.locator(".causes li")).to_contain_text("PSUBSCRIBE waits for keyspace events, which are never")

@@ -126,6 +126,7 @@ function refusals(gathered) {
 
 function refusalTitle(row) {
   const command = outside(row.command);
+  if (row.reason === "no-keyspace-events") return html`${command} waits for keyspace events, which are never sent`;
   if (row.summary === ABOVE_VALUE_MAX) return html`A value above --value-max was refused (${command})`;
   return row.summary === NOT_SUPPORTED ? html`${command} is not supported` : html`${command} fails: ${reasonOf(row)}`;
 }
