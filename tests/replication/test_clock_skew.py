@@ -131,6 +131,15 @@ def test_a_record_with_a_stamp_from_far_ahead_does_not_count():
     assert completed(coordinator.replied(second.call_id, Status.OK, acknowledged(), at(2.2))).failure is None
 
 
+@pytest.mark.parametrize("has_jumped", [False, True])
+def test_a_late_answer_keeps_the_trust_in_a_clock_but_does_not_restore_it(has_jumped):
+    skew = build("n1", "n2", "n3").skew
+    skew.heard("n2", at(1).unix_ms, at(1))
+    now = Instant(AGE_MAX_S, at(AGE_MAX_S).unix_ms + 900 * has_jumped)
+    skew.heard("n2", at(AGE_MAX_S - 0.5).unix_ms, now, asked_s=AGE_MAX_S - 1.5)
+    assert skew.is_trusted(Instant(now.monotonic_s + 2, now.unix_ms + 2000)) is not has_jumped
+
+
 def test_answers_that_are_long_on_their_way_are_no_sign_of_a_wrong_clock():
     coordinator = build("n1", "n2", "n3")
     for number in range(3):
