@@ -130,3 +130,18 @@ def test_a_check_is_green_with_the_safeguard_and_red_without(name, monkeypatch):
     assert plan().colour == "green"
     monkeypatch.setattr(*change)
     assert plan().colour == "red"
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize(("stalled", "recorded"), [({}, "leave"), ({"n4": True}, "kill")])
+def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_ends(stalled, recorded):
+    plan = Plan()
+    plan.simulation.start("n4")
+    plan.wait(5)
+    plan.simulation.tcp_stalled = stalled
+    plan.simulation.leave("n1")
+    plan.wait(SETTINGS.drain_timeout + 2)
+    assert plan.simulation.nodes["n1"].stopped
+    plan.simulation.crash("n1")
+    plan.simulation.start("n1")
+    assert [item.fault for item in plan.simulation.history.faults] == [recorded]
