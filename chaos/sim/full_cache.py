@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import Settings
-from zephyr.protocol.model import NodeId, ReadRequest, WriteRequest
+from zephyr.protocol.model import NodeId, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
 MEMORY_BYTES = 1 << 20
@@ -22,8 +22,8 @@ WORKING_SET = tuple(b"working-%d" % number for number in range(ROOM // 3))
 START_S = 3.8
 """All nodes are in the ring by then, and they are full before the first fault."""
 STEP_S = 0.25
-IDLE_MAX_S = 100.0
-"""The working set has been in use for most of a minute, so it ages after two minutes without a read."""
+GRACE_PER_SPAN = 2
+"""An entry is promised protection for twice as long as it has been in use (docs/replication.md)."""
 
 
 def full_settings(settings: Settings) -> Settings:
@@ -38,11 +38,11 @@ class FullCache:
         self._simulation = simulation
         self._ids = ids
         self._count = 0
-        self._end_s = 0.0
+        self._reads: list[tuple[float, bytes, Outcome | tuple[str, int]]] = []
 
     def start(self, end_s: float) -> None:
         """Fill the cluster, and then read and write until `end_s`."""
-        at, self._end_s = self._simulation.at, end_s
+        at = self._simulation.at
         at(START_S, lambda: self._submit(*[WriteRequest(key, VALUE) for key in WORKING_SET]))
         at(START_S + 0.1, self._read_all)
         at(START_S + 0.6, self._fill)
@@ -55,7 +55,7 @@ class FullCache:
 
         Unless the faults are known to keep data, a key may be gone from all owners, because they crashed together.
         """
-        if self._simulation.now_s > self._end_s + IDLE_MAX_S:
+        if self._may_have_aged():
             self._read_all()
             self._simulation.run_until(self._simulation.now_s + 0.5)
         self._fill()
@@ -67,6 +67,16 @@ class FullCache:
         self._simulation.run_until(self._simulation.now_s + 1.5)
         for key in kept:
             assert all(self._copies(key)), f"{key!r} is in use, but its owners have these copies: {self._copies(key)}"
+
+    def _may_have_aged(self) -> bool:
+        """Return whether the grace of a key may have ended. A read that has failed was no use of it."""
+        used_s = dict.fromkeys(WORKING_SET, START_S)
+        for at_s, key, result in self._reads:
+            outcome = result if isinstance(result, Outcome) else self._simulation.outcomes.get(result)
+            if outcome is not None and outcome.failure is None:
+                used_s[key] = at_s
+        oldest_s = min(used_s.values())
+        return self._simulation.now_s > oldest_s + GRACE_PER_SPAN * (oldest_s - START_S)
 
     def _check_start(self) -> None:
         assert all(all(self._copies(key)) for key in WORKING_SET), "the working set did not survive the first fill"
@@ -80,7 +90,9 @@ class FullCache:
         running = [node_id for node_id in self._ids if self._simulation.is_running(node_id)]
         node_id = next((item for item in running if not self._simulation.nodes[item].node.coordinator.skew.is_off), "")
         for request in requests if node_id else ():
-            self._simulation.submit(node_id, request)
+            result = self._simulation.submit(node_id, request)
+            if isinstance(request, ReadRequest):
+                self._reads.append((self._simulation.now_s, request.key, result))
 
     def _read_all(self) -> None:
         self._submit(*[ReadRequest(key) for key in WORKING_SET])
