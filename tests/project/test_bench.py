@@ -42,7 +42,7 @@ def test_a_plain_run_rewrites_each_row_of_the_page_and_says_where_it_ran(tmp_pat
 def test_a_partial_run_rewrites_only_the_rows_that_it_measured(tmp_path):
     page = tmp_path / "page.md"
     page.write_text(PAGE)
-    get, put = selected(["resp-get", "resp-set"])
+    get, put = selected(["resp-get", "resp-quorum-set"])
     update_document([Finding(get, Measured(0.5, "1/s", "2/s", (4, 3))), Finding(put, None, "wrk is missing")], page)
     changed = [new for old, new in zip(PAGE.split("\n"), page.read_text().split("\n"), strict=True) if old != new]
     assert changed == ["| `resp-get` | GET, one node, against redis-server | 1/s | 2/s | 4.0 / 3.0 | 0.5x CPU |"]
