@@ -464,3 +464,30 @@ def test_a_node_is_not_ready_while_a_slow_disk_keeps_it_from_serving(monkeypatch
     assert {cluster.node(node_id).readiness() for node_id in cluster.ids} == {("removing the state file",)}
     cluster.wait(10)
     assert ({cluster.node(node_id).readiness() for node_id in cluster.ids}, cluster.get(KEY)) == ({()}, b"new")
+
+
+def drain_n4(cluster, *, is_barred):
+    cluster.simulation._handle(cluster.simulation.nodes["n1"], DrainRequested("n4", is_drained=is_barred))
+
+
+def switch_etcd_off(cluster, *, is_barred):
+    cluster.set_etcd(is_up=not is_barred)
+
+
+@thorough
+@pytest.mark.parametrize("bar", [drain_n4, switch_etcd_off])
+def test_a_node_that_can_get_no_place_is_ready_with_its_file_on_the_disk(monkeypatch, bar):
+    monkeypatch.setattr("zephyr.chaos.sim.simulator.SPEND_S", 6.0)
+    cluster = Stops(4, restart_grace=1.0)
+    cluster.stop("n4")
+    cluster.until(lambda: "n4" not in cluster.node("n1").record.ids and cluster.node("n1").record.step == "settled")
+    bar(cluster, is_barred=True)
+    cluster.begin("n4", wait_s=8)
+    assert "n4" in cluster.simulation.files
+    assert (cluster.node("n4").readiness(), cluster.get(KEY, by="n4")) == ((), b"old")
+    bar(cluster, is_barred=False)
+    cluster.until(lambda: "n4" in cluster.node("n4").record.ids)
+    cluster.wait(3)
+    assert cluster.node("n4").readiness() == ("removing the state file",)
+    cluster.until(cluster.is_in_sync)
+    assert "n4" not in cluster.simulation.files

@@ -119,7 +119,7 @@ class Readiness:
             return f"too few owners can be reached: about {100 * served // SLOTS_SAMPLED} % of the keys can be served"
         if not self._has_settled:
             return self._why_unsettled(view)
-        return "removing the state file" if self._saved.is_on_disk else ""
+        return "removing the state file" if self._saved.holds_back(self._cluster.record) else ""
 
     def _why_unsettled(self, view: ClusterView) -> str:
         if _awaits_place(self._settings.id, view):

@@ -126,6 +126,10 @@ class SavedState:
         last = self._control.comeback.outlook.last
         return self._restore.pages_left > 0 and last is not None and majority(last) == 1
 
+    def holds_back(self, record: RingRecord | None) -> bool:
+        """Return whether requests wait for the removal of the file. A node without a place keeps it, and serves."""
+        return self.is_on_disk and self._has_place(record)
+
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work."""
         if self.state == "used":
