@@ -1,4 +1,4 @@
-"""Four client libraries with their default settings, each in three ways, through every kind of change of a cluster."""
+"""Four client libraries, each in three ways, through every kind of change of a cluster."""
 
 import pytest
 from following import CHANGES, REDIS_PORT, follow, open_site

@@ -105,14 +105,17 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
 
 
 @pytest.mark.thorough
-async def test_a_node_that_stops_names_a_peer(tmp_path):
+async def test_a_node_that_stops_names_a_peer_to_those_who_ask(tmp_path):
     async def names_a_peer():
         return int((await ask(port, "SENTINEL GET-MASTER-ADDR-BY-NAME any"))[1]) in {*nodes} - {port}
 
     with three_nodes(tmp_path, *CLUSTER_PORT, "--shutdown-delay", "60s", "--drain-timeout", "100s") as nodes:
         port = min(nodes)
-        nodes[port].signal(signal.SIGTERM)
-        await until(names_a_peer)
+        async with connected(port) as events:
+            await events("SUBSCRIBE +switch-master")
+            nodes[port].signal(signal.SIGTERM)
+            await until(names_a_peer)
+            assert await events("PING") == [b"pong", b""], "it announces none while it takes commands"
 
 
 async def test_a_master_is_described_with_the_fields_that_clients_read():

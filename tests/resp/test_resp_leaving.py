@@ -11,6 +11,7 @@ from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.api import listener
 from zephyr.api.client_socket import ClientLimits
+from zephyr.api.resp.cluster.masters import Masters, Peer
 from zephyr.node import Node
 from zephyr.protocol.model import Failure
 
@@ -95,6 +96,48 @@ async def test_a_transaction_whose_reply_has_begun_is_finished(served, redis, mo
     await until(lambda: 'cause="stopping"} 1' in served.metrics())
     served.release()
     assert await redis.ended() == b"*3\r\n:1\r\n:1\r\n:1\r\n"
+
+
+async def follower_of(served, monkeypatch):
+    """Return a subscriber of Sentinel at a node that has had a peer."""
+    for peers in ([Peer("n2", "n2:1")], []):
+        monkeypatch.setattr(Masters, "peers", lambda _self, peers=peers: peers)
+        served.api.masters.events()
+    follower = await served.connect()
+    await follower("SUBSCRIBE +switch-master")
+    return follower
+
+
+async def test_sentinel_announces_a_peer_only_when_no_reply_can_be_on_its_way(monkeypatch):
+    async with serving(replace(PATIENT, last_read_s=NEVER_S, close_s=NEVER_S)) as served:
+        follower, redis = await follower_of(served, monkeypatch), await served.connect()
+        served.holding = {b"a"}
+        redis.send("INCR a")
+        await until(served.held)
+        served.http.stop_accepting()
+        await until(lambda: served.api.listener.is_hurried)
+        assert await follower("PING") == [b"pong", b""]
+        served.release()
+        assert await redis.ended() == b":1\r\n"
+        served.api.listener._look_for_ends()
+        assert await follower("PING") == [b"pong", b""]
+        redis.writer.close()
+        assert [text.split()[-2:] for *_, text in await follower.read(2)] == [[b"n2", b"1"]] * 2
+        assert await follower.ended() == b""
+        follower.writer.close()
+
+
+@pytest.mark.parametrize(("left_s", "close_s"), [(0, NEVER_S), (NEVER_S, 0)])
+async def test_a_command_that_does_not_end_cannot_keep_that_announcement_back(monkeypatch, left_s, close_s):
+    monkeypatch.setattr(listener, "QUIET_WAIT_S_MAX", 0)
+    async with serving(replace(PATIENT, last_read_s=0, close_s=close_s)) as served:
+        follower, redis = await follower_of(served, monkeypatch), await served.connect()
+        served.holding = {b"a"}
+        redis.send("INCR a")
+        await until(served.held)
+        served.http.stop_accepting(left_s)
+        assert (await follower.ended()).count(b"+switch-master") == 2
+        served.release()
 
 
 async def test_the_node_does_not_end_before_a_client_can_have_read_its_last_reply():

@@ -110,6 +110,8 @@ class Connections:
         """Whether a connection ends after its next response, if its protocol can say so, or else once it is quiet."""
         self.is_hurried = False
         """Whether the node no longer waits for a connection to be quiet, but ends it between two requests."""
+        self.has_served = False
+        """Whether a draining node is done with each connection, unless that `awaits_farewell`."""
         self.is_stopping = False
         """Whether a connection ends as soon as it is idle."""
         self.read_buffer = mmap.mmap(-1, READ_BYTES_MAX)  # A slice of it is `bytes`, with one copy.
@@ -237,6 +239,10 @@ class ClientSocket:
 
     def may_stay_idle(self) -> bool:
         """Return whether the client is exempt from the idle timeout."""
+        return False
+
+    def awaits_farewell(self) -> bool:
+        """Return whether a draining node keeps the connection until last, to tell its client where to go."""
         return False
 
     def is_between_requests(self) -> bool:

@@ -79,6 +79,7 @@ class RedisApi(Shared):
             self.topology = Topology(node, tell, monotonic_s())
             node.services.add(ReportSlotMap, self.topology.receive)
         self.masters = Masters(node, self.bound_address)
+        self.listener.farewell = self._say_farewell
         names = [name.encode() for name in self.commands.settings.redis_sentinel_names]
         self.spread = Spread(node, tell, self.view_changed.set, names or self.masters.listed_names)
         node.services.add(ReportReadiness, self.spread.receive)
@@ -106,6 +107,16 @@ class RedisApi(Shared):
         change = self.spread.poll(monotonic_s())
         if change is not None and not self.listener.is_draining:  # It is about to lose peers that are well.
             subscriptions.push_events(self, "sentinel", change.events)
+
+    def _say_farewell(self) -> None:
+        assert self.masters is not None
+        events = self.masters.farewell()
+        subscriptions.push_events(self, "standalone", lambda _host: events)
+        self._dismiss_followers("stopping")
+
+    def _dismiss_followers(self, cause: str) -> None:
+        for session in [item for item in self.sessions.values() if item.follows_master]:
+            session.leave(cause)
 
     def adapters(self) -> dict[type, Callable[[Any], None]]:
         """Return what executes the node's effects on subscribers."""

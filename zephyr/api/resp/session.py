@@ -13,7 +13,7 @@ from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
-from zephyr.api.resp.cluster.masters import Masters
+from zephyr.api.resp.cluster.masters import SWITCH_MASTER, Masters
 from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import Pace
@@ -27,6 +27,7 @@ from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares
 from zephyr.protocol.model import Address, Failure
+from zephyr.protocol.posts import CHANNEL
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
 from zephyr.telemetry.troubles import Sender
@@ -176,6 +177,13 @@ class Session:
     def is_only_subscriber(self) -> bool:
         """Whether the connection takes hardly any other commands."""
         return self.subscription_count > 0 and self.protocol == 2
+
+    @property
+    def follows_master(self) -> bool:
+        """Whether the client listens at `--redis` for a new master, and for no messages of applications."""
+        if SWITCH_MASTER not in self.subscriptions[CHANNEL] or self.mode != "standalone":
+            return False
+        return not any(any(held.values()) for held in self.subscriptions)
 
     @property
     def port(self) -> int:

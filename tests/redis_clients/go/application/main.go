@@ -49,7 +49,9 @@ func connect(way string, addresses []string) redis.UniversalClient {
 	case "proxy":
 		return redis.NewClient(&redis.Options{Addr: addresses[0]})
 	case "sentinel":
-		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "any", SentinelAddrs: addresses})
+		// Whenever it learns of another master, it closes the connections that are in use. By default, it would then
+		// repeat their commands. Each new connection asks a sentinel, so no order of events rules that out.
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "any", SentinelAddrs: addresses, MaxRetries: -1})
 	default:
 		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: addresses})
 	}

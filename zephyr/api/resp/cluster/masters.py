@@ -12,6 +12,7 @@ from zephyr.protocol.model import Address, NodeId
 STANDALONE_PORT: Final = "sentinel"
 """The extension of a member that holds the address of its `--redis` port."""
 USUAL_NAME: Final = b"mymaster"
+SWITCH_MASTER: Final = b"+switch-master"
 NAMES_MAX: Final = 64
 NAME_BYTES_MAX: Final = 256
 
@@ -38,8 +39,8 @@ class Masters:
         self._known: dict[NodeId, Peer] = {}
         """The peers that have not been announced as gone."""
         self._is_cut_off = False
-        self._successor = b""
-        """The place of the peer that this node has announced since it began to stop."""
+        self._successor: Peer | None = None
+        """The peer for the `farewell`. A node that has left the cluster may know none by then."""
 
     def peers(self) -> list[Peer]:
         """Return the other members that serve, beginning after this node's id."""
@@ -63,16 +64,20 @@ class Masters:
 
     def events(self) -> list[tuple[bytes, bytes]]:
         """Return what has happened since the last call, as (channel, message)."""
-        before, was_cut_off, own = self._known, self._is_cut_off, self._own.place
+        before, was_cut_off = self._known, self._is_cut_off
         self._known, self._is_cut_off = {peer.id: peer for peer in self.peers()}, is_cut_off(self._node)
-        names = dict.fromkeys([*self.listed_names, *self._asked_names])
+        self._successor = next(iter(self._known.values()), self._successor)
         if self._is_cut_off and not was_cut_off:
-            return [(b"+sdown", b"master %b %b" % (name, own)) for name in names]
-        successor = None if self._node.member.state == "serving" else self.master()
-        if successor is not None and successor is not self._own and successor.place != self._successor:
-            old, self._successor = self._successor or own, successor.place
-            return [(b"+switch-master", b"%b %b %b" % (name, old, successor.place)) for name in names]
+            return [(b"+sdown", b"master %b %b" % (name, self._own.place)) for name in self._names()]
         gone = next((peer for peer in before.values() if peer.id not in self._known), None)
-        if gone is None or self._node.readiness():
-            return []
-        return [(b"+switch-master", b"%b %b %b" % (name, gone.place, own)) for name in names]
+        return [] if gone is None or self._node.readiness() else self._switch(gone, self._own)
+
+    def farewell(self) -> list[tuple[bytes, bytes]]:
+        """Return the last events of a node that stops."""
+        return [] if self._successor is None else self._switch(self._own, self._successor)
+
+    def _names(self) -> list[bytes]:
+        return [*dict.fromkeys([*self.listed_names, *self._asked_names])]
+
+    def _switch(self, old: Peer, new: Peer) -> list[tuple[bytes, bytes]]:
+        return [(SWITCH_MASTER, b"%b %b %b" % (name, old.place, new.place)) for name in self._names()]

@@ -5,7 +5,9 @@ Each node is a sentinel. `--redis-sentinel-port` serves nothing else, and spread
 
 At `--redis`, a node is for any name its own master. One that is not ready names a peer. Most clients ask again when
 their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a peer goes
-away, and a peer when it stops. node-redis first reconnects to the same node, so one that is cut off says `+sdown`.
+away. One that stops announces a peer, but only after its last reply: on that event go-redis closes the connections
+that are in use, and repeats their commands. node-redis first reconnects to the same node, so one that is cut off says
+`+sdown`.
 
 There are no replicas. Predis and others ask a listed one for its role, and fail unless it says that it is a replica.
 """
