@@ -156,6 +156,22 @@ async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_pa
         assert b"fail" not in await ask(one, "CLUSTER NODES")
 
 
+@pytest.mark.parametrize(
+    ("setting", "count"), [({"redis_cluster": "on"}, 1), ({"redis_cluster_port": "127.0.0.1:0"}, 0)]
+)
+async def test_only_the_cluster_port_leaves_a_shard_channel_to_the_node_of_its_slot(setting, count):
+    """`--redis-cluster` sends no MOVED and also has standalone clients, which ask where they have subscribed."""
+    async with serving(**setting) as served:
+        served.api.topology = topology = Topology(node_with([row("n1"), row("n2")]), id, 0.0)
+        topology.poll(0.0)
+        foreign = next(name for name in NAMES if topology.map.by_slot[key_slot(name)] is not topology.map.own)
+        port = parse_address(served.api.cluster_address or served.api.bound_address)[1]
+        async with connected(port) as subscriber:
+            await subscriber(["SSUBSCRIBE", foreign])
+            replies = await ask(port, ["PUBSUB", "SHARDNUMSUB", foreign], "PUBSUB SHARDCHANNELS")
+        assert replies == [[foreign, count], [foreign] * count]
+
+
 @pytest.mark.parametrize("standalone", ["on", "off"])
 async def test_a_strictly_standalone_port_knows_no_cluster(standalone):
     commands = [f"CLUSTER {what}" for what in ("SLOTS", "SHARDS", "NODES", "INFO", "MYID", "KEYSLOT a")]

@@ -211,8 +211,9 @@ async def _census(session: Session, kind: int, pattern: bytes | None, names: tup
     """Cluster clients ask each node, and add up the replies, or they ask the node of a shard channel's slot.
 
     Subscribers stay where they are when a slot moves. So that node counts those of all nodes, and the others none.
+    That holds only at the cluster port: `--redis-cluster` also has standalone clients, which ask their own node.
     """
-    topology = session.api.topology if session.is_cluster and kind == SHARD_CHANNEL else None
+    topology = session.api.topology if session.is_cluster_port and kind == SHARD_CHANNEL else None
     request = CensusRequest(kind, pattern, names, is_local=session.is_cluster and topology is None)
     counts: dict[bytes, int] = _result(await session.commands.ask(session.caller, Role.READ, request)).replies
     if topology is None:
