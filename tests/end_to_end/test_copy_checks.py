@@ -201,6 +201,32 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
     assert calls == {"lpop": 2, "client|tracking": 1, "renamenx": 1, "pfadd": 1, "xadd": 1}
 
 
+def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours, copy):
+    with client(old) as source, source.pubsub() as subscriber:
+        source.config_resetstat()
+        subscriber.psubscribe("__keyevent@0__:expired")
+        assert subscriber.get_message(timeout=None)["type"] == "psubscribe"
+        code, out, _ = copy(old, ours, "--dry-run")
+    assert (code, b"limited: PSUBSCRIBE (1 call)\n  keyspace events" in out) == (0, True)
+
+
+@pytest.mark.thorough
+def test_a_dry_run_fails_if_the_source_runs_scripts_and_the_target_does_not(old, copy, tmp_path):
+    port, node = free_port(), on_loopback(0, tmp_path)
+    node.start("--etcd", "none", "--cluster", f"plain-{port}", "--redis", str(port), "--redis-scripts", "off")
+    try:
+        block_until(lambda: node.log.exists() and "in-sync" in node.log.read_text())
+        with client(old) as source:
+            source.config_resetstat()
+            assert copy(old, node.http, "--dry-run")[0] == 0
+            source.evalsha(source.script_load("return 1"), 0)
+        for url in (node.http, port):
+            code, out, _ = copy(old, url, "--dry-run")
+            assert (code, b"EVALSHA (1 call), SCRIPT LOAD (1 call)\n  the target runs no" in out) == (1, True)
+    finally:
+        node.kill()
+
+
 def test_redis_as_a_target_has_limits_too(old, back, ours, copy):
     with client(ours) as source, client(old) as other:
         fill(source)
@@ -232,7 +258,7 @@ def test_a_dry_run_predicts_the_copy_at_each_limit(old, copy, tmp_path):
                 source.rpush(f"list {name}", *[bytes(98)] * (199 + more))
                 for kind, count in (("hash", 700), ("set", 700), ("zset", 330)):
                     add(source, kind, f"{kind} {name}", range(count * (1 + 2 * more)), size=100)
-        block_until(lambda: "in-sync" in node.log.read_text())
+        block_until(lambda: node.log.exists() and "in-sync" in node.log.read_text())
         for url in (node.http, port):
             predicted = json.loads(copy(old, url, "--dry-run", "-o", "json")[1])
             assert (predicted["supported"], predicted["unsupported"]) == (9, 11)

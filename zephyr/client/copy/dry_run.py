@@ -8,6 +8,7 @@ from functools import cache, partial
 from typing import Literal, NamedTuple
 
 from zephyr.client.copy import KeyResult, copy_key
+from zephyr.client.copy.limits import SCRIPT_COMMANDS
 from zephyr.client.copy.values import SkippedError, Source, Target, Value, Written
 from zephyr.client.copy.walk import each_key
 from zephyr.redis.missing import why_missing
@@ -20,10 +21,12 @@ _OF_TOOLS = re.compile(
 )
 """Commands that replicas, operators and tools such as this one send. Client libraries do without them."""
 _ONE_KEY_SCRIPTS = "a script on several keys is refused, unless it only removes"
+_SCRIPTS_OFF = "the target runs no scripts; see its --redis-scripts"
 _CAVEATS = {
     **dict.fromkeys(("eval", "evalsha", "eval_ro", "evalsha_ro"), _ONE_KEY_SCRIPTS),
     "exec": "a transaction on several keys is not atomic, and is refused after WATCH",
     "msetnx": "it is refused for several keys",
+    **dict.fromkeys(("subscribe", "psubscribe"), "keyspace events are never sent; only published messages arrive"),
 }
 """What our nodes support only for some arguments, which a server's statistics do not show."""
 _HYPERLOGLOG = re.compile(rb"HYLL[\0\1]\0\0\0.{8}", re.DOTALL)
@@ -47,6 +50,7 @@ def check_commands(source: Source, target: Target) -> list[CommandResult]:
     for name, count in sorted(calls.items(), key=lambda pair: (-pair[1], pair[0])):
         if name in lacking:
             why = why_missing(name.encode()) or why_missing(name.partition("|")[0].encode())
+            why = _SCRIPTS_OFF if name in SCRIPT_COMMANDS else why
             outcome: Literal["unsupported", "administrative"]
             outcome = "administrative" if _OF_TOOLS.fullmatch(name) else "unsupported"
             results.append(CommandResult(name, count, outcome, why.strip("()") if target.is_zephyr else ""))

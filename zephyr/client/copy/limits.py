@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cached_property
 
-from zephyr.client.copy.resp import STRING_BYTES_MAX
+from zephyr.client.copy.resp import STRING_BYTES_MAX, ErrorReply
 from zephyr.client.copy.servers import Servers
 from zephyr.client.copy.values import (
     KINDS,
@@ -29,6 +29,8 @@ MEMBER_EXTRA_BYTES, MEMBER_EXTRA_SHARE = 15, 0.06
 """About the most that a member of a large collection takes beyond its own bytes. A sorted set holds each twice."""
 LISTED_BUT_REFUSED = ("renamenx",)
 """Our nodes list these commands only to explain their refusal."""
+SCRIPT_COMMANDS = ("eval", "evalsha", "eval_ro", "evalsha_ro", "script", "script|exists", "script|flush", "script|load")
+"""They list these even while scripts are turned off."""
 
 
 def is_valid_key(key: bytes) -> bool:
@@ -94,10 +96,23 @@ class Limits:
         [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"COMMAND", b"INFO", command]))
         if not isinstance(reply, list):
             raise SkippedError("the target refuses COMMAND INFO")
-        if not reply or not reply[0] or (self._servers.first.is_zephyr and name in LISTED_BUT_REFUSED):
+        if not reply or not reply[0] or (self._servers.first.is_zephyr and self._is_only_listed(name)):
             return False
         subcommands = [described[0] for described in reply[0][9]] if len(reply[0]) > 9 else []
         return "|" not in name or not subcommands or name.encode() in subcommands
+
+    def _is_only_listed(self, name: str) -> bool:
+        return name in LISTED_BUT_REFUSED or (name in SCRIPT_COMMANDS and self._are_scripts_off)
+
+    @cached_property
+    def _are_scripts_off(self) -> bool:
+        [reply] = self._servers.run_at(None, 0, lambda link: link.attempt([b"SCRIPT", b"EXISTS", b"0" * 40]))
+        if isinstance(reply, ErrorReply) and reply.code == "NOPERM":
+            self._servers.warn(
+                "whether the target runs scripts was not checked: that needs a token with the role write"
+            )
+            return False
+        return isinstance(reply, ErrorReply)
 
     @cached_property
     def _missing_kinds(self) -> set[Kind]:
