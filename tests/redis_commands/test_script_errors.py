@@ -79,6 +79,22 @@ def test_pcall_catches_no_limit(script):
     assert key(b"exists", KEY) == 0
 
 
+@pytest.mark.parametrize("attempt", ["pcall(redis.call, %s)", "pcall(pcall, function() redis.call(%s) end)"])
+@pytest.mark.parametrize(
+    "call",
+    ["'del', 'b'", "'del', KEYS[1], 'b'", "'keys', '*'", "'RENAME', KEYS[1], 'b'", "'lpop', KEYS[1]", "'flushdb'"],
+)
+def test_pcall_hides_no_refusal_of_a_command_that_redis_would_run(attempt, call):
+    key = OneKey()
+    assert key(b"sadd", KEY, b"b") == 1
+    uncaught, refusal = (key(*words_for(f"return redis.{name}({call})")) for name in ("call", "pcall"))
+    reply = key(*words_for(f"{attempt % call} return redis.call('del', KEYS[1])"))
+    assert isinstance(reply, Error)
+    assert (reply.text.startswith(refusal.text), reply.reason, key(b"exists", KEY)) == (True, uncaught.reason, 1)
+    caught = "tostring((pcall(redis.call, 'mistyped')))"
+    assert key(*words_for(f"pcall(redis.pcall, {call}) return {caught}")) == b"false"
+
+
 def test_scripts_that_end_inside_pcall_leave_nothing_in_the_interpreter():
     interpreter, sizes = Interpreter(), []
     script = """

@@ -121,6 +121,8 @@ async def test_it_reads_any_keys_and_a_read_only_one_does_nothing_else(redis):
         (after_listing("redis.call('set', 'other', 'w')"), "may only read and delete them; not 'SET'"),
         (after_listing("redis.call('getdel', 'other')"), "not 'GETDEL'"),
         (after_listing("redis.call('flushall')"), "not 'FLUSHALL'"),
+        (after_listing("pcall(redis.call, 'expire', 'other', 0) return 1"), "not 'EXPIRE'"),
+        (after_listing("pcall(redis.call, 'flushall') return 1"), "not 'FLUSHALL'"),
         (after_listing("redis.call('del', 'other', '')"), "at least one byte"),
         (after_listing("redis.call('del')"), "Wrong number of args"),
         (after_listing("redis.call('keys')"), "Wrong number of args"),

@@ -144,7 +144,7 @@ class Interpreter:
                 self._check_time()
                 self.give_more([*reply.items[start : start + PIECE_ITEMS]])
         else:
-            self._host["give"](to_lua(self._table, as_resp2(reply)))
+            self._host["give"](to_lua(self._table, as_resp2(reply)), isinstance(reply, Error) and reply.is_refusal)
 
     def give_more(self, items: list[Reply]) -> None:
         """Append to the list that was passed to `give`. Raises `LimitError`."""

@@ -187,6 +187,7 @@ local environment = read_only(setmetatable(globals, {
 
 local host = {}
 local main, thread, input, output
+local is_refusal -- Whether `input` is an error that no `pcall` catches.
 
 -- Returns an error and its line. `return f()` leaves no frame, and is usually the last line.
 local function failure(problem)
@@ -228,13 +229,13 @@ function host.extend(list, more)
   for index = 1, #more do list[length + index] = more[index] end
 end
 
-function host.give(reply) input = reply end
+function host.give(reply, is_refused) input, is_refusal = reply, is_refused end
 function host.give_more(items) host.extend(input, items) end
 
 function host.resume()
   is_raising = type(input) == "table" and input.err and not is_protected
   is_protected = false
-  output = is_raising and #attempts == 0 and {false, input} or counted(coroutine.resume(thread, input))
+  output = is_raising and (#attempts == 0 or is_refusal) and {false, input} or counted(coroutine.resume(thread, input))
 end
 
 function host.take()

@@ -12,7 +12,7 @@ from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
-from zephyr.redis.missing import why_not_in_script
+from zephyr.redis.missing import why_missing, why_not_in_script
 from zephyr.redis.replies import (
     ACROSS_KEYS,
     WRONG_ARGUMENT_COUNT,
@@ -40,6 +40,8 @@ LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
+_BEYOND_ONE_KEY: Final = frozenset(b"copy dbsize flushall flushdb move randomkey rename renamenx select sort".split())
+"""Commands that Redis offers to scripts, besides those that `why_missing` explains."""
 _Result = TypeVar("_Result")
 
 
@@ -190,16 +192,17 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
 
 def on_other_key(words: Words) -> Error:
     """Return the reply to a command on a key that the script has not declared."""
-    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
+    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS, is_refusal=True)
 
 
 def _refuse(name: bytes | None, words: Words) -> Error:
     if words[0].lower() not in LISTINGS:
-        reason = why_not_in_script(words[0][:NAME_BYTES_MAX])
-        return Error(f"ERR Unknown Redis command called from script: {command_name(words)} {reason}".rstrip())
+        called = words[0][:NAME_BYTES_MAX].lower()
+        text = f"ERR Unknown Redis command called from script: {command_name(words)} {why_not_in_script(called)}"
+        return Error(text.rstrip(), is_refusal=bool(why_missing(called)) or called in _BEYOND_ONE_KEY)
     if name is None:
         raise LimitError(LISTS_KEYS.text)
-    return Error(f"ERR a script can call {command_name(words)} only as its first command")
+    return Error(f"ERR a script can call {command_name(words)} only as its first command", is_refusal=True)
 
 
 def call_without_key(words: Words, now_unix_ms: int) -> Reply:

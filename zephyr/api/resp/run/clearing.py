@@ -138,8 +138,8 @@ class _Listing:
 
 
 def _not_allowed(words: list[bytes]) -> Error:
-    name = command_name(words)
-    return Error(f"ERR a script that lists keys is not atomic, and may only read and delete them; not {name}")
+    rule = "ERR a script that lists keys is not atomic, and may only read and delete them"
+    return Error(f"{rule}; not {command_name(words)}", is_refusal=True)
 
 
 def _check_keys(names: list[bytes]) -> None:
