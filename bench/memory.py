@@ -149,7 +149,13 @@ def _memory(size: str, eviction: str) -> Measured:
     )
 
 
-@row("memory-long-keys", "RSS of 1M entries, keys of 20 and values of 32 bytes", baseline="a plain dict", high=1.25)
+@row(
+    "memory-long-keys",
+    "RSS of 1M entries, keys of 20 and values of 32 bytes",
+    baseline="a plain dict",
+    unit="x memory",
+    high=1.25,
+)
 def memory_long_keys() -> Measured:
     """Compare with a dict, which needs the least memory in Python."""
     return _memory("long-keys", "slru")

@@ -176,7 +176,13 @@ def _worst(values: list[float], unit: str) -> Measured:
     return Measured(max(values), " / ".join(f"{round(value, 2):g}" for value in values) + unit, "-")
 
 
-@row("overload-completed", "writes completed at 1 / 3 / 10 times the capacity", baseline="the peak", low=0.7)
+@row(
+    "overload-completed",
+    "writes completed at 1 / 3 / 10 times the capacity",
+    baseline="the peak",
+    unit="x rate",
+    low=0.7,
+)
 def completed() -> Measured:
     """Compare the lowest rate with the highest one."""
     return _share_of_peak(_levels())

@@ -99,7 +99,8 @@ def update_document(findings: list[Finding], path: Path) -> None:
     for number, line in enumerate(lines):
         if finding := measured.get(line.partition(" |")[0]):
             name, what, ours, baseline, value, _goal, _verdict, cpu, _command = finding.cells()
-            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {value} |"
+            ratio = value if finding.row.unit.startswith("x") else "-"  # Any other result repeats our figure.
+            lines[number] = f"| `{name}` | {what} | {ours} | {baseline} | {cpu} | {ratio} |"
     text = "\n".join(lines)
     if all(f"| `{row.name}`" in measured for row in selected(["page"])):
         where = "Measured on {cpu} with Python {python}, {time}.".format_map(machine())

@@ -32,4 +32,5 @@ def longest_turn() -> Measured:
     lines = [str(turn) for turn in worst]
     print(*lines, *[f"wrong: {text}" for text in problems], sep="\n")
     command = worst[0].command.replace("|", " ").upper()
-    return Measured(1000 * worst[0].seconds, f"`{command}`", "-", details={"worst": lines, "problems": problems})
+    worst_ms = 1000 * worst[0].seconds
+    return Measured(worst_ms, f"{worst_ms:.0f} ms, `{command}`", "-", details={"worst": lines, "problems": problems})
