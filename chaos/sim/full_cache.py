@@ -10,6 +10,7 @@ from dataclasses import replace
 
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import Settings
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NodeId, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
 
@@ -38,7 +39,7 @@ class FullCache:
         self._simulation = simulation
         self._ids = ids
         self._count = 0
-        self._reads: list[tuple[float, bytes, Outcome | tuple[str, int]]] = []
+        self._reads: list[tuple[float, Key, Outcome | tuple[str, int]]] = []
 
     def start(self, end_s: float) -> None:
         """Fill the cluster, and then read and write until `end_s`."""
@@ -70,7 +71,7 @@ class FullCache:
 
     def _may_have_aged(self) -> bool:
         """Return whether the grace of a key may have ended. A read that has failed was no use of it."""
-        used_s = dict.fromkeys(WORKING_SET, START_S)
+        used_s: dict[Key, float] = dict.fromkeys(WORKING_SET, START_S)
         for at_s, key, result in self._reads:
             outcome = result if isinstance(result, Outcome) else self._simulation.outcomes.get(result)
             if outcome is not None and outcome.failure is None:
