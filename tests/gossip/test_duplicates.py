@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 from one_member import ELSEWHERE, EPOCH, OTHER_PLACE, One, answer_as, asked_at, at, elsewhere, member
 
 from zephyr.gossip.duplicates import DUPLICATE_PAUSE_S, DUPLICATE_TIMEOUT_S
@@ -23,6 +24,28 @@ def test_a_process_that_restarts_with_an_earlier_clock_learns_of_its_previous_li
         assert ("a:2", Alive(member("a"), 0)) in one.said(effects, Alive)
     else:
         assert [effect.address for effect in effects if isinstance(effect, OpenStream)] == ["a:2"], "by a push-pull"
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"state": "leaving"}, {"state": "stopping"}, {"weight": 2.0}, {"zone": "z"}, {"http": "me:8"}, {"peer": "me:9"},
+        {"protocol": (1, 1)}, {"extensions": (("redis", "me:7"),)},
+    ],
+    ids=str,
+)  # fmt: skip
+def test_a_process_overrides_what_an_earlier_one_said_with_the_same_epoch_and_incarnation(fields):
+    one = One("a")
+    one.hear("a", Alive(replace(member("me"), **fields), 0))
+    assert (one.swim.member, one.swim.incarnation) == (member("me"), 1)
+
+
+@pytest.mark.parametrize("extensions", [(), (("redis", "me:7"),)], ids=["relayed by release 0.1", "whole"])
+def test_a_process_does_not_answer_its_own_echo(extensions):
+    one = One("a")
+    one.swim.update(member("me").extended(redis="me:7"), at(0))
+    one.hear("a", Alive(member("me"), 0), Alive(replace(member("me"), extensions=extensions), 1))
+    assert one.swim.incarnation == 1
 
 
 def test_the_goodbye_of_a_newcomer_elsewhere_does_not_end_the_life_that_answers():

@@ -115,8 +115,15 @@ class Lives:
             self._duplicates.on_other_life(other, now)
         elif other.epoch > mine.epoch:  # No other process can answer at this socket.
             self._own.outlive(other.epoch, now)
-        elif other.epoch == mine.epoch and message.incarnation > self._own.incarnation:
+        elif other.epoch == mine.epoch and self._hides_own(message):
             self._own.renew(mine, message.incarnation + 1, now)  # An earlier life had the same epoch.
+
+    def _hides_own(self, message: Alive) -> bool:
+        """Return whether members that hold a statement with this node's epoch would ignore what it says itself."""
+        if message.incarnation != self._own.incarnation:
+            return message.incarnation > self._own.incarnation
+        other, mine = message.member, self._own.member
+        return replace(other, extensions=other.extensions or mine.extensions) != mine
 
     def on_left(self, message: Left, now: Instant) -> None:
         """Handle the graceful leave of the known life of a member, or of a later one."""
