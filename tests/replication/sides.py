@@ -33,9 +33,9 @@ def ring(*ids: str, replicas: int = 3):
     return build_ring(tuple(RingMember(node_id) for node_id in ids), replicas, 64)
 
 
-def empty_store(memory: int = 64 << 20, ghosts: int = 1000) -> Store:
+def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20) -> Store:
     return Store(
-        memory_bytes_max=memory, tombstone_bytes_max=1 << 20, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
+        memory_bytes_max=memory, tombstone_bytes_max=tombstone_bytes, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
         eviction="slru", slot_of=key_slot,
     )  # fmt: skip
 
@@ -43,9 +43,9 @@ def empty_store(memory: int = 64 << 20, ghosts: int = 1000) -> Store:
 class Side:
     """One node's store and the state of its slots."""
 
-    def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000, cluster_version: int = 1):
+    def __init__(self, node_id: str, memory: int = 64 << 20, ghosts: int = 1000, cluster_version: int = 1, **store):
         self.id = node_id
-        self.store = empty_store(memory, ghosts)
+        self.store = empty_store(memory, ghosts, **store)
         self.clock = HybridLogicalClock(node_id)
         self.transfers = TransferContext(self.store, self.clock, Calls(lambda: cluster_version))
         self.rebalancing = Rebalancing(node_id, ring(), self.transfers)

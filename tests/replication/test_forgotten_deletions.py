@@ -1,20 +1,29 @@
 """A copy that was on its way while its key was deleted stays out, even if the deletion is forgotten by then."""
 
-from itertools import permutations
+from itertools import permutations, product
 
 import pytest
-from sides import RING_ONE, Side, at, build, record_at
+from sides import RING_ONE, Side, at, build, record_at, ring
 
 from zephyr.protocol.events import PeerAnswered, SendPeer
-from zephyr.protocol.operations import RepairRecord, call_of
+from zephyr.protocol.operations import RepairRecord, RestoreCopies, Vouch, Vouched, call_of
+from zephyr.protocol.pages import SlotPart, pack_page
+from zephyr.protocol.peer import Status
+from zephyr.replication.repair.restore import Restore
+from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.transfer import Transfer
+from zephyr.replication.repair.witness import IN_SYNC, NOTHING
 from zephyr.ring.slots import key_slot
 from zephyr.store.forgotten import LISTED_MAX
+from zephyr.store.ghosts import hash_key
 from zephyr.store.record import pack_record, record_version
 
 GHOSTS = 10
 DELETED, KEPT = b"{slot}deleted", b"{slot}kept"
 SLOT = key_slot(KEPT)
+CROWD = [b"{b}%d" % number for number in range(4 * GHOSTS)]
+SLOTS = [key_slot(CROWD[0]), SLOT]
+assert SLOTS[0] < SLOT, "the crowd comes first in a page"
 
 
 def forget(store, version, count=GHOSTS):
@@ -48,6 +57,69 @@ def test_a_slow_page_brings_all_but_the_deleted_key(cluster_version, others):
     assert is_complete == (others == GHOSTS)
     assert is_complete or transfer.take(answer(source, transfer), at(2))
     assert (receiver.value(DELETED), receiver.value(KEPT)) == (None, b"old")
+
+
+def crowded_page(record, cluster_version=3):
+    """Return an owner that has only the ghost of a deletion, and a page with its old value after many such records."""
+    receiver = Side("n2", ghosts=GHOSTS, cluster_version=cluster_version, tombstone_bytes=1000)
+    receiver.rebalancing.ring_changed(ring("n1", "n2"), RING_ONE, at(0))
+    receiver.store.discard(SLOT, DELETED, record_version(record_at(2)))
+    return receiver, dict.fromkeys(CROWD, record) | dict.fromkeys([DELETED, KEPT], record_at(1, b"old"))
+
+
+def by_transfer(receiver, entries, *, is_needed=True):
+    source = Side("n1", cluster_version=receiver.transfers.calls.cluster_version())
+    for key, record in entries.items():
+        source.take(key, record)
+    transfer = Transfer(receiver.transfers, lambda _slot: True, is_needed=is_needed)
+    transfer.slots.update(dict.fromkeys(SLOTS))
+    while transfer.slots:
+        if transfer.take(answer(source, transfer), at(3)):
+            transfer.complete()
+
+
+def by_anti_entropy(receiver, entries):
+    by_transfer(receiver, entries, is_needed=False)
+
+
+def by_use_report(receiver, entries):
+    UseReports(receiver.rebalancing).serve_copies(RestoreCopies(tuple(entries.items())), RING_ONE, at(3))
+
+
+def by_state_file(receiver, entries, unconfirmed=()):
+    restore = Restore(receiver.rebalancing)
+    parts = [SlotPart(slot, {key: entries[key] for key in entries if key_slot(key) == slot}) for slot in SLOTS]
+    restore.pages.keep(pack_page(parts), len(entries))
+    restore.begin("", 0)
+    [call] = restore.poll(["n1"], at(3))
+    statements = bytes(NOTHING if key in unconfirmed else IN_SYNC for key in Vouch.decode(call.arguments).keys)
+    receiver.transfers.calls.on_answered(PeerAnswered(call.call_id, Status.OK, Vouched(statements).encode()), at(3))
+
+
+@pytest.mark.parametrize(
+    ("bring", "cluster_version"),
+    [*product([by_transfer, by_anti_entropy], [1, 3]), (by_use_report, 3), (by_state_file, 3)],
+)
+def test_a_page_does_not_bring_the_value_whose_deletion_it_pushes_out(cluster_version, bring):
+    receiver, entries = crowded_page(pack_record(record_version(record_at(0)), b"", tombstone=True), cluster_version)
+    bring(receiver, entries)
+    assert (receiver.value(DELETED), receiver.value(KEPT)) == (None, b"old")
+    assert receiver.store.ghost(SLOT, DELETED) is None
+
+
+def test_nor_does_a_saved_page_whose_unconfirmed_values_push_it_out():
+    receiver, entries = crowded_page(record_at(0))
+    by_state_file(receiver, entries, unconfirmed=CROWD)
+    assert (receiver.value(DELETED), receiver.value(KEPT)) == (None, b"old")
+    assert receiver.store.ghost(SLOT, DELETED) is None
+
+
+def test_a_page_brings_no_value_below_a_held_ghost_however_many_it_meets():
+    receiver, entries = crowded_page(record_at(0))
+    forget(receiver.store, record_version(record_at(0)))
+    receiver.transfers.held_ghosts.hold(SLOTS[0], dict.fromkeys(map(hash_key, CROWD), record_version(record_at(2))))
+    by_transfer(receiver, entries)
+    assert [key for key in [*CROWD, KEPT] if receiver.value(key)] == [KEPT]
 
 
 def test_a_hint_that_is_older_than_a_forgotten_version_creates_no_entry():

@@ -2,7 +2,8 @@
 
 A copy is only as current as the moment at which it was read. If its key is deleted afterwards, the tombstone and then
 the ghost keep the copy out. But a mass deletion can push out both before a slow copy arrives. So whoever asks for
-copies notes `count`, and passes the answer through `without_outdated`. Whoever holds a copy back asks `may_hide`.
+copies notes `count`, and passes the answer through `zephyr.store.pages.current_parts`. Whoever holds a copy back asks
+`may_hide`.
 """
 
 from __future__ import annotations

@@ -152,6 +152,21 @@ def page_share(parts: list[SlotPart]) -> float:
     return min(1.0, max(keys / PAGE_KEYS_MAX, size_bytes / PAGE_BYTES_MAX))
 
 
+def current_parts(store: Store, parts: list[SlotPart], forgotten_count: int) -> list[SlotPart]:
+    """Return the parts without what is older than the store knows, or has known since this `Forgotten.count`.
+
+    Call this before any of a page is stored: its first entries may push out the ghost that refuses a later one.
+    """
+    return [_without_outdated(store, part) for part in store.forgotten.without_outdated(parts, forgotten_count)]
+
+
+def _without_outdated(store: Store, part: SlotPart) -> SlotPart:
+    if store.is_blank(part.slot):
+        return part
+    outdated = {key for key, found in part.entries.items() if store.is_outdated(part.slot, key, found)}
+    return part.only(part.entries.keys() - outdated) if outdated else part
+
+
 class PageApplier:
     """Stores the values of a page for which `Store.apply` would have nothing to decide.
 

@@ -7,6 +7,7 @@ it. So the ghosts of a slot are held until all sources have sent it, and one tha
 
 from __future__ import annotations
 
+from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.protocol.pages import GHOST, SlotPart
 from zephyr.store.ghosts import hash_key
@@ -34,15 +35,19 @@ class HeldGhosts:
         self._count += len(held)
         self.slots[slot] = b"".join([GHOST.pack(key_hash, version) for key_hash, version in held.items()])
 
-    def keep_out(self, part: SlotPart) -> None:
-        """Give the store the ghosts that are newer than entries of a part, so that it refuses those."""
+    def keep_out(self, part: SlotPart) -> SlotPart:
+        """Return a part without the entries that are older than held ghosts, and give those ghosts to the store."""
         if part.slot not in self.slots or not part.entries:
-            return
+            return part
         held, store = self._of(part.slot), self._store
+        outdated: set[Key] = set()
         for key, found in part.entries.items():
             version = held.get(hash_key(key), b"")
-            if found[:VERSION_BYTES] < version and (store.stored(part.slot, key) or b"") < version:
-                store.discard(part.slot, key, version)
+            if found[:VERSION_BYTES] < version:
+                outdated.add(key)
+                if (store.stored(part.slot, key) or b"") < version:
+                    store.discard(part.slot, key, version)
+        return part.only(part.entries.keys() - outdated) if outdated else part
 
     def release(self, slot: int) -> None:
         """Forget the ghosts of a slot."""

@@ -29,6 +29,7 @@ from zephyr.replication.pacing import RESTORE
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.saved_pages import Leftover, Page, SavedPages
 from zephyr.replication.repair.witness import NEWER, NOTHING, testify, weigh
+from zephyr.store.pages import current_parts
 from zephyr.store.record import VERSION_BYTES, record_is_tombstone
 
 PAGES_ASKED_MAX: Final = 4
@@ -217,7 +218,7 @@ class Restore:
     def _store_page(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         owned = [part for part in question.parts if self._rebalancing.owns(part.saved.slot)]
-        current = self._store.forgotten.without_outdated([part.saved for part in owned], question.forgotten_count)
+        current = current_parts(self._store, [part.saved for part in owned], question.forgotten_count)
         undecided: list[SlotPart] = []
         kept = [self._witnessed(part, saved, undecided, now) for part, saved in zip(owned, current, strict=True)]
         pages, waiting = self.pages, question.unasked + undecided

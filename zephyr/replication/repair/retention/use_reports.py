@@ -131,7 +131,9 @@ class UseReports:
         """Store copies of keys in use, unless the sender's ring is outdated. Raises ValidationError."""
         if not all(record_is_valid(record) for _, record in request.pairs):
             raise ValidationError("record")
-        for key, record in request.pairs if version >= self._rebalancing.version else ():
+        # All are judged first, because the room for one may cost the ghost that refuses another.
+        pairs = [(key, found) for key, found in request.pairs if not self._store.is_outdated(key_slot(key), key, found)]
+        for key, record in pairs if version >= self._rebalancing.version else []:
             slot = key_slot(key)
             if self._rebalancing.owns(slot) and not self._transfers.history.is_kept_out(key, record, now.unix_ms):
                 self._transfers.take(slot, key, record, now, is_needed=True, used_ms=now.unix_ms)
