@@ -5,7 +5,7 @@ The nodes have a Sentinel port and the compact slot map, so the other four libra
 
 import pytest
 import redis
-from following import CHANGES, CLUSTER_PORT, HERE, REDIS_PORT, cut_off_nodes, follow, open_site, rolling_restart
+from following import CHANGES, CLUSTER_PORT, HERE, REDIS_PORT, follow, open_site, rolling_restart
 from redis.exceptions import MovedError
 from waiting import until
 
@@ -23,14 +23,6 @@ START_MAX_S = 180
 PAUSE_MS = 200
 OUTAGE_STEPS_MAX = 8
 """A closed connection costs a step. Jedis loses about twice this bound if it has to look for another sentinel."""
-MISLED_BY_A_CUT = (
-    "lettuce/sentinel",
-    "lettuce/sentinel/redis-port",
-    "jedis/sentinel/one-address-redis-port",
-    "predis/cluster",
-    "predis/cluster/worker",
-)
-"""Known faults, which docs/redis.md#failover describes. These clients are checked only once the cuts have healed."""
 
 
 async def add(site, client, addresses):
@@ -51,12 +43,6 @@ def is_redirected_to(site, number):
             return any(move.host == site.network.host(number) for move in moves)
 
     return all(map(redirects, {0, 1, 2} - {number}))
-
-
-async def cuts(site):
-    misled = {client: site.clients.pop(client) for client in MISLED_BY_A_CUT if client in site.clients}
-    await cut_off_nodes(site)
-    site.clients |= misled
 
 
 async def start_during_a_restart(site):
@@ -90,7 +76,7 @@ async def test_java_and_php_clients_follow_the_cluster(tmp_path, figure):
         for client, addresses in clients.items():
             await add(site, client, addresses)
         await until(lambda: all(site.results[client, "0"] for client in clients), "a first step", timeout_s=START_MAX_S)
-        changes = [(cuts if change is cut_off_nodes else change, kind) for change, kind in CHANGES]
+        changes = [*CHANGES]
         changes.insert(changes.index((rolling_restart, "planned")) + 1, (start_during_a_restart, "planned"))
         problems = await follow(site, changes, figure, OUTAGE_STEPS_MAX)
     assert not problems, problems

@@ -99,9 +99,13 @@ async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_g
         assert await everything.ended() == b""
         nodes[third].kill()
         assert [b"pmessage", b"[-+]sdown", b"+sdown", b"master any 127.0.0.1 %d" % first] in await patterns.read(3)
+        assert (await events.ended()).endswith(b"any 127.0.0.1 %d 127.0.0.1 %d\r\n" % (first, third))
     assert (await ask(first, "SENTINEL MASTER any")).startswith("-IDONTKNOW")
     assert await ask(first, "SENTINEL MASTERS") == []
-    assert (await ask(first, "CLUSTER SLOTS")).startswith("-CLUSTERDOWN")
+    assert (await ask(first, "CLUSTER NODES")).startswith("-CLUSTERDOWN")
+    async with connected(first) as redis:
+        redis.send("CLUSTER SLOTS")
+        assert await redis.ended() == b""
 
 
 @pytest.mark.thorough

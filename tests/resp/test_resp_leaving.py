@@ -6,12 +6,14 @@ from dataclasses import replace
 import aiohttp
 import pytest
 from api.http_served import PATIENT
-from resp_wire import serving
+from resp_wire import connected, serving
 from waiting import NEVER_S, WAIT_MAX_S, until
 
-from zephyr.api import listener
+from zephyr.api import errors, listener
 from zephyr.api.client_socket import ClientLimits
+from zephyr.api.resp.cluster import masters
 from zephyr.api.resp.cluster.masters import Masters, Peer
+from zephyr.config import parse_address
 from zephyr.node import Node
 from zephyr.protocol.model import Failure
 
@@ -190,3 +192,62 @@ async def test_a_refusal_of_a_node_that_is_cut_off_ends_an_http_connection(
         session.request(method, f"http://{served.http.bound_address}{path}", data=body) as response,
     ):
         assert (response.headers.get("Connection") == "close") is (is_refused and is_cut_off)
+
+
+# --- clients that ask another node only if this one seems down -----------------------------------------
+
+
+def refuse(problem):
+    def refusing(*_arguments):
+        raise errors.RefusedError(problem, "by the test")
+
+    return refusing
+
+
+@pytest.mark.parametrize("problem", [None, errors.NOT_READY, errors.OVERLOADED, errors.DEADLINE_PASSED])
+async def test_a_client_gets_the_slot_map_or_the_end_of_its_connection(monkeypatch, problem):
+    async with serving(redis_cluster_port="127.0.0.1:0") as served:
+        served.api.topology = None
+        redis = await served.connect()
+        assert (await redis("MULTI", "CLUSTER SLOTS", "EXEC"))[2][0].startswith("-CLUSTERDOWN")
+        if problem is not None:
+            monkeypatch.setattr(served.api.commands, "begin", refuse(problem))
+        redis.send("PING", "CLUSTER SLOTS", "PING", "INCR a")
+        assert await redis.ended() == b"+PONG\r\n"
+        assert not served.asked
+
+
+async def test_a_node_without_cluster_support_says_so(redis):
+    assert await redis("CLUSTER SLOTS", "PING") == ["-ERR This instance has cluster support disabled", "+PONG"]
+
+
+async def is_welcome(port, host):
+    async with connected(port, source=host) as redis:
+        redis.send("HELLO 2", "QUIT")
+        return bool(await redis.ended())
+
+
+async def test_a_sentinel_port_that_knows_no_master_completes_no_hello():
+    async with serving(redis_sentinel_port="127.0.0.1:0") as served:
+        port = parse_address(served.api.sentinel_address)[1]
+        assert not await is_welcome(port, "127.0.0.1")
+        async with connected(port) as sentinel:
+            assert await sentinel("PING") == "+PONG"
+        served.api.spread.masters = [Peer("n2", "n2:1")]
+        assert await is_welcome(port, "127.0.0.1")
+
+
+async def test_the_redis_port_does_so_only_for_the_last_hosts_that_have_asked_in_vain(served, monkeypatch):
+    port, hosts = parse_address(served.api.bound_address)[1], [f"127.0.1.{number}" for number in range(1, 5)]
+    known = [None]
+    monkeypatch.setattr(masters, "UNANSWERED_HOSTS_MAX", 2)
+    monkeypatch.setattr(Masters, "master", lambda _self: known[0])
+    for host in hosts[:3]:
+        async with connected(port, source=host) as redis:
+            assert (await redis("SENTINEL GET-MASTER-ADDR-BY-NAME any")).startswith("-IDONTKNOW")
+    assert [await is_welcome(port, host) for host in hosts] == [True, False, False, True]
+    known[0] = Peer("n2", "n2:1")
+    assert await is_welcome(port, hosts[2])
+    served.api.push_events()
+    known[0] = None
+    assert await is_welcome(port, hosts[2])

@@ -19,6 +19,8 @@ from zephyr.redis.replies import INTERNAL_ERROR, CommandError, Error, error_of, 
 UNKNOWN_STATUS: Final = 504
 FAULT: Final = Error("ERR outcome unknown: the node failed, and its log says more", INTERNAL_ERROR)
 NOT_AUTHENTICATED: Final = "NOAUTH Authentication required."
+_NOT_NOW_STATUSES: Final = (429, 503)
+_NOT_NOW_CODES: Final = ("CLUSTERDOWN ", "IDONTKNOW ")
 
 
 def refusal_of(outcome: Outcome) -> RefusedError:
@@ -54,6 +56,17 @@ def error_reply(error: Exception, *, may_repeat: bool = False) -> Error:
         return Error(f"ERR {detail}")
     code = "TRYAGAIN" if problem.retryable and may_repeat and not detail.endswith(UPGRADE_ADVICE) else "ERR"
     return Error(f"{code} {problem.name.replace('-', ' ')}: {detail}", problem.name)
+
+
+def is_withheld(command: str, error: Error, status: int) -> bool:
+    """Return whether the node closes the connection instead of this reply, so that the client asks another node.
+
+    Predis takes any error of CLUSTER SLOTS for a map without nodes, and then scans none of them in silence. Lettuce
+    asks only the first sentinel that completes its HELLO.
+    """
+    if command not in ("cluster|slots", "hello"):
+        return False
+    return status in _NOT_NOW_STATUSES or error.text.startswith(_NOT_NOW_CODES)
 
 
 def status_of(error: Exception) -> int:

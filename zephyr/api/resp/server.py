@@ -104,6 +104,8 @@ class RedisApi(Shared):
         assert self.spread is not None
         if events := self.masters.events():
             subscriptions.push_events(self, "standalone", lambda _host: events)
+            if self.masters.is_cut_off:
+                self._dismiss_followers("cut-off")
         change = self.spread.poll(monotonic_s())
         if change is not None and not self.listener.is_draining:  # It is about to lose peers that are well.
             subscriptions.push_events(self, "sentinel", change.events)

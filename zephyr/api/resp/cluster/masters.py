@@ -15,6 +15,7 @@ USUAL_NAME: Final = b"mymaster"
 SWITCH_MASTER: Final = b"+switch-master"
 NAMES_MAX: Final = 64
 NAME_BYTES_MAX: Final = 256
+UNANSWERED_HOSTS_MAX: Final = 1024
 
 
 class Peer:
@@ -38,7 +39,12 @@ class Masters:
         """The most recent one comes last."""
         self._known: dict[NodeId, Peer] = {}
         """The peers that have not been announced as gone."""
-        self._is_cut_off = False
+        self._lost: Peer | None = None
+        """The peer that has gone last."""
+        self.is_cut_off = False
+        """As of the last `events`. A node that stops loses peers that are well, so it does not count."""
+        self.unanswered_hosts: dict[str, None] = {}
+        """Those that have asked for a master since this node last knew one. The most recent one comes last."""
         self._successor: Peer | None = None
         """The peer for the `farewell`. A node that has left the cluster may know none by then."""
 
@@ -62,15 +68,28 @@ class Masters:
             if len(self._asked_names) > NAMES_MAX:
                 del self._asked_names[next(iter(self._asked_names))]
 
+    def note_unanswered(self, host: str) -> None:
+        """Add one of the `unanswered_hosts`."""
+        self.unanswered_hosts.pop(host, None)
+        self.unanswered_hosts[host] = None
+        if len(self.unanswered_hosts) > UNANSWERED_HOSTS_MAX:
+            del self.unanswered_hosts[next(iter(self.unanswered_hosts))]
+
     def events(self) -> list[tuple[bytes, bytes]]:
         """Return what has happened since the last call, as (channel, message)."""
-        before, was_cut_off = self._known, self._is_cut_off
-        self._known, self._is_cut_off = {peer.id: peer for peer in self.peers()}, is_cut_off(self._node)
+        node, before, was_cut_off = self._node, self._known, self.is_cut_off
+        self._known = {peer.id: peer for peer in self.peers()}
+        self.is_cut_off = node.member.state == "serving" and is_cut_off(node)
         self._successor = next(iter(self._known.values()), self._successor)
-        if self._is_cut_off and not was_cut_off:
-            return [(b"+sdown", b"master %b %b" % (name, self._own.place)) for name in self._names()]
         gone = next((peer for peer in before.values() if peer.id not in self._known), None)
-        return [] if gone is None or self._node.readiness() else self._switch(gone, self._own)
+        self._lost = gone or self._lost
+        if self.unanswered_hosts and self.master() is not None:
+            self.unanswered_hosts.clear()
+        if self.is_cut_off and not was_cut_off:
+            # While it lost its peers one by one, this node may have called Jedis to itself after their last call.
+            downs = [(b"+sdown", b"master %b %b" % (name, self._own.place)) for name in self._names()]
+            return downs if self._lost is None else downs + self._switch(self._own, self._lost)
+        return [] if gone is None or node.readiness() else self._switch(gone, self._own)
 
     def farewell(self) -> list[tuple[bytes, bytes]]:
         """Return the last events of a node that stops."""

@@ -7,6 +7,7 @@ from typing import Final
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.info import REDIS_VERSION
+from zephyr.api.resp.commands.sentinel import check_welcome
 from zephyr.api.resp.session import Session
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
 from zephyr.redis.replies import OK, ArityError, CommandError, TooLargeError, one_line
@@ -39,6 +40,7 @@ def hello(session: Session, version: bytes | None = None, *options: bytes) -> ob
         auth(session, *given[b"auth"])
     if not session.is_authenticated:
         raise CommandError("NOAUTH HELLO must be called with the client already authenticated, or with its AUTH option")
+    check_welcome(session)
     if b"setname" in given:
         client_setname(session, *given[b"setname"])
     session.protocol = protocol

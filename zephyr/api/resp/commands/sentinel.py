@@ -6,8 +6,10 @@ Each node is a sentinel. `--redis-sentinel-port` serves nothing else, and spread
 At `--redis`, a node is for any name its own master. One that is not ready names a peer. Most clients ask again when
 their connection breaks. Jedis only listens for `+switch-master`, so a node announces itself there whenever a peer goes
 away. One that stops announces a peer, but only after its last reply: on that event go-redis closes the connections
-that are in use, and repeats their commands. node-redis first reconnects to the same node, so one that is cut off says
-`+sdown`.
+that are in use, and repeats their commands.
+
+A node that is cut off must get rid of its clients. It says `+sdown` for node-redis, and announces a peer for Jedis.
+Then it disconnects them, because it will not see the next failure. Lettuce keeps asking it, unless its HELLO fails.
 
 There are no replicas. Predis and others ask a listed one for its role, and fail unless it says that it is a replica.
 """
@@ -30,6 +32,8 @@ _SERVED: Final = frozenset((
 ))  # fmt: skip
 """The commands of the Sentinel port."""
 _STARTING: Final = "IDONTKNOW this node is starting"
+_NO_MASTER: Final = "IDONTKNOW this node is not ready, and knows no other that is"
+"""After this code, unlike after a null, all clients but Lettuce ask the next node."""
 
 
 def check_served(_session: Session, spec: Spec, _command: list[bytes] | PackedKeys) -> None:
@@ -39,6 +43,17 @@ def check_served(_session: Session, spec: Spec, _command: list[bytes] | PackedKe
         raise CommandError(
             f"ERR unknown command '{name}' at a Sentinel port: connect as a Sentinel client, or to the port of --redis"
         )
+
+
+def check_welcome(session: Session) -> None:
+    """Refuse the HELLO of a client of Sentinel while this node knows no master for it.
+
+    `--redis` has other clients too, so it refuses only the hosts that have asked in vain.
+    """
+    known = session.api.masters
+    is_asking = session.is_sentinel_port or (known is not None and session.host in known.unanswered_hosts)
+    if is_asking and not session.is_cluster and _found(session) is None:
+        raise CommandError(_NO_MASTER)
 
 
 def _masters(session: Session) -> Masters:
@@ -78,8 +93,10 @@ def _master(session: Session, name: bytes) -> Peer:
     _check_name(session, name)
     if not session.is_sentinel_port:
         _masters(session).remember(name)
-    if (found := _found(session)) is None:  # After this code, unlike after a null, all clients ask the next node.
-        raise CommandError("IDONTKNOW this node is not ready, and knows no other that is")
+    if (found := _found(session)) is None:
+        if not session.is_sentinel_port:
+            _masters(session).note_unanswered(session.host)
+        raise CommandError(_NO_MASTER)
     return found
 
 

@@ -11,7 +11,7 @@ from typing import Any
 
 from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.reservation import SMALL_BYTES
-from zephyr.api.resp.failures import error_reply, refusal_of, status_of
+from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
 from zephyr.api.resp.run import many_keys
 from zephyr.api.resp.run.accounts import Accounts
 from zephyr.api.resp.run.window import Call, sent_bytes
@@ -122,8 +122,9 @@ class Replies:
 
     def add_rejection(self, spec: Spec, failure: Partial) -> None:
         """Add the reply to a command that was refused before it could run, or wait for EXEC."""
-        self.ready.append(encode(failure.reply, self._session.protocol))
-        self._session.caller.room.note_encoded(len(self.ready[-1]))
+        if not self._hangs_up(spec, failure.reply, failure.status):
+            self.ready.append(encode(failure.reply, self._session.protocol))
+            self._session.caller.room.note_encoded(len(self.ready[-1]))
         self.has_unserved |= failure.status in UNSERVED_STATUSES
         self.accounts.count_rejected(spec.operation, failure.status, failure.reply)
 
@@ -139,12 +140,22 @@ class Replies:
             self.has_unserved |= status in UNSERVED_STATUSES
         if type(reply) is Error:
             self.accounts.count_error(spec, reply)
+            if self._hangs_up(spec, reply, status):
+                return status, 0
         pieces: list[bytes] = []
         yield from encode_into(pieces, reply, self._session.protocol)
         if type(reply) is Pieces:
             reply.pieces.clear()  # Each is freed as soon as it is written.
         self.ready += pieces
         return status, sum([len(piece) for piece in pieces])
+
+    def _hangs_up(self, spec: Spec, reply: object, status: int) -> bool:
+        """End the connection after the earlier replies, if this one `is_withheld`. No later command runs then."""
+        if type(reply) is not Error or not is_withheld(spec.name, reply, status):
+            return False
+        self._session.has_quit = True
+        self._session.leave("ask-another-node")
+        return True
 
     def _finishes(self, steps: Generator[None, None, None], began_s: float) -> bool:
         """Take steps until the slice is over, and leave the rest to a task. Return whether none is left."""
