@@ -138,6 +138,8 @@ async def test_a_command_that_does_not_end_cannot_keep_that_announcement_back(mo
         redis.send("INCR a")
         await until(served.held)
         served.http.stop_accepting(left_s)
+        for _ in range(2):  # The second look comes before the announcement is written.
+            served.api.listener._look_for_ends()
         assert (await follower.ended()).count(b"+switch-master") == 2
         served.release()
 
