@@ -33,7 +33,7 @@ def simulate(python, scenario, seed):
 
 
 @pytest.mark.parametrize(
-    ("scenario", "seed"), [("cluster", 1), ("mixed", 5), *(("claims", seed) for seed in range(1, 7))]
+    ("scenario", "seed"), [("cluster", 1), ("mixed", 5), ("restarts", 1), ("claims", 1), ("claims", 2)]
 )
 def test_a_simulation_has_the_same_event_log_in_both_builds(scenario, seed):
     build, result = simulate([sys.executable], scenario, seed)

@@ -1,0 +1,28 @@
+"""CI's shares of the tests leave none out."""
+
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+from shares import pytest_collection_modifyitems
+
+TESTS = [Mock(nodeid=f"test_{number}") for number in range(30)]
+
+
+def share(text):
+    items = [*TESTS]
+    pytest_collection_modifyitems(Mock(option=SimpleNamespace(share=text)), items)
+    return items
+
+
+@pytest.mark.parametrize("count", [1, 2, 3])
+def test_numbers_in_a_row_run_each_test_once(count):
+    shares = [share(f"{number}/{count}") for number in range(1570, 1570 + count)]
+    assert all(shares)
+    assert sorted((item for items in shares for item in items), key=TESTS.index) == TESTS == share(None)
+
+
+@pytest.mark.parametrize("text", ["", "1", "1/0", "half"])
+def test_anything_else_is_an_error(text):
+    with pytest.raises(pytest.UsageError, match="like 1/2"):
+        share(text)
