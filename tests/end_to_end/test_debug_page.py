@@ -131,7 +131,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     for observer in ("n1", "n2", "n3", "n5"):
         await expect(cell(page, observer, 4)).to_have_text(re.compile("dead"))
     figure("the matrix shows that all know", time.monotonic() - began_s)
-    await expect(cell(page, "n4", 1)).to_contain_text("did not answer: no member reaches n4")
+    await expect(cell(page, "n4", 1)).to_contain_text("did not answer: gossip has declared it dead")
     await expect(cell(page, "etcd", 4)).to_have_text(re.compile("^R"))
     await expect(verdict(page)).to_contain_text("n4: gossip says dead")
     await expect(verdict(page)).to_contain_text("etcd still holds its lease; it leaves the ring after 5 s")
@@ -149,7 +149,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await expect(page.locator(".ring .shares tbody tr")).to_have_count(4)
     told = await happened(page)
     since = told[told.index("n4 declared dead") :]
-    assert since.index("new ring") < since.index("ring changed: \u2212n4"), told
+    assert since.index("new ring record") < since.index("ring changed: \u2212n4"), told
     death = await page.locator(".event.opens .moment").bounding_box()
     change = await page.locator(".ring-change line").last.bounding_box()
     assert death["x"] < change["x"], "detection stands before removal"
@@ -163,6 +163,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await dialog.get_by_role("button", name="Close").click()
     await expect(dialog).to_be_hidden()
     await take_pictures(page, "debug-after")
+    await page.get_by_role("button", name="2 min").click()  # On a slow machine, the death is 30 s ago by now.
     await walk(page)
 
     assert is_of(cluster.nodes[0], seen)
