@@ -119,7 +119,7 @@ function refusals(gathered) {
     level: "watch",
     title: refusalTitle(row),
     text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${row.node}.
-    ${row.summary === NOT_SUPPORTED && row.detail ? html`${outside(row.detail)}.` : ""}
+    ${row.summary === NOT_SUPPORTED && row.detail ? html`<span class="advice">${outside(row.detail)}.</span>` : ""}
     ${others > 0 && index === ALIKE_MAX - 1 ? `The table below has ${others} more.` : ""}`,
   }));
 }
