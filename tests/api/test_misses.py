@@ -18,6 +18,8 @@ from zephyr.telemetry.request_counts import RequestCounts
         ({"evicted": 4}, ""),
         ({"evicted": 5, "expired": 10}, "33 % of the misses are of evicted keys; more memory would help"),
         ({"evicted": 1, "expired": 19}, "95 % of the misses are of expired keys; longer TTLs would help"),
+        ({"evicted": 10, "expired": 5}, "67 % of the misses are of evicted keys; more memory would help"),
+        ({"evicted": 999, "expired": 1}, "99 % of the misses are of evicted keys; more memory would help"),
         ({"deleted": 4, "flushed": 4, "unknown": 4}, ""),
         (
             {"unknown": 9, "of a later release": 50},

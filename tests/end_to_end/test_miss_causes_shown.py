@@ -63,7 +63,7 @@ async def test_both_protocols_count_each_cause_and_http_names_it(start_cluster):
     assert (await cluster.json(node, "/info"))["miss_causes"] == counts
     misses = (await cluster.json(node, "/debug/cluster"))["misses"]
     assert misses["causes"] == counts
-    assert misses["conclusion"] == "12 % of the misses are of evicted keys; more memory would help"
+    assert misses["conclusion"] == "13 % of the misses are of evicted keys; more memory would help"
 
 
 @pytest.mark.browser

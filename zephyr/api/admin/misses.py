@@ -36,5 +36,6 @@ def _conclusion(causes: dict[str, int]) -> str:
     total = sum(causes.values())
     for cause, share_min, words in CONCLUSIONS:
         if total >= MISSES_MIN and causes[cause] >= share_min * total:
-            return f"{100 * causes[cause] // total} % of the misses are of {words}"
+            percent = min(int(100 * causes[cause] / total + 0.5), 99 + (causes[cause] == total))  # As the page rounds.
+            return f"{percent} % of the misses are of {words}"
     return ""
