@@ -37,7 +37,7 @@ def agreed_ending(copies: dict[NodeId, Copy], newest: Version, need: int) -> byt
     """
     last = b""
     for copy in copies.values():
-        if copy.ending and copy.counts:
+        if len(copy.ending) > 0 and copy.counts:
             version = copy.version or copy.mark
             if version == newest or version[:WRITE_BYTES] == newest[:WRITE_BYTES]:
                 last, need = max(last, copy.ending), need - 1

@@ -17,7 +17,16 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.protocol.model import Version
-from zephyr.store.record import DEADLINE_END, HEADER_BYTES, record_value, version_is_of_update
+from zephyr.store.record import (
+    DEADLINE_END,
+    FLAG_ORIGIN,
+    FLAG_TOMBSTONE,
+    FLAGS_AT,
+    HEADER_BYTES,
+    VERSION_BYTES,
+    record_value_at,
+    version_is_of_update,
+)
 
 UNKNOWN: Final = 0
 """Causes are numbers, because they index lists."""
@@ -32,6 +41,7 @@ TIME_BYTES: Final = 6
 ENDING_BYTES: Final = TIME_BYTES + 1
 DELETION: Final = bytes([DELETED])
 """The value of the tombstone of an update that has deleted its key."""
+_ORIGIN_END: Final = HEADER_BYTES + 1 + VERSION_BYTES
 _EXPIRY: Final = bytes([EXPIRED])
 _EVICTION: Final = bytes([EVICTED])
 _FLUSH: Final = bytes([FLUSHED])
@@ -79,9 +89,11 @@ def tombstone_ending(record: bytes) -> bytes:
     """Return the ending in a tombstone."""
     if len(record) == HEADER_BYTES:
         return b"" if version_is_of_update(record) else record[:TIME_BYTES] + DELETION
-    value = record_value(record)
-    if value == DELETION:
+    is_usual = record[FLAGS_AT] == FLAG_TOMBSTONE | FLAG_ORIGIN and record[HEADER_BYTES] == VERSION_BYTES
+    start = _ORIGIN_END if is_usual else record_value_at(record)
+    if len(record) == start + 1 and record[start] == DELETED:
         return record[:TIME_BYTES] + DELETION
+    value = record[start:]
     return value if ending_cause(value) else b""
 
 

@@ -82,6 +82,6 @@ def without_older(part: SlotPart, versions: dict[bytes, Version]) -> SlotPart:
     older = {
         key
         for key, found in part.entries.items()
-        if found[:VERSION_BYTES] < versions.get(key_hash_bytes(key)[_HASH_BYTES - 1 :: -1], b"")
+        if found[:VERSION_BYTES] < versions.get(key_hash_bytes(key)[:_HASH_BYTES], b"")
     }
     return part.only(part.entries.keys() - older) if older else part

@@ -45,10 +45,10 @@ class Watch:
     def mark_with_ending(self, slot: int, key: Key) -> bytes:
         """Return the mark of a key without an entry, followed by its ending if that counts."""
         ghost, flushes = self._ghosts.version_with_ending(slot, key), self._flushes
-        if flushes.marks and (flushed := flushes.version(key)) > (ghost or VERSION_ZERO):
+        if len(flushes.marks) > 0 and (flushed := flushes.version(key)) > (ghost or VERSION_ZERO):
             ending = flush_ending(flushed)
             return flushed + ending if self._is_last(slot, ending) else flushed
-        if not ghost:
+        if len(ghost) == 0:
             return VERSION_ZERO
         return ghost if self._is_watched(slot, ghost[VERSION_BYTES:]) else ghost[:VERSION_BYTES]
 
@@ -63,7 +63,7 @@ class Watch:
         return ending if self._is_last(slot, ending) else b""
 
     def _is_watched(self, slot: int, ending: bytes) -> bool:
-        return ending > self._since[slot] and ending > self._flushes.ended
+        return ending > self._since[slot] and (len(self._flushes.ended) == 0 or ending > self._flushes.ended)
 
     def _is_last(self, slot: int, ending: bytes) -> bool:
         return self._is_watched(slot, ending) and self._ghosts.forgotten.is_all_before(slot, ending)
