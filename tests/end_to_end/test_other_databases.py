@@ -62,5 +62,5 @@ def test_a_hash_has_a_ttl_like_any_value(served, zephyr):
     assert zephyr("ttl", "-n", "1", "hash") == "none\n"
     served[2].expire("hash", 3600)
     assert int(zephyr("ttl", "-n", "1", "hash")) > 3000
-    assert "holds a hash" in zephyr("get", "-n", "1", "hash", code=1)
+    assert "holds a Redis hash" in zephyr("get", "-n", "1", "hash", code=1)
     served[2].delete("hash")

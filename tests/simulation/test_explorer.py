@@ -118,6 +118,6 @@ def test_the_offset_chooses_the_share(capsys):
 
 
 def test_enough_variants_give_each_case_once_and_its_text_names_it():
-    cases = PARTS["pairs"]._replace(variants=1_000_000).cases()
+    cases = PARTS["pairs"]._replace(variants=1_000_000, always=()).cases()
     assert len({*cases}) == len(cases) == 20 * 26 * len(STARTS)
     assert all(parse_case(case.text()) == case for part in PARTS.values() for case in part.cases())
