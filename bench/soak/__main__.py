@@ -42,7 +42,11 @@ DOWNTIMES_S = (0, 15)
 HEAL_MAX_S = 300.0
 FULL_AFTER_S = 300
 """A run of this length fails unless the caches were full."""
-MUST_BE_GREEN = ("phantom", "acknowledged-lost", "stale-reads", "read-your-writes", "resurrection", "atomic")
+STEADY_S = 5.0
+"""Time for which the rings are followed after the last kill has healed."""
+MUST_BE_GREEN = (
+    "phantom", "acknowledged-lost", "stale-reads", "read-your-writes", "resurrection", "atomic", "rings-converge",
+)  # fmt: skip
 """For these checks, an unknown verdict is a failure too."""
 
 
@@ -61,6 +65,8 @@ class Soak:
         self.nodes, self.load, self.traffic, self.seconds = nodes, load, traffic, seconds
         self.samples: list[Sample] = []
         self.problems: list[str] = []
+        self._calm = asyncio.Event()
+        """Ends the filling traffic and the plot."""
         self._stop = asyncio.Event()
 
     async def run(self) -> None:
@@ -73,6 +79,10 @@ class Soak:
                 group.create_task(self._each_tick(self.traffic.count))
                 group.create_task(self._sample())
                 await self._disturb()
+                self._calm.set()
+                # Busy nodes answer too slowly for their rings to be followed without a gap, so one more kill follows.
+                await self._kill(self.nodes[-1], max(DOWNTIMES_S))
+                await asyncio.sleep(STEADY_S)
                 self._stop.set()
             await _wait_in_sync(self.load)
             await self.load.take_stock()
@@ -95,7 +105,7 @@ class Soak:
         await asyncio.sleep(max(0.0, at_s - self.load.now_s))
 
     async def _each_tick(self, work: Callable[[], Awaitable[None]]) -> None:
-        while not self._stop.is_set():
+        while not self._calm.is_set():
             await asyncio.gather(work(), asyncio.sleep(TICK_S))
 
     async def _disturb(self) -> None:
@@ -107,19 +117,22 @@ class Soak:
             await self._until(cycle_s + BURST_AT_S)
             await self.traffic.burst(f"http://{self.nodes[0].http}")
             await self._until(cycle_s + KILL_AT_S)
-            victim, killed_s = next(victims), self.load.now_s
-            self.load.killed(victim.id)
-            await victim.kill()
-            await asyncio.sleep(next(downtimes_s))
-            await victim.start()
-            self.load.restarted(victim.id)
-            await _wait_in_sync(self.load)
-            memory = ", ".join(f"{node} {usage.rss_mib} MiB" for node, usage in self.samples[-1].nodes.items())
-            click.echo(f"{killed_s:5.0f} s: killed {victim.id}, healed in {self.load.now_s - killed_s:.0f} s; {memory}")
+            await self._kill(next(victims), next(downtimes_s))
         await self._until(self.seconds)
 
+    async def _kill(self, victim: Container, downtime_s: float) -> None:
+        killed_s = self.load.now_s
+        self.load.killed(victim.id)
+        await victim.kill()
+        await asyncio.sleep(downtime_s)
+        await victim.start()
+        self.load.restarted(victim.id)
+        await _wait_in_sync(self.load)
+        memory = ", ".join(f"{node} {usage.rss_mib} MiB" for node, usage in self.samples[-1].nodes.items())
+        click.echo(f"{killed_s:5.0f} s: killed {victim.id}, healed in {self.load.now_s - killed_s:.0f} s; {memory}")
+
     async def _sample(self) -> None:
-        while not self._stop.is_set():
+        while not self._calm.is_set():
             hits, reads, timed = self.traffic.hits, self.traffic.reads, len(self.load.latencies)
             await asyncio.sleep(SAMPLE_S)
             usages = {node.id: usage for node in self.nodes if (usage := await node.usage())}
@@ -154,7 +167,7 @@ class Soak:
         changes = [(part, size) for part, size in enumerate(VALUE_BYTES) if not part or size != VALUE_BYTES[part - 1]]
         sizes = {self.seconds * part / len(VALUE_BYTES): size for part, size in changes}
         if self.samples:
-            kills_s = [fault.at_s for fault in self.load.history.faults]
+            kills_s = [fault.at_s for fault in self.load.history.faults if fault.at_s < self.samples[-1].at_s]
             plot(self.samples, kills_s, sizes, limit_mib, output / "soak.png")
 
 
@@ -172,7 +185,8 @@ async def _soak(seconds: float, image: str, limit_mib: int, output: Path) -> Soa
         client = await stack.enter_async_context(AsyncClient([f"http://{node.http}" for node in nodes]))
 
         def new_load() -> Load:
-            return Load(session, {node.id: node.http for node in nodes}, PLAN, run_of("soak", PLAN))
+            run = run_of("soak", PLAN)._replace(ring_within_s=HEAL_MAX_S)
+            return Load(session, {node.id: node.http for node in nodes}, PLAN, run)
 
         await _wait_in_sync(new_load())
         soak = Soak(nodes, new_load(), Traffic(client), seconds)
