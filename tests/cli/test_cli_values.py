@@ -297,7 +297,7 @@ def test_a_negative_number_as_a_value_stands_behind_two_dashes(node, capfdbinary
         ("expired", 1_700_000_000_123, None, "expired at 2023-11-14T22:13:20.123Z"),
         ("evicted", 1_700_000_000_123, "n2", "evicted at 2023-11-14T22:13:20.123Z, last by n2"),
         ("deleted", 1_700_000_000_123, "n2", "deleted at 2023-11-14T22:13:20.123Z, through n2"),
-        ("unknown", None, None, "the cause is not known; the key was never written, or too few owners remember how it went"),
+        ("unknown", None, None, "the cause is not known; the key was never written, or too few owners remember"),
     ],
 )
 def test_explain_says_why_a_read_misses(node, capfdbinary, *, cause, unix_ms, node_id, words):

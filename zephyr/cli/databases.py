@@ -19,7 +19,7 @@ SEARCH_MAX_S = 2.0
 """No further database is tried after this time. A silent member delays each by a second."""
 NO_VALUE = "no value is stored under this key"
 """How a node's error for a miss begins. Other errors have the status 404 too."""
-OTHER_DATABASES_HINT = "only database 0 was asked: --database selects another, and `zephyr explain` finds a value in any"
+OTHER_DATABASES_HINT = "only database 0 was asked: --database selects another; `zephyr explain` finds a value in any"
 
 
 def is_database_chosen() -> bool:

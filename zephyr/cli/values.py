@@ -405,7 +405,7 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
 
 def _miss_text(miss: Mapping[str, Any]) -> str:
     if miss.get("unix_ms") is None:
-        return "the cause is not known; the key was never written, or too few owners remember how it went"
+        return "the cause is not known; the key was never written, or too few owners remember"
     node = f", {'last by' if miss['cause'] == 'evicted' else 'through'} {miss['node']}" if miss.get("node") else ""
     return f"{miss['cause']} at {moment(miss['unix_ms'])}{node}"
 

@@ -18,7 +18,7 @@ const MISSES = {
   evicted: (at, node) => html`it was <b>evicted</b> at ${at}${node ? `, last by ${node}` : ""}, for lack of memory`,
   deleted: (at, node) => html`it was <b>deleted</b> at ${at}${node ? `, through ${node}` : ""}`,
   flushed: (at) => html`it was <b>flushed</b> at ${at}`,
-  unknown: () => html`the cause is <b>not known</b>. The key was never written, or too few owners remember how it went`,
+  unknown: () => html`the cause is <b>not known</b>. The key was never written, or too few owners remember`,
 };
 
 const TYPES = { zset: "sorted set", unknown: "value of a later release" };
