@@ -274,7 +274,7 @@ async def test_a_key_is_explained_where_the_node_can(show):
         "n2 has a value; keeps it for n3 00ff", "n3 cannot be asked",
         "n1 has a deletion, older; it still fetches what it missed 00fe",
     ]  # fmt: skip
-    await expect(page.locator(".key ul.owners li")).to_contain_text("n9 had a value that expired or was evicted")
+    await expect(page.locator(".key ul.owners li")).to_contain_text("n9 remembers only a version")
     assert seen.complaints == []
     await page.fill("#key", "unknown")
     await page.press("#key", "Enter")

@@ -5,7 +5,6 @@ Only `explain` looks there. It asks all members once for each database, which is
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -14,6 +13,7 @@ from click.core import ParameterSource
 
 from zephyr.cli.client import ask, document_of, quoted
 from zephyr.cli.output import CommandError
+from zephyr.system.clock import monotonic_s
 
 SEARCH_MAX_S = 2.0
 """No further database is tried after this time. A silent member delays each by a second."""
@@ -33,8 +33,8 @@ def hint_at_other_databases(key: bytes, explained: Mapping[str, Any], urls: Sequ
         return
     from zephyr.protocol.key_types import DATABASES  # noqa: PLC0415  # slow
 
-    deadline_s, found, database = time.monotonic() + SEARCH_MAX_S, [], 1
-    while database < DATABASES and time.monotonic() < deadline_s:
+    deadline_s, found, database = monotonic_s() + SEARCH_MAX_S, [], 1
+    while database < DATABASES and monotonic_s() < deadline_s:
         try:
             answer = ask(urls, timeout_s, "GET", f"/cluster/explain/{quoted(key)}?database={database}")
             if _has_value(document_of(answer, "replicas")):
