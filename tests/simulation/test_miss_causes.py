@@ -131,6 +131,19 @@ def test_a_value_lives_until_its_last_copy_goes(scene):
     assert named(scene)[0] == "expired"
 
 
+def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
+    scene = Scene()
+    write(scene)
+    evict(scene, scene.third)
+    for owner in (scene.first, scene.second):
+        scene.simulation.tcp_stalled[owner] = True
+    asked = scene.begin(scene.third, ExplainRequest(KEY))
+    scene.wait(1.1)
+    explanation = scene.simulation.surveys[asked]
+    assert [row.state for row in explanation.replicas] == ["unreachable", "unreachable", "ghost"]
+    assert explanation.miss is None
+
+
 @pytest.mark.thorough
 def test_nodes_send_no_ending_at_cluster_version_3():
     scene = Scene(redis="6379", version_max=3)

@@ -56,6 +56,8 @@ def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss 
     """Judge the owners' states as a read of all of them would."""
     placement = context.placements.of(slot)
     copies = {node_id: _copy(replies[node_id]) for node_id in placement.owners if node_id in replies}
+    if sum(copy.counts for copy in copies.values()) < placement.default_read_need:
+        return None  # A read would fail, and the other owners may have the value.
     newest = max([copy.version or copy.mark for copy in copies.values() if copy.counts or copy.version], default=b"")
     searched = [replies[node_id] for node_id in (*placement.owners, *placement.second) if node_id in replies]
     if any(reply.state == "value" and reply.version >= newest for reply in searched):
