@@ -46,6 +46,7 @@ class Scene:
         mark = self.store.current(SLOT, KEY, START_MS + at_ms, with_ending=True)[1]
         assert mark[:VERSION_BYTES] == self.store.current(SLOT, KEY, START_MS + at_ms)[1]
         ending = mark[VERSION_BYTES:]
+        assert ending == self.store.read(SLOT, KEY, START_MS + at_ms)[1]
         return CAUSES[ending_cause(ending)], ending_unix_ms(ending) - START_MS if ending else None
 
 

@@ -29,7 +29,7 @@ from zephyr.store.record import (
 )
 
 UNKNOWN: Final = 0
-"""Causes are numbers, because they index lists."""
+"""Causes are numbers, which index `CAUSES`."""
 EXPIRED: Final = 1
 EVICTED: Final = 2
 DELETED: Final = 3
@@ -41,6 +41,7 @@ TIME_BYTES: Final = 6
 ENDING_BYTES: Final = TIME_BYTES + 1
 DELETION: Final = bytes([DELETED])
 """The value of the tombstone of an update that has deleted its key."""
+_CAUSE_BITS: Final = 0xFF ^ RETOLD
 _ORIGIN_END: Final = HEADER_BYTES + 1 + VERSION_BYTES
 _EXPIRY: Final = bytes([EXPIRED])
 _EVICTION: Final = bytes([EVICTED])
@@ -51,7 +52,7 @@ def ending_cause(ending: bytes) -> int:
     """Return the cause in an ending. Bytes from a peer may be anything, and then it is `UNKNOWN`."""
     if len(ending) != ENDING_BYTES:
         return UNKNOWN
-    cause = ending[TIME_BYTES] & ~RETOLD
+    cause = ending[TIME_BYTES] & _CAUSE_BITS
     return cause if cause <= FLUSHED else UNKNOWN
 
 

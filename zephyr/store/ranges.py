@@ -20,13 +20,14 @@ CHILD_BITS: Final = 4
 CHILDREN: Final = 1 << CHILD_BITS
 _RANGES: Final = SLOTS * (POSITIONS * CHILDREN - 1) // (CHILDREN - 1)
 """Number of ranges, down to those with a single position."""
+_digest: Final = mmh3.mmh3_x64_128_digest
 
 
 def key_hash_bytes(key: Key) -> bytes:
     """Return the 16 bytes of a key's hash, the lowest first."""
     if isinstance(key, bytes):
-        return mmh3.mmh3_x64_128_digest(key)
-    return mmh3.mmh3_x64_128_digest(key.name, key.database)
+        return _digest(key)
+    return _digest(key.name, key.database)
 
 
 def key_position(key: Key) -> int:

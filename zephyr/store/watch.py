@@ -52,13 +52,20 @@ class Watch:
             return VERSION_ZERO
         return ghost if self._is_watched(slot, ghost[VERSION_BYTES:]) else ghost[:VERSION_BYTES]
 
-    def expired_with_ending(self, slot: int, record: bytes) -> bytes:
+    def ending_of_absent(self, slot: int, key: Key) -> bytes:
+        """Return that ending alone, or empty bytes."""
+        if len(self._flushes.marks) > 0:
+            return self.mark_with_ending(slot, key)[VERSION_BYTES:]
+        ending = self._ghosts.ending(slot, key)
+        return ending if len(ending) > 0 and self._is_watched(slot, ending) else b""
+
+    def ending_of_expired(self, slot: int, record: bytes) -> bytes:
         """Return the same for a value that has expired, and is not a ghost yet."""
         ending = expiry_ending(record)
-        return record[:VERSION_BYTES] + ending if self._is_watched(slot, ending) else record[:VERSION_BYTES]
+        return ending if self._is_watched(slot, ending) else b""
 
-    def ending_of(self, slot: int, tombstone: bytes) -> bytes:
-        """Return the ending of a tombstone if it counts, and otherwise empty bytes."""
+    def ending_of_deleted(self, slot: int, tombstone: bytes) -> bytes:
+        """Return the same for a tombstone."""
         ending = tombstone_ending(tombstone)
         return ending if self._is_last(slot, ending) else b""
 

@@ -31,6 +31,7 @@ from zephyr.api.resp.wire.parser import Parsed, unpacked
 from zephyr.api.resp.wire.pushes import Pushes
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Instant, ReadRequest
+from zephyr.redis.commands import lower_case
 from zephyr.redis.replies import CommandError, Error, Publishing
 from zephyr.redis.requests import command_request
 from zephyr.system.clock import monotonic_s
@@ -114,7 +115,7 @@ class Pipeline:
         for words in queue:
             if type(words) is not list:
                 break
-            spec = TABLE.get(words[0].lower(), _UNKNOWN)
+            spec = TABLE.get(lower_case(words[0]), _UNKNOWN)
             if not is_plain(spec, words):
                 break
             prepared.append(self._call_for(spec, words[1], words, is_checked=False))

@@ -10,12 +10,15 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from zephyr.api.errors import MALFORMED
 from zephyr.api.resp.wire.packed_keys import PART_KEYS_MAX, PackedKeys
 from zephyr.redis.draft import value_too_large
 from zephyr.redis.replies import TOO_LARGE, Error, TooLargeError, one_line
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
 
 LINE_BYTES_MAX: Final = 64 << 10
 """Limit of an inline command."""
@@ -132,19 +135,19 @@ class Parser:
         elif self._words_left and self._word_bytes_max > STRANGER_WORD_BYTES_MAX:
             self.failure = _protocol_error("unauthenticated bulk length")
 
-    def _whole_array(self, data: bytes, at: int) -> int:
+    def _whole_array(self, data: bytes, at: i64) -> int:
         """Take a complete command of up to nine words, which needs no state. Return the position after it, or 0.
 
         `_array` gets all that is unusual or wrong. Compiled, a regular expression takes three times as long.
         """
         start, words = at, []
         try:
-            count = data[at + 1] - _ZERO
+            count: i64 = data[at + 1] - _ZERO
             if not 0 < count <= 9 or data[at + 2] != _CR or data[at + 3] != _LF:
                 return 0
             at += 4
             for _ in range(count):
-                size = data[at + 1] - _ZERO
+                size: i64 = data[at + 1] - _ZERO
                 if data[at] != _BULK or not 0 < size <= 9:
                     return 0
                 at += 2
