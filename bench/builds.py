@@ -15,7 +15,7 @@ from bench.rows import OPTIONS, NotMeasurableError
 from tools import releases
 from zephyr.installation import IS_COMPILED
 
-Code: TypeAlias = Literal["installed", "source", "against"]
+Code: TypeAlias = Literal["installed", "source", "against", "against-source"]
 
 
 def program_of(code: Code) -> tuple[str, ...]:
@@ -25,18 +25,18 @@ def program_of(code: Code) -> tuple[str, ...]:
     if code == "source":
         return releases.source_program()
     try:
-        return _baseline(OPTIONS.against)
+        return _baseline(OPTIONS.against, is_compiled=IS_COMPILED and code == "against")
     except (releases.ReleaseError, OSError, zipfile.BadZipFile) as error:
         raise NotMeasurableError(str(error)) from None
 
 
 @functools.cache
-def _baseline(against: str) -> tuple[str, ...]:
-    """Return a wheel's command, or a commit's. A commit is built like this installation, if it can be."""
+def _baseline(against: str, *, is_compiled: bool) -> tuple[str, ...]:
+    """Return a wheel's command, or a commit's. A commit is compiled if that is asked for and possible."""
     if against.endswith(".whl"):
         return releases.program_in(Path(_unpacked(releases.ROOT / against).name))
     source = releases.install(against)
-    if not IS_COMPILED or not (source / "zephyr/installation.py").exists():  # Up to 0.2.0, releases are interpreted.
+    if not is_compiled or not (source / "zephyr/installation.py").exists():  # Up to 0.2.0, releases are interpreted.
         return releases.program_in(source)
     wheels = source.with_name(f"{source.name}-wheel")
     if not any(wheels.glob("*.whl")):
@@ -47,7 +47,7 @@ def _baseline(against: str) -> tuple[str, ...]:
         built = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
         if built.returncode:
             raise NotMeasurableError(f"{against} does not compile: {built.stderr[-500:]}")
-    return _baseline(str(next(wheels.glob("*.whl"))))
+    return _baseline(str(next(wheels.glob("*.whl"))), is_compiled=True)
 
 
 @functools.cache  # The cache keeps the folder until the run ends.

@@ -5,13 +5,15 @@ from __future__ import annotations
 from bench.compare import compare
 from bench.http import ONE_NODE
 from bench.resp import SIDES
+from bench.rows import RELEASE
 
 REQUESTS = {f"http-{method.lower()}": side for method, side in ONE_NODE.items()} | SIDES
 
 # Code that is written to be compiled must not cost much where there is no compiler.
 for name, side in REQUESTS.items():
     source = side.running("source", f"interpreted {'HTTP ' * name.startswith('http')}{side.label}")
-    compare("commits", f"source-{name}", source, by_cpu=True, goal=1.15, is_headline=True)
+    earlier = side.running("against-source", RELEASE)
+    compare("commits", f"source-{name}", source, earlier, by_cpu=True, goal=1.15, is_headline=True)
 
 # For `--against`: what a change costs the plain requests.
 for name in ("get", "set", "quorum-get", "quorum-set", "quorum-incr"):

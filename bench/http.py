@@ -17,7 +17,7 @@ GO = {method: Side("Go's net/http", Go(), Http(method)) for method in METHODS}
 row = functools.partial(compare, "http")
 
 for method in METHODS:
-    row(f"http-{method.lower()}", ONE_NODE[method], by_cpu=True, goal=0.62, is_headline=True)
+    row(f"http-{method.lower()}", ONE_NODE[method], by_cpu=True, goal=1.03, is_headline=True)
 for method in METHODS:
     identical = Side(f"{method} of 128 B with identical headers", Nodes(), Http(method, SMALL, is_identical=True))
     row(f"http-identical-{method.lower()}", identical)

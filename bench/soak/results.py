@@ -56,6 +56,8 @@ def plot(samples: list[Sample], kills_s: list[float], sizes: dict[float, int], l
     hits.plot(minutes, [100 * sample.hit_ratio for sample in samples], color="black", linewidth=1)
     hits.set(ylabel="hit ratio, %", ylim=(0, 105))
     latency.semilogy(minutes, [sample.p99_ms for sample in samples], color="black", linewidth=1)
+    latency.set_yticks([10, 100, 1000], ["10", "100", "1,000"])
+    latency.tick_params("y", which="minor", labelleft=False)
     latency.set(ylabel="p99, ms", xlabel="minutes; grey lines are kills")
     for axes in (memory, hits, latency):
         for at_s in kills_s:
