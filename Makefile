@@ -64,7 +64,7 @@ help:
 	@echo "                  REPETITIONS=10 (needs Docker and Compose, and root for network namespaces)"
 	@echo "make containers   test a Compose cluster whose containers are killed, stopped and scaled (needs Docker and Compose)"
 	@echo "make images       build the container images of deploy/, or local stand-ins if no registry can be reached"
-	@echo "make bench        measure the compiled build in about half an hour (needs wrk, Redis and Go): ONLY=all, or ONLY=http-get,batch for some rows"
+	@echo "make bench        measure the compiled build in about 40 minutes (needs wrk, Redis and Go): ONLY=all, or ONLY=http-get,batch for some rows"
 	@echo "                  COMPILED=0 measures the source instead"
 	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
 	@echo "                  for silent failures"
