@@ -1,6 +1,7 @@
 """What setup.py builds, tried on a project of three tiny modules."""
 
 import os
+import runpy
 import shutil
 import subprocess
 import sys
@@ -121,3 +122,31 @@ def test_a_demanded_build_fails_on_a_type_error(project):
     result = call_hook(project, "build_wheel('dist')", "1")
     assert result.returncode == 1
     assert "Incompatible types" in result.stdout + result.stderr
+
+
+@pytest.mark.thorough
+@needs_compiler
+def test_a_module_is_compiled_at_its_level_and_what_runs_at_import_is_not_optimised(project):
+    setup = project / "setup.py"
+    setup.write_text(setup.read_text().replace("\nVARIABLE = ", '\nLEVELS["core/first"] = "2"\nVARIABLE = '))
+    compiler = project / "cc"
+    compiler.write_text(
+        '#!/bin/sh\necho "$*" >>calls\n'
+        'for word; do case "$word" in */batch-*.c) cp "$word" . ;; esac; done\nexec gcc "$@"\n'
+    )
+    compiler.chmod(0o755)
+    build_wheel(project, CC=str(compiler), compiled="1", MYPYC_OPT_LEVEL="")
+    calls = (project / "calls").read_text().splitlines()
+    for level, module in (("2", "first"), ("1", "second")):
+        [call] = [call for call in calls if f"/batch-{level}-0.c " in call]
+        assert [word for word in call.split() if word.startswith("-O")][-1] == f"-O{level}"
+        marked = [line for line in (project / f"batch-{level}-0.c").read_text().splitlines() if "optimize(" in line]
+        assert any(f"CPyDef_{module}_____top_level__" in line for line in marked)
+        assert not any("double" in line for line in marked)
+
+
+def test_each_level_of_optimisation_is_that_of_a_compiled_module(monkeypatch):
+    monkeypatch.chdir(ROOT)
+    setup = runpy.run_path("setup.py")
+    sources = setup["compiled_sources"]()
+    assert [start for start in setup["LEVELS"] if not any(name.startswith(f"zephyr/{start}") for name in sources)] == []
