@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import cast
 
-from zephyr.system.dns import Channel
+import aiodns
 
 A, AAAA, SRV = 1, 28, 33
 NXDOMAIN = 3
@@ -38,9 +38,16 @@ class NameServer(asyncio.DatagramProtocol):
         """Each service is (priority, weight, port, target)."""
         self.records[name, SRV] = [struct.pack(">HHH", *service[:3]) + encode_name(service[3]) for service in services]
 
-    def make_resolver(self) -> Channel:
+    def make_resolver(self) -> aiodns.DNSResolver:
         host, port = self.transport.get_extra_info("sockname")
-        return Channel(servers=[f"{host}:{port}"], timeout=0.2, tries=2, domains=["search.test"], ndots=self.ndots)
+        return aiodns.DNSResolver(
+            nameservers=[f"{host}:{port}"],
+            loop=asyncio.get_running_loop(),
+            timeout=0.2,
+            tries=2,
+            domains=["search.test"],
+            ndots=self.ndots,
+        )
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self.transport = cast("asyncio.DatagramTransport", transport)

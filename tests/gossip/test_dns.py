@@ -2,6 +2,7 @@
 
 import asyncio
 
+import aiodns
 import pytest
 import uvloop
 from name_server import SRV, name_server
@@ -186,20 +187,9 @@ def test_the_next_server_is_asked_when_one_refuses(run):
                 servers = ["{}:{}".format(*item.transport.get_extra_info("sockname")) for item in (gone, server)]
             await asyncio.sleep(0)  # The socket closes in the next turn.
             server.set("one.test", "192.0.2.1")
-            return await Resolver(lambda: dns.Channel(servers=servers, timeout=NEVER_S)).records("one.test")
+            return await Resolver(lambda: aiodns.DNSResolver(servers, timeout=NEVER_S)).records("one.test")
 
     assert run(look_up()) == ["192.0.2.1"]
-
-
-async def test_a_closed_channel_leaves_no_socket_in_the_event_loop():
-    async with name_server() as server:
-        server.is_silent = True
-        channel = server.make_resolver()
-        answer = channel.query("slow.test", SRV)
-        [descriptor] = channel._sockets
-        channel.close()
-        assert not asyncio.get_running_loop().remove_reader(descriptor)
-        assert "cancelled" in str(answer.exception())
 
 
 async def test_no_resolver_is_kept_between_lookups():

@@ -16,9 +16,8 @@ import ipaddress
 import socket
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from typing import Any
 
+import aiodns
 import pycares
 
 from zephyr.config import format_address, parse_address
@@ -30,102 +29,30 @@ LOOKUP_TIMEOUT_S = 5.0
 QUERY_TIMEOUT_S = 1.0
 """Limit for the first try of a query, with one server. c-ares waits longer in the next tries."""
 QUERY_TRIES = 3
-TICK_S = 0.05
-"""How often c-ares looks for queries to repeat or give up, while a lookup is under way."""
 SEED_ADDRESSES_MAX = 256
 """Limit of addresses for all seeds together. The largest ring has fewer members."""
 SRV_TARGETS_MAX = 64
 """Limit of targets that are looked up for one SRV name. The targets with the best priority come first."""
 
-_ADDRESS_KINDS = (pycares.QUERY_TYPE_A, pycares.QUERY_TYPE_AAAA)
-_NO_SOCKET = pycares.ARES_SOCKET_BAD
+_ADDRESS_KINDS = ("A", "AAAA")
 
 
-class Channel:
-    """A c-ares channel on the running event loop. Its futures fail with `pycares.AresError`.
-
-    aiodns does the same, but cannot query through the search list. c-ares' own event thread needs an inotify instance
-    for each channel, and a machine with many containers runs out of those.
-    """
-
-    def __init__(self, **options: Any) -> None:
-        """Open a channel with the options of `pycares.Channel`."""
-        self._loop = asyncio.get_running_loop()
-        self._sockets: set[int] = set()
-        self._ares = pycares.Channel(sock_state_cb=self._watch, **options)
-        self._timer = self._loop.call_later(TICK_S, self._tick)
-
-    def getaddrinfo(self, host: str) -> asyncio.Future[pycares.AddrInfoResult]:
-        """Look up a host, also in /etc/hosts."""
-        return self._start(partial(self._ares.getaddrinfo, host, None, type=socket.SOCK_STREAM))
-
-    def query(self, name: str, kind: int) -> asyncio.Future[pycares.DNSResult]:
-        """Ask for the records of exactly this name."""
-        return self._start(partial(self._ares.query, name, kind))
-
-    def search(self, name: str, kind: int) -> asyncio.Future[pycares.DNSResult]:
-        """Ask for the records of a name through the search list."""
-        return self._start(partial(self._ares.search, name, kind))
-
-    def close(self) -> None:
-        """Fail the queries under way. Later ones raise RuntimeError."""
-        self._ares.cancel()
-        for descriptor in list(self._sockets):
-            self._watch(descriptor, reads=False, writes=False)
-        self._timer.cancel()
-        self._ares.close()
-
-    def _start(self, send: Callable[..., None]) -> asyncio.Future[Any]:
-        answer = self._loop.create_future()
-
-        def finish(result: object, code: int | None) -> None:
-            if answer.done():
-                return
-            if code is None:
-                answer.set_result(result)
-            else:
-                answer.set_exception(pycares.AresError(code, pycares.errno.strerror(code)))
-
-        try:
-            send(callback=finish)
-        except pycares.AresError as error:  # c-ares may have called back as well.
-            finish(None, error.args[0])
-        return answer
-
-    def _watch(self, descriptor: int, reads: bool, writes: bool) -> None:  # noqa: FBT001  # c-ares' signature
-        """Wait for what c-ares wants of a socket. After `close`, pycares' thread calls this, and nothing is left."""
-        if descriptor in self._sockets:
-            self._sockets.remove(descriptor)
-            self._loop.remove_reader(descriptor)
-            self._loop.remove_writer(descriptor)
-        if reads:
-            self._loop.add_reader(descriptor, self._ares.process_fd, descriptor, _NO_SOCKET)
-        if writes:
-            self._loop.add_writer(descriptor, self._ares.process_fd, _NO_SOCKET, descriptor)
-        if reads or writes:
-            self._sockets.add(descriptor)
-
-    def _tick(self) -> None:
-        self._timer = self._loop.call_later(TICK_S, self._tick)
-        self._ares.process_fd(_NO_SOCKET, _NO_SOCKET)
-
-
-def make_resolver() -> Channel:
+def make_resolver() -> aiodns.DNSResolver:
     """Make a resolver for the running event loop, with the name servers of the system."""
-    return Channel(timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
+    return aiodns.DNSResolver(loop=asyncio.get_running_loop(), timeout=QUERY_TIMEOUT_S, tries=QUERY_TRIES)
 
 
 class Resolver:
     """DNS resolver without a cache: each call is a new lookup.
 
-    c-ares caches an answer for its time to live. Docker's answers live for ten minutes, and a container may lose its
-    address sooner. A channel is therefore closed as soon as no lookup is under way.
+    c-ares, which aiodns wraps, caches an answer for its time to live. Docker's answers live for ten minutes, and a
+    container may lose its address sooner. A c-ares resolver is therefore closed as soon as no lookup is under way.
     """
 
-    def __init__(self, make: Callable[[], Channel] = make_resolver) -> None:
+    def __init__(self, make: Callable[[], aiodns.DNSResolver] = make_resolver) -> None:
         """Open nothing yet. `make` returns a new resolver for the running loop."""
         self._make = make
-        self._resolver: Channel | None = None
+        self._resolver: aiodns.DNSResolver | None = None
         self._lookups = 0
 
     async def addresses(self, host: str) -> list[str]:
@@ -137,7 +64,7 @@ class Resolver:
         if is_literal(host):
             return [host]
         async with self._lookup(host) as resolver:
-            answer = await resolver.getaddrinfo(host)
+            answer = await resolver.getaddrinfo(host, type=socket.SOCK_STREAM)
         found = _distinct(node.addr[0].decode() for node in answer.nodes)
         if not found:
             raise OSError(None, f"no address of {host}")
@@ -153,10 +80,10 @@ class Resolver:
             return [name]
         answers: list[pycares.DNSResult | BaseException] = []
         async with self._lookup(name) as resolver:
-            with suppress(pycares.AresError, UnicodeError):
+            with suppress(aiodns.error.DNSError, UnicodeError):
                 first = await _search(resolver, name, _ADDRESS_KINDS)
                 # Both kinds come from the full name that answered, not from two domains of the search list.
-                queries = (resolver.query(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
+                queries = (resolver.query_dns(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
                 answers = [*await asyncio.gather(*queries, return_exceptions=True), first]
         found = _distinct(
             record.data.addr
@@ -174,7 +101,7 @@ class Resolver:
         target that answers, so this order is fixed. Raises OSError as `addresses` does.
         """
         async with self._lookup(name) as resolver:
-            result = await _search(resolver, name, [pycares.QUERY_TYPE_SRV])
+            result = await _search(resolver, name, ["SRV"])
         services = [record.data for record in result.answer if isinstance(record.data, pycares.SRVRecordData)]
         services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
         # A single dot as the target means that the service does not exist (RFC 2782).
@@ -186,11 +113,11 @@ class Resolver:
     async def close(self) -> None:
         """End the lookups under way. Their callers get no answer."""
         if self._resolver is not None:
-            self._resolver.close()
+            await self._resolver.close()
             self._resolver = None
 
     @asynccontextmanager
-    async def _lookup(self, name: str) -> AsyncIterator[Channel]:
+    async def _lookup(self, name: str) -> AsyncIterator[aiodns.DNSResolver]:
         """Lend a resolver for one lookup, and turn its possible errors into OSError."""
         resolver = self._resolver
         if resolver is None:
@@ -201,7 +128,7 @@ class Resolver:
                 yield resolver
         except TimeoutError:
             raise OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s") from None
-        except (pycares.AresError, UnicodeError) as error:
+        except (aiodns.error.DNSError, UnicodeError) as error:
             raise OSError(None, f"no address of {name}, {str(error.args[-1]).lower()}") from None
         except RuntimeError:  # pycares refuses the next query of a lookup that `close` has interrupted.
             if resolver is self._resolver:
@@ -215,17 +142,17 @@ class Resolver:
             raise OSError(None, f"no address of {name}, the resolver was closed")
 
 
-async def _search(resolver: Channel, name: str, kinds: Sequence[int]) -> pycares.DNSResult:
-    """Return the first answer with records, for the name itself or through the search list. Raises AresError.
+async def _search(resolver: aiodns.DNSResolver, name: str, kinds: Sequence[str]) -> pycares.DNSResult:
+    """Return the first answer with records, for the name itself or through the search list. Raises DNSError.
 
     A name with a dot is probably complete, so it gets a head start, whatever `ndots` says.
     """
-    queries = [resolver.query(name, kind) for kind in kinds if "." in name]
+    queries = [resolver.query_dns(name, kind) for kind in kinds if "." in name]
     try:
-        with suppress(pycares.AresError, TimeoutError):
+        with suppress(aiodns.error.DNSError, TimeoutError):
             async with asyncio.timeout(QUERY_TIMEOUT_S):
                 return await _first_answer(queries)
-        queries += [resolver.search(name, kind) for kind in kinds]
+        queries += [_query_search_list(resolver, name, kind) for kind in kinds]
         return await _first_answer(queries)
     finally:
         for query in queries:
@@ -235,7 +162,7 @@ async def _search(resolver: Channel, name: str, kinds: Sequence[int]) -> pycares
 
 async def _first_answer(queries: Iterable[asyncio.Future[pycares.DNSResult]]) -> pycares.DNSResult:
     """Return the first result with records, or raise the last failure."""
-    failure: BaseException = pycares.AresError("no records")
+    failure: BaseException = aiodns.error.DNSError("no records")
     pending = set(queries)
     while pending:
         done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
@@ -245,6 +172,18 @@ async def _first_answer(queries: Iterable[asyncio.Future[pycares.DNSResult]]) ->
             elif query.result().answer:
                 return query.result()
     raise failure
+
+
+def _query_search_list(resolver: aiodns.DNSResolver, name: str, kind: str) -> asyncio.Future[pycares.DNSResult]:
+    """Start c-ares' search, which aiodns does not wrap."""
+    answer: asyncio.Future[pycares.DNSResult]
+    answer, callback = resolver._get_future_callback()  # noqa: SLF001
+    try:
+        resolver._channel.search(name, aiodns.query_type_map[kind], callback=callback)  # noqa: SLF001
+    except pycares.AresError as error:
+        if not answer.done():
+            answer.set_exception(aiodns.error.DNSError(*error.args))
+    return answer
 
 
 async def resolve_seeds(seeds: Sequence[str], resolver: Resolver) -> SeedsResolved:
