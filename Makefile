@@ -130,7 +130,7 @@ test: $(INSTALLED)
 	$(PYTEST) --numprocesses 4 --dist worksteal $(ARGS)
 
 thorough: $(INSTALLED)
-	$(PYTEST) -m "thorough and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
+	$(PYTEST) -m "(slow or thorough) and not chaos and not networks" --numprocesses 4 --dist worksteal $(ARGS)
 
 browser: $(INSTALLED)-browser
 	$(PYTEST) -m browser --numprocesses 2 --dist worksteal $(ARGS) tests/api tests/end_to_end

@@ -119,6 +119,7 @@ async def test_a_long_pipeline_does_not_hold_up_another_connection():
         await reset(pipeline)
 
 
+@pytest.mark.slow
 @on_both_loops
 async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
     async with patient_server() as served:
@@ -153,6 +154,7 @@ async def test_chunked_bodies_that_exceed_the_budget_together_all_arrive():
         assert [(await client.answer()).status for client in clients] == [201] * 6
 
 
+@pytest.mark.slow
 @on_both_loops
 async def test_unread_responses_hold_up_large_reads_only():
     async with patient_server() as served:
@@ -172,6 +174,7 @@ async def test_unread_responses_hold_up_large_reads_only():
         assert served.metrics.requests.hits == 5
 
 
+@pytest.mark.slow
 @on_both_loops
 async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
     async with patient_server(replace(PATIENT, hoard_s=0.2)) as served:

@@ -130,6 +130,7 @@ def test_a_cluster_that_is_not_mended_is_not_whole():
     assert report.repetitions[0].times.back_s == math.inf
 
 
+@pytest.mark.slow
 def test_equal_rings_are_not_enough_where_a_node_is_not_ready():
     class Unready(SimulatedDriver):
         async def is_ready(self, node_id: str) -> bool:

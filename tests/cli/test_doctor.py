@@ -116,6 +116,7 @@ async def test_the_keyring_is_read(content, result, tmp_path):
     assert [item.result for item in await found("keyring", gossip_keyring=str(tmp_path / "keys"))] == [result]
 
 
+@pytest.mark.slow
 async def test_the_advice_mentions_tls_when_it_meets_a_plain_etcd():
     etcd = EmbeddedEtcd()
     await etcd.start()

@@ -40,6 +40,7 @@ def test_an_old_path_gives_the_same_object(old, new, name):
     assert not hasattr(import_module(f"zephyr.{old}"), "no_such_name")
 
 
+@pytest.mark.slow
 def test_a_moved_program_still_runs():
     assert "--rate" in python("-m", "zephyr.chaos.load", "--help")
 

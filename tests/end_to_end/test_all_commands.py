@@ -43,6 +43,7 @@ def sweep(nodes):
     return run
 
 
+@pytest.mark.slow
 def test_a_sample_of_the_commands_replies_alike_in_all_forms(sweep):
     sweep([*small_cases(SEED, ROUNDS)][::QUICK_STEP])
 

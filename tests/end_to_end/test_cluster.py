@@ -7,6 +7,7 @@ from urllib.parse import quote_from_bytes
 import aiohttp
 import pytest
 from forks import run_zephyr
+from redis.asyncio import Redis
 from waiting import NEVER, WAIT_MAX_S, promised, until
 
 
@@ -62,12 +63,18 @@ async def test_a_minority_removes_killed_nodes_once_their_leases_have_ended(star
 
 
 async def test_of_two_nodes_the_other_serves_again_long_before_a_lease_ends(start_cluster, figure):
-    cluster = await start_cluster(2, "--lease-ttl", NEVER, "--evict-after", NEVER)
+    """In `make test`, this is the one with all of it: processes, etcd, a kill and both protocols."""
+    cluster = await start_cluster(2, "--lease-ttl", NEVER, "--evict-after", NEVER, redis=True)
     assert (await cluster.request(cluster.nodes[1], "PUT", "/kv/key", b"value"))[0] == 201
+    async with Redis.from_url(f"redis://{cluster.nodes[1].redis}") as client:
+        assert await client.hset("hash", "field", "value") == 1
     cluster.nodes[1].kill()
     figure("one of two killed: the other alone in its ring", await cluster.wait_rings(["n1"], WAIT_MAX_S))
     assert await cluster.request(cluster.nodes[0], "GET", "/kv/key") == (200, b"value")
     assert (await cluster.request(cluster.nodes[0], "PUT", "/kv/key", b"more"))[0] == 204
+    async with Redis.from_url(f"redis://{cluster.nodes[0].redis}") as client:
+        assert await client.get("key") == b"more"
+        assert await client.hgetall("hash") == {b"field": b"value"}
 
 
 async def ring_changes(cluster) -> dict[str, str]:
@@ -129,6 +136,7 @@ async def test_a_wiped_etcd_has_everyone_back_and_no_ring_changes(start_cluster,
     assert await ring_changes(cluster) == before
 
 
+@pytest.mark.slow
 async def test_without_etcd_at_the_start_a_node_says_so_and_joins_when_it_comes(start_cluster):
     cluster = await start_cluster(1)
     node = cluster.nodes[0]
@@ -163,6 +171,7 @@ async def test_a_cluster_may_live_by_gossip_alone(start_cluster):
     assert await cluster.request(cluster.nodes[1], "GET", "/kv/key") == (200, b"value")
 
 
+@pytest.mark.slow
 async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(start_cluster, under_load):
     cluster = await start_cluster(3, "--lease-ttl", NEVER, "--evict-after", NEVER)
     leaver, others = cluster.nodes[2], cluster.nodes[:2]
@@ -177,6 +186,7 @@ async def test_a_terminated_node_leaves_the_ring_at_once_and_exits_with_zero(sta
     assert load.failed == []
 
 
+@pytest.mark.slow
 async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     cluster = await start_cluster(1)
     command = ["node", "--id", "n1", "--http", "127.0.0.1:0", "--peer", "127.0.0.1:0"]
@@ -186,6 +196,7 @@ async def test_an_id_whose_process_lives_is_refused_in_one_line(start_cluster):
     assert await cluster.is_ready(cluster.nodes[0])
 
 
+@pytest.mark.slow
 async def test_a_taken_port_is_one_line_and_nothing_is_registered(start_cluster):
     cluster = await start_cluster(1)
     taken = cluster.nodes[0].http

@@ -30,6 +30,7 @@ def copy(lone_node, capfdbinary, monkeypatch):
     return lambda source, *flags: run(capfdbinary, "copy", "--from", source, "--to", lone_node.http, *flags)
 
 
+@pytest.mark.slow
 async def test_a_copy_preserves_metadata_keeps_existing_keys_and_reports_refused_ones(start_cluster, target, copy):
     [node] = (await start_cluster(1, "--value-max", "2MiB", etcd=False)).nodes
     headers = {"content-type": "text/x; a=é\udcff", "content-encoding": "br", "cache-control": "private, max-age=60"}
@@ -80,6 +81,7 @@ def assert_filled(port):
         assert 500 < one.ttl("r:+") <= 1000
 
 
+@pytest.mark.slow
 async def test_hashes_and_databases_arrive_unless_the_target_has_no_redis_port(start_cluster, target, copy):
     [old], [new] = [(await start_cluster(1, etcd=False, redis=True)).nodes for _ in range(2)]
     fill(old.redis.partition(":")[2])

@@ -69,6 +69,7 @@ def send(connection, key, commands):
         connection.execute_command(*(key if word == "K" else word for word in command.split()))
 
 
+@pytest.mark.slow
 def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     arguments, source_port, target_port = sides
     with client(source_port) as first, client(source_port, 15) as source, client(target_port, 15) as target:
@@ -96,6 +97,7 @@ def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, o
     assert set(verify(copy, f"redis://127.0.0.1:{old}/3", ours, "--prefix", "a:e")[1]) == {(3, b"a:elsewhere")}
 
 
+@pytest.mark.slow
 def test_what_one_side_cannot_hold_is_a_difference(ports, old, back, ours, copy):
     with client(old) as source, client(old, 17) as beyond, client(back) as other:
         source.mset({"": 1, "k" * 2000: 1})

@@ -24,6 +24,7 @@ ports, old, back, ours = copy_servers.ports, copy_servers.old, copy_servers.back
 either, copy, between_pages = copy_servers.either, copy_servers.copy, copy_servers.between_pages
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "redis"])
 def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
     _, back, ours, http = ports
@@ -38,6 +39,7 @@ def test_all_types_and_databases_go_there_and_back(ports, old, copy, scheme):
         assert dump(old, database) == dump(ours, database) == dump(back, database)
 
 
+@pytest.mark.slow
 def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, monkeypatch):
     monkeypatch.setattr(redis_target, "PAGE_BYTES", 1000)
     with client(old) as source, client(either) as target:
@@ -80,6 +82,7 @@ def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
     assert "the same cluster" in refused(copy(old, f"redis://localhost:{old}"), 1)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, between_pages, kind):
     with client(old) as source, client(either) as target:
@@ -99,6 +102,7 @@ def test_a_paged_collection_appears_whole_or_not_at_all(old, either, copy, betwe
         assert dump(either) == {}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("members", [1, 600])
 @pytest.mark.parametrize("kind", ADDERS)
 def test_a_collection_that_is_refused_leaves_the_old_value(ports, old, ours, copy, *, kind, members):
@@ -168,6 +172,7 @@ def test_a_collection_that_keeps_changing_is_copied_in_one_of_its_states(directi
     assert dump(direction[1]) in states
 
 
+@pytest.mark.slow
 def test_a_collection_that_changes_and_is_too_long_for_one_command_fails(direction, copy, between_pages, monkeypatch):
     monkeypatch.setattr(redis_source, "AT_ONCE_MEMBERS_MAX", 100)
     with client(direction[0]) as source, client(direction[1]) as target:

@@ -58,6 +58,7 @@ def test_a_url_that_would_be_misread_gets_advice(text, advice):
         split_sides(text)
 
 
+@pytest.mark.slow
 def test_a_redis_port_without_its_scheme_gets_advice(ports, old, copy, monkeypatch):
     monkeypatch.setattr(sys.modules["zephyr.cli.copy"], "RETRIES", 0)
     for sides in ((f"127.0.0.1:{old}", ports[3]), (ports[3], f"127.0.0.1:{old}")):

@@ -129,6 +129,7 @@ def python_without_etcd(tmp_path_factory):
     return folder / "bin" / "python"
 
 
+@pytest.mark.slow
 def test_a_missing_etcd_is_named_in_one_line_and_the_demo_runs_on_gossip(start_demo, base_port, python_without_etcd):
     process = start_demo("--base-port", str(base_port), "-n", "1", "-o", "json", python=python_without_etcd, PATH="")
     out, err = process.communicate(timeout=DEMO_MAX_S)

@@ -303,6 +303,7 @@ def certificates(tmp_path):
     return tmp_path
 
 
+@pytest.mark.slow
 async def test_tls_and_a_password_right_and_wrong(start_cluster, certificates, figure):
     tls = ("--cert-file", str(certificates / "server.pem"), "--key-file", str(certificates / "server.key"))
     etcd = EmbeddedEtcd(scheme="https", arguments=(*tls, "--bcrypt-cost", "4"))

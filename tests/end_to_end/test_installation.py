@@ -15,6 +15,7 @@ from zephyr.store import store
 WITHOUT_LUA = "import sys; sys.modules['lupa'] = None; from zephyr.__main__ import main; sys.exit(main())"
 
 
+@pytest.mark.slow
 def test_info_and_the_log_name_the_build_that_runs():
     assert ("interpreted" if store.__file__.endswith(".py") else "compiled") == BUILD
     with node("--log-format", "json") as process:

@@ -2,12 +2,14 @@
 
 import json
 
+import pytest
 from stand_in import run
 from waiting import WAIT_MAX_S
 
 from zephyr.client import Client
 
 
+@pytest.mark.slow
 def test_releasing_a_ring_is_accepted_with_one_warning(lone_node, capfdbinary):
     code, out, err = run(capfdbinary, "views", "release", "--url", lone_node.http, "-o", "json")
     assert (code, json.loads(out), err.count("warning")) == (0, {"released": False}, 1)

@@ -52,6 +52,7 @@ async def test_a_death_is_reported_as_it_happens_and_certified_by_its_accuser(st
     assert accusers <= {"n1", "n2", "n3"}
 
 
+@pytest.mark.slow
 async def test_an_operator_evicts_a_living_member_which_joins_again(start_cluster):
     cluster = await start_cluster(3)
     first, second = cluster.nodes[:2]
@@ -149,6 +150,7 @@ async def test_a_drained_node_is_emptied_and_serves_on_until_an_operator_ends_th
     await cluster.wait_rings(["n1", "n2", "n3", "n4"], WAIT_MAX_S)
 
 
+@pytest.mark.slow
 async def test_followed_events_end_at_once_with_the_node(start_cluster):
     cluster = await start_cluster(1)
     events = events_of(cluster, cluster.nodes[0])

@@ -31,6 +31,7 @@ def zephyr(served, capfdbinary):
     return run
 
 
+@pytest.mark.slow
 def test_each_key_command_works_in_the_database_that_it_names(served, zephyr):
     _, zero, one = served
     zero.set("a b", "zero")

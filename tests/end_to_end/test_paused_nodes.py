@@ -43,6 +43,7 @@ def connect():
         yield lambda node: Wire(stack, node)
 
 
+@pytest.mark.slow
 def test_only_the_requests_that_waited_beyond_their_deadline_are_refused(lone_node, connect):
     repeated, pipeline, halved, patient, idle = kept = [connect(lone_node) for _ in range(5)]
     unused, endless = connect(lone_node), connect(lone_node)

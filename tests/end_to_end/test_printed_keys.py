@@ -52,6 +52,7 @@ def fill(cache, zephyr, keys=KEYS):
     return words
 
 
+@pytest.mark.slow
 def test_each_printed_key_fits_behind_kv_for_urllib(cache, zephyr, lone_node):
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     for word in fill(cache, zephyr):

@@ -124,6 +124,7 @@ async def test_bytes_that_are_no_frame_close_the_connection_and_are_counted(node
         assert (await nodes.request(node, "PUT", f"/kv/after-{number}", b"fine"))[0] == 201
 
 
+@pytest.mark.slow
 async def test_calls_of_a_wrong_form_cost_that_call_only(nodes, rogue_at):
     node = nodes.nodes[0]
     rogue = await rogue_at(nodes, node)

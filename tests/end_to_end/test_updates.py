@@ -62,6 +62,7 @@ async def test_of_fifty_that_create_one_does(cluster):
             assert read.headers["ETag"] == answers[winner].headers["ETag"], "a version is the same on every replica"
 
 
+@pytest.mark.slow
 async def test_fifty_that_count_are_all_counted(cluster):
     answers = await of_clients(cluster, "POST", "/kv/counter?incr=1", [None] * RACERS)
     assert Counter(answer.status for answer in answers) == {200: RACERS}

@@ -9,6 +9,7 @@ import random
 import pytest
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value_max", ["1KiB", pytest.param("64KiB", marks=pytest.mark.thorough)])
 async def test_batches_and_pages_of_keys_work_where_values_are_small(start_cluster, value_max):
     cluster = await start_cluster(3, "--value-max", value_max)

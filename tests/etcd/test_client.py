@@ -166,6 +166,7 @@ async def test_a_watch_that_falls_behind_a_compaction_ends_with_the_reason(etcd,
     assert event == EtcdWatchEnded(1, f"compacted at revision {revision}")
 
 
+@pytest.mark.slow
 async def test_after_a_kill_calls_fail_with_a_reason_and_work_again_soon_after_the_restart(etcd, dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -205,6 +206,7 @@ async def test_an_effect_after_the_close_does_nothing(dialogue):
     assert (failures, dialogue.events.qsize()) == ([], 0)
 
 
+@pytest.mark.slow
 async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_it_goes_on(etcd):
     # Far below the time-out of a ping that may be under way, or either could be the first to end.
     dialogue = Dialogue(etcd.endpoint, etcd_timeout=PING_TIMEOUT_MS / 1000 / 2)
@@ -238,6 +240,7 @@ async def test_a_host_name_is_as_good_as_an_address(etcd):
         await dialogue.client.close()
 
 
+@pytest.mark.slow
 async def test_too_many_keys_are_refused_with_a_reason(dialogue, monkeypatch):
     monkeypatch.setattr("zephyr.etcd.client.KEYS_MAX", 2)
     for number in range(3):
@@ -304,6 +307,7 @@ async def etcd_with_users(request, tmp_path):
 AS_ROOT = {"etcd_user": "root", "etcd_password": "secret"}
 
 
+@pytest.mark.slow
 async def test_no_change_of_authentication_fails_a_call_or_a_watch(etcd_with_users):
     etcd = etcd_with_users
     dialogue = Dialogue(etcd.endpoint, **AS_ROOT)
@@ -340,6 +344,7 @@ async def test_no_change_of_authentication_fails_a_call_or_a_watch(etcd_with_use
         await dialogue.client.close()
 
 
+@pytest.mark.slow
 async def test_a_watch_is_accepted_after_any_change_of_authentication(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, f"put {KEY.decode()} value")
@@ -355,6 +360,7 @@ async def test_a_watch_is_accepted_after_any_change_of_authentication(etcd_with_
         await dialogue.client.close()
 
 
+@pytest.mark.slow
 async def test_calls_whose_token_is_refused_at_once_share_a_new_one(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, "auth enable")
@@ -377,6 +383,7 @@ async def test_calls_whose_token_is_refused_at_once_share_a_new_one(etcd_with_us
         await dialogue.client.close()
 
 
+@pytest.mark.slow
 async def test_a_refused_user_learns_the_reason(etcd_with_users):
     etcd = etcd_with_users
     await etcdctl(etcd, "user add reader:secret")
@@ -430,6 +437,7 @@ def named(etcd: EmbeddedEtcd, server) -> str:
     return f"dns://{host}:{port}/etcd.test:{etcd.endpoint.rpartition(':')[2]}"
 
 
+@pytest.mark.slow
 async def test_an_etcd_that_returns_at_another_address_is_found(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
@@ -462,6 +470,7 @@ async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd):
             await dialogue.client.close()
 
 
+@pytest.mark.slow
 async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_watch_too(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
@@ -488,6 +497,7 @@ async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_wat
             await other.close()
 
 
+@pytest.mark.slow
 async def test_nothing_is_emitted_after_the_end(etcd):
     dialogue = Dialogue(etcd.endpoint)
     dialogue.client.execute(WatchKeys(1, 2))

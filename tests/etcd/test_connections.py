@@ -72,6 +72,7 @@ async def tls_etcd(tmp_path, files, closing):
     return etcd
 
 
+@pytest.mark.slow
 async def test_a_renewed_certificate_and_authority_are_used_without_a_restart(tmp_path, files, tls_etcd, closing):
     client = closing(Client(tls_etcd.endpoint, **files))
     await until(client.is_served)
@@ -124,6 +125,7 @@ async def test_a_half_written_renewal_waits_until_it_is_whole(tmp_path, files, m
         await client.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("message", ["rpc not supported for learner", "not capable"])
 async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing, message):
     refused = []
@@ -145,6 +147,7 @@ async def test_a_member_that_cannot_serve_is_left_for_the_next_endpoint(closing,
     assert refused
 
 
+@pytest.mark.slow
 async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, closing):
     for name, encoding in zip(files, ("utf-8-sig", "utf-16", "utf-8"), strict=True):
         copy = tmp_path / f"{name}.txt"

@@ -50,6 +50,7 @@ def test_etcd_is_taken_from_path_or_else_from_the_python_environment(monkeypatch
         assert find_etcd() == str(folder / "etcd")
 
 
+@pytest.mark.slow
 async def test_variables_meant_for_another_etcd_are_ignored(etcd, monkeypatch):
     monkeypatch.setenv("ETCD_NAME", "production")  # etcd exits if a variable and a flag set the same option.
     await etcd.kill()

@@ -254,6 +254,7 @@ json_values = st.recursive(
 CHANGING = joins(first("n1"), "n2")
 
 
+@pytest.mark.slow
 @given(st.sampled_from([*json.loads(CHANGING.text)]), json_values)
 def test_a_field_of_any_value_is_read_or_refused(field, value):
     with contextlib.suppress(ValueError):

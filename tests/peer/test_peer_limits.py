@@ -238,6 +238,7 @@ async def test_closing_is_bounded_though_a_peer_reads_nothing(world, monkeypatch
     assert len(n1.failures) == 20
 
 
+@pytest.mark.slow
 async def test_a_goodbye_that_is_not_read_does_not_keep_the_connection(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.connection.LINGER_S", 0.05)
     n1, peer = await world.node("n1"), await world.stranger()

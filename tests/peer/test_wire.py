@@ -125,6 +125,7 @@ def greeted(bound: int = BOUND) -> FrameDecoder:
 # --- round trips ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @given(requests | replies | goodbyes | hellos)
 def test_every_frame_survives_the_round_trip(frame):
     data = encode(frame)
@@ -132,11 +133,13 @@ def test_every_frame_survives_the_round_trip(frame):
     assert decode_frame(data[LENGTH_BYTES:]) == frame
 
 
+@pytest.mark.slow
 @given(members)
 def test_every_member_survives_the_round_trip(member):
     assert decode_member(msgpack.unpackb(msgpack.packb(astuple(member)), use_list=False)) == member
 
 
+@pytest.mark.slow
 @given(st.lists(requests | replies, max_size=6), st.data())
 def test_pieces_of_any_size_give_the_same_frames(frames, data):
     stream = b"".join([encode_hello(HELLO), *map(encode, frames), encode_goodbye("enough")])

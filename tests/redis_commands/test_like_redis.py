@@ -13,6 +13,7 @@ from zephyr.redis.commands import COMMANDS
 from zephyr.redis.replies import reply_bytes
 
 
+@pytest.mark.slow
 def test_a_running_server_gives_the_recorded_replies(running_server):
     assert len(recorded()) > 100
     for test, exchanges in recorded().items():

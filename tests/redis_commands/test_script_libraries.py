@@ -165,6 +165,7 @@ def test_random_json_is_read_and_written_alike_also_if_damaged(alike, count):
         alike("local value = cjson.decode(ARGV[1])\nreturn {cjson.encode(value)}", text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "script",
     [

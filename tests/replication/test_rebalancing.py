@@ -687,6 +687,7 @@ class Asking:
 ASKING = Asking()
 
 
+@pytest.mark.slow
 @given(payload=st.lists(VALUES, max_size=6).map(tuple), status=st.sampled_from(list(Status)))
 def test_an_answer_of_another_form_is_none(payload, status):
     assume(len(payload) != 5 or type(payload[1]) is not int)
@@ -696,6 +697,7 @@ def test_an_answer_of_another_form_is_none(payload, status):
     assert rebalancing.pending == SLOTS
 
 
+@pytest.mark.slow
 @given(arguments=st.lists(VALUES, max_size=3).map(tuple))
 def test_a_question_of_another_form_is_refused(arguments):
     with suppress(ValidationError):

@@ -61,6 +61,7 @@ async def test_all_commands_run_behind_tls(tmp_path):
         assert await (await served.connect())("DBSIZE") == 600
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("filling", [0, 3000], ids=["short", "partly unread"])
 @pytest.mark.parametrize(
     "late",

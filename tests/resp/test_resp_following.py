@@ -80,6 +80,7 @@ async def test_an_idle_cluster_client_scans_the_slots_of_a_node_that_has_returne
         assert sorted({*replies[0], *replies[1]}) == NAMES
 
 
+@pytest.mark.slow
 async def test_sentinel_names_a_node_that_serves_and_announces_it_when_another_goes(nodes):
     first, second, third = nodes
     for port in nodes:

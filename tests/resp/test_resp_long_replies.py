@@ -48,6 +48,7 @@ def test_sets_combine_in_steps_as_they_would_at_once(monkeypatch, combine, model
         assert sorted(end.value.value.items) == sorted(model(*map(set, sets)))
 
 
+@pytest.mark.slow
 async def test_replies_keep_their_order_when_every_step_takes_a_turn(served, redis, monkeypatch):
     many = range(3000)
     await redis(["RPUSH", "l", *many], ["SADD", "s", *many], "SADD t 7 x", ["SET", "v", bytes(100_000)])

@@ -110,6 +110,7 @@ async def stall_at_each(served, keys):
         served.holding = set(keys[at + 1 :])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commands", [[MSET], [f"SET {key} old" for key in KEYS]], ids=["MSET", "pipeline"])
 @pytest.mark.parametrize(("catch_up_s", "is_served"), [(0.001, True), (NEVER_S, False)])
 async def test_short_stalls_add_up_only_if_they_follow_each_other(served, monkeypatch, commands, catch_up_s, is_served):

@@ -87,6 +87,7 @@ async def test_clients_of_three_nodes_get_the_bytes_that_those_of_one_redis_serv
         assert await transcript(patient_nodes, protocol) == await transcript([redis_port] * 3, protocol)
 
 
+@pytest.mark.slow
 async def test_subscribers_get_all_messages_in_order_and_are_disconnected_when_a_node_dies(patient_nodes):
     first, second, third = nodes = patient_nodes
     async with connected(first) as listener, connected(second) as publisher, connected(third) as other:

@@ -23,6 +23,7 @@ async def check(redis, run, theirs):
         assert line == expected, step
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [name if name == "small-resp3" else pytest.param(name, marks=pytest.mark.thorough) for name in RUNS]
 )

@@ -153,6 +153,7 @@ def test_a_node_that_saves_only_coordinates_and_exits_afterwards():
     assert cluster.exits("n3") == RESTART
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=thorough)])
 def test_in_a_rollout_each_node_may_stop_as_soon_as_the_last_one_is_ready(seed):
     cluster = Saving(seed=seed, shutdown_delay=0.0)
@@ -296,6 +297,7 @@ def test_processes_of_one_machine_go_together_and_are_ready_together():
     assert cluster.kept_places()
 
 
+@pytest.mark.slow
 def test_without_etcd_at_the_signal_a_node_saves_and_the_ring_stands():
     cluster = Saving()
     cluster.etcd_fails()
@@ -332,6 +334,7 @@ def start_in_order(cluster, ids, pause_s=0.0):
         cluster.wait(pause_s)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ids", [IDS[:1], IDS[:2], THREE, pytest.param(IDS, marks=thorough)], ids=len)
 @pytest.mark.parametrize("etcd", [("etcd:2379",), ()], ids=["etcd", "none"])
 def test_signals_within_the_delay_make_a_full_stop_and_ordered_starts_end_it(ids, etcd):
@@ -460,6 +463,7 @@ def test_a_node_that_is_cut_off_does_not_stop_the_others():
     cluster.settles(["n1", "n2"])
 
 
+@pytest.mark.slow
 def test_an_operator_stops_all_members():
     cluster = Saving()
     cluster.order_stop()

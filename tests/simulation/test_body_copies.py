@@ -96,6 +96,7 @@ def test_a_change_of_the_ring_waits_for_a_body_however_long_it_is_out_of_reach()
     scene.assert_replicated()
 
 
+@pytest.mark.slow
 def test_an_owner_does_not_tell_a_full_one_that_it_holds_a_collection_before_it_has_the_body():
     scene = Large()
     node = scene.node(scene.third)

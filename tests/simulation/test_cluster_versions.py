@@ -49,6 +49,7 @@ def store(cluster, record: dict) -> None:
     etcd.execute("operator", put, now_s, now_s, print)
 
 
+@pytest.mark.slow
 @with_and_without_etcd
 @pytest.mark.parametrize("lowest", [*OLDER, NEWEST])
 def test_a_new_cluster_starts_at_the_highest_version_that_all_founders_know(settings, lowest):

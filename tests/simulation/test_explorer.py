@@ -25,6 +25,7 @@ QUICK = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("case", QUICK)
 def test_no_order_breaks_a_guarantee(case):
     result = explore(parse_case(case), QUICK[case])

@@ -52,6 +52,7 @@ def reads_after(cluster: Cluster, duration_s: float) -> list[Outcome]:
     return [item if isinstance(item, Outcome) else cluster.simulation.outcomes[item] for item in asked]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed",
     # With 0, 3 and 7, the test finds a flush that does not wait for silent members.

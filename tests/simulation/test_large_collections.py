@@ -145,6 +145,7 @@ def test_a_read_fetches_a_long_change_only_to_repair_with_it(scene):
     assert scene.fetcher(scene.third).steps_taken == 0
 
 
+@pytest.mark.slow
 def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
     reading = scene.begin(scene.outsider, block([b"hgetall", KEY], [b"hlen", KEY], [b"hkeys", KEY]))
     scene.keep_sending([scene.first], block([b"hincrby", KEY, b"count", b"1"], [b"hdel", KEY, b"field-1"]), 0.002)
@@ -154,6 +155,7 @@ def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
     assert (b"count" in fields) != (b"field-1" in fields)
 
 
+@pytest.mark.slow
 def test_a_scan_through_changing_nodes_and_changes_returns_each_lasting_member_once(scene):
     cursor, seen, nodes = b"0", [], [*scene.simulation.nodes]
     while cursor != b"0" or not seen:
@@ -164,6 +166,7 @@ def test_a_scan_through_changing_nodes_and_changes_returns_each_lasting_member_o
     assert sorted(name for name in seen if name in FIELDS) == sorted(FIELDS)
 
 
+@pytest.mark.slow
 def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
     scene.simulation.tcp_stalled[scene.third] = True
     scene.change(5)
@@ -174,6 +177,7 @@ def test_a_replica_that_has_missed_changes_gets_them_from_the_log(scene):
     assert (scene.fetcher(scene.third).steps_taken, scene.fetcher(scene.third).snapshots_taken) == (1, 0)
 
 
+@pytest.mark.slow
 def test_beyond_the_log_it_gets_a_snapshot_and_reads_do_not_wait_for_it(scene, monkeypatch):
     monkeypatch.setattr(holding, "PATH_STEPS_MAX", 3)
     scene.drop(Operation.PULL_SNAPSHOT)
@@ -207,6 +211,7 @@ def test_a_head_without_its_body_counts_for_no_update(scene):
     acknowledges_only_with_a_quorum_of_bodies(scene)
 
 
+@pytest.mark.slow
 def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(scene):
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
     scene.simulation.tcp_stalled[scene.second] = True
@@ -214,6 +219,7 @@ def test_an_update_waits_for_the_snapshot_of_an_owner_that_had_evicted_the_key(s
     assert held(scene.node(scene.third)) == scene.fields
 
 
+@pytest.mark.slow
 def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_competes(scene):
     scene.node(scene.first).store.lose(key_slot(KEY), KEY)
     for node_id in scene.simulation.nodes:
@@ -234,6 +240,7 @@ def test_it_passes_updates_on_if_that_takes_long(scene):
     scene.assert_replicated()
 
 
+@pytest.mark.slow
 def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(scene):
     scene.drop(Operation.WRITE, to=[scene.second, scene.first])
     scene.begin(scene.first, block([b"hset", KEY, b"lost", b"1"], timeout_s=0.05))
@@ -249,6 +256,7 @@ def test_a_change_that_has_lost_its_round_is_undone_without_a_snapshot(scene):
     assert scene.fetcher(scene.third).snapshots_taken == 0
 
 
+@pytest.mark.slow
 def test_a_head_whose_body_nobody_has_is_an_eviction(scene):
     scene.drop(Operation.PULL_BODY)
     for node_id in (scene.second, scene.third):
@@ -289,6 +297,7 @@ def test_the_memory_counts_and_goes_with_the_head(scene, ending):
     store.check_invariants()
 
 
+@pytest.mark.slow
 def test_a_ttl_is_kept_through_changes_and_a_flush_removes_all(scene):
     assert scene.run(scene.outsider, [b"expire", KEY, b"100"]) == [1]
     scene.change(1)
@@ -299,6 +308,7 @@ def test_a_ttl_is_kept_through_changes_and_a_flush_removes_all(scene):
     assert scene.run(scene.outsider, [b"hlen", KEY]) == [0]
 
 
+@pytest.mark.slow
 def test_a_block_that_fails_leaves_no_trace_and_a_script_sees_its_own_changes(scene):
     script = b"redis.call('hset', KEYS[1], 'a', '1') redis.call('hdel', KEYS[1], 'field-1') "
     assert scene.run(scene.outsider, [b"hget", KEY, b"a"]) == [None]
@@ -309,6 +319,7 @@ def test_a_block_that_fails_leaves_no_trace_and_a_script_sees_its_own_changes(sc
     assert scene.finish(scene.outsider, request_for(KEY, [counting], VALUE_MAX)).replies == [2000]
 
 
+@pytest.mark.slow
 def test_the_limit_refuses_growth_and_nothing_else():
     scene = Large(value_max=1000, collection_max=200_000)
     [refusal] = scene.run(scene.first, hset({b"more-%d" % number: bytes(900) for number in range(100)}))
@@ -320,6 +331,7 @@ def test_the_limit_refuses_growth_and_nothing_else():
     scene.assert_replicated()
 
 
+@pytest.mark.slow
 def test_dump_gives_only_what_restore_takes():
     scene = Large(value_max=120_000)
     [payload] = scene.run(scene.outsider, [b"dump", KEY])
@@ -339,6 +351,7 @@ def test_one_step_changes_a_bounded_amount_but_may_remove_any_range(scene):
     assert scene.run(scene.first, [b"zremrangebyrank", b"z", b"0", b"-1"], [b"exists", b"z"]) == [45, 0]
 
 
+@pytest.mark.slow
 def test_collections_stay_packed_before_cluster_version_3():
     scene = Scene(redis="6379")
     for node_id in scene.simulation.nodes:
@@ -351,6 +364,7 @@ def test_collections_stay_packed_before_cluster_version_3():
     assert len(held(scene.node(scene.third))) == 1999
 
 
+@pytest.mark.slow
 def test_a_reference_copies_one_state_to_the_owners_of_another_key(scene):
     target = next(key for key in map(b"copy-%d".__mod__, range(99)) if scene.owners(key)[0] == scene.outsider)
     restore = [b"restore", target, b"0", reference_to(KEY, scene.finish(scene.first, ReadRequest(KEY)).record)]
@@ -364,6 +378,7 @@ def test_a_reference_copies_one_state_to_the_owners_of_another_key(scene):
     scene.assert_replicated(target)
 
 
+@pytest.mark.slow
 def test_a_full_cache_evicts_the_whole_collection_and_others_for_it():
     scene = Large(memory=2 << 20, value_max=100_000, eviction="lru")
     store = scene.node(scene.first).store
@@ -497,6 +512,7 @@ def test_the_mutant_that_counts_a_head_without_its_body_is_red(scene, monkeypatc
         acknowledges_only_with_a_quorum_of_bodies(scene)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [

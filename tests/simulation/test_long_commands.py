@@ -63,6 +63,7 @@ def scene(monkeypatch):
     return Slow(monkeypatch)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
 def test_a_command_that_outlasts_the_timeout_succeeds_and_so_do_the_updates_behind_it(monkeypatch, role):
     scene = Slow(monkeypatch, slice_s=0.1)

@@ -71,6 +71,7 @@ def texts(posts):
     return [text for _, _, text in posts]
 
 
+@pytest.mark.slow
 def test_subscribing_builds_no_pattern(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY)
     assert {glob._matcher for glob in cluster.nodes["n2"].node.hub.subscribers.patterns.globs.values()} == {None}
@@ -92,6 +93,7 @@ def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_co
     assert not cluster.dropped
 
 
+@pytest.mark.slow
 def test_the_copies_of_a_long_message_are_charged(cluster):
     cluster.add("n2", 1, PATTERN, *[b"*" * stars + b"a" for stars in range(1, 100)])
     copies = Counter()
@@ -100,6 +102,7 @@ def test_the_copies_of_a_long_message_are_charged(cluster):
     assert max(copies.values()) << 20 < TURN_WORK_MAX
 
 
+@pytest.mark.slow
 def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     streams = {node_id: [(CHANNEL, LONG, node_id.encode() + b"%d" % n) for n in range(9)] for node_id in cluster.nodes}
@@ -112,6 +115,7 @@ def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
     assert not cluster.dropped
 
 
+@pytest.mark.slow
 def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     monkeypatch.setitem(globals(), "TURN_S", 0.1)
@@ -135,12 +139,14 @@ def test_a_node_that_cannot_keep_up_disconnects_only_the_owner_of_the_costly_pat
     assert cluster.got[1] == texts(posts)[: len(cluster.got[1])]
 
 
+@pytest.mark.slow
 def test_a_loss_behind_a_slow_message_is_reported_after_it(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     cluster.ask("n1", PublishRequest([*numbered(1), (LOST, b"", b"")], is_owed=True))
     assert (cluster.got, [*cluster.dropped]) == ({1: [b"0"]}, [1])
 
 
+@pytest.mark.slow
 def test_a_pattern_that_ends_during_a_message_does_not_get_it(cluster):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
     request_id = cluster.submit("n2", PublishRequest(numbered(1)))

@@ -61,6 +61,7 @@ def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
     assert cluster.heard == [b"a", b"b"]
 
 
+@pytest.mark.slow
 def test_a_witness_reveals_the_last_message_of_a_node_that_is_out_of_reach(cluster):
     cluster.cut("n2", "n1")
     cluster.subscribe("n1")
@@ -90,6 +91,7 @@ def test_a_node_that_is_cut_off_disconnects_its_subscribers_and_serves_no_new_on
     assert (cluster.subscribe("n2"), cluster.publish("n3", b"")) == (None, 1)
 
 
+@pytest.mark.slow
 def test_messages_for_a_silent_node_have_a_bound_and_their_loss_is_noticed(cluster):
     cluster.subscribe("n1")
     cluster.cuts["n2", "n1"] = True

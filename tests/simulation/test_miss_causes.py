@@ -131,6 +131,7 @@ def test_a_value_lives_until_its_last_copy_goes(scene):
     assert named(scene)[0] == "expired"
 
 
+@pytest.mark.slow
 def test_no_miss_is_explained_if_too_few_owners_answer_for_a_read():
     scene = Scene()
     write(scene)

@@ -165,6 +165,7 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
         assert (Command(keys, old, new).finish(), keys.count(old), keys.count(new)) == ("OK", 0, total)
 
 
+@pytest.mark.slow
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
     monkeypatch.setattr(states, "PAST_SHARE", 0)
     keys = Keys(form="large")
@@ -252,6 +253,7 @@ TWO_RENAMES = {  # Their keys; the items of a, b and c; and the results that Red
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", TWO_RENAMES)
 @pytest.mark.parametrize(
     ("version", "form"),

@@ -12,6 +12,7 @@ from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
 # --- etcd lost something ------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_leases_that_all_end_at_once_change_no_ring(cluster):
     cluster.simulation.etcd.revoke_all()
     cluster.wait(5)

@@ -70,6 +70,7 @@ def with_a_doubtful_key(value, **settings):
 # --- an owner stays away --------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("value", [b"new", pytest.param(None, marks=thorough)])
 def test_two_of_three_serve_what_their_files_decide_and_name_the_third_for_the_rest(value):
     cluster = with_a_doubtful_key(value)
@@ -229,6 +230,7 @@ def test_files_of_unrecorded_stops_do_not_outvote_an_owner_that_stayed_up():
 # --- a second stop --------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "stops", [[("n1", "n2")], pytest.param([("n1",), ("n2",), ("n1", "n2")], marks=thorough)], ids=["both", "in turn"]
 )
@@ -274,6 +276,7 @@ def test_an_operator_stops_those_that_are_back():
     assert cluster.read(KEY) == b"new"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("end", [Stops.stop, pytest.param(lambda *_: None, marks=thorough)], ids=["signal", "kill"])
 def test_a_node_that_gets_no_ring_leaves_its_file_as_it_is(end):
     cluster = Stops()

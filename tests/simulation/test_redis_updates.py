@@ -26,6 +26,7 @@ def test_commands_scripts_and_http_updates_count_together():
     assert scene.value() == 3
 
 
+@pytest.mark.slow
 def test_a_hash_longer_than_a_frames_arrays_travels_and_stays_a_hash_after_a_patch():
     scene, words = Scene(), [b"%d" % number for number in range(10_000)]
     outcome = scene.ask(scene.outsider, block([b"hset", KEY, *words], [b"hkeys", KEY]))
@@ -81,6 +82,7 @@ def test_an_update_that_meets_a_bug_fails_alone_and_is_logged(module, name, upda
     assert scene.ask(scene.first, block(SCRIPT)).replies == [12]
 
 
+@pytest.mark.slow
 def test_a_busy_key_does_not_shorten_the_ttls_of_others():
     scene = Scene()
     lock = request_for(b"lock", [[b"set", b"lock", b"mine", b"nx", b"px", b"100"]], 100)

@@ -39,6 +39,7 @@ def is_gone_after(scene, update):
     return scene.ask(scene.outsider, ReadRequest(KEY, "all")).record is None
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS + OTHERS)
 def test_an_update_that_finds_only_ghosts_makes_the_miss_final(scene, update):
     leave_one_copy(scene)
@@ -54,6 +55,7 @@ def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(scene, update)
     assert is_gone_after(scene, update)
 
 
+@pytest.mark.slow
 def test_an_update_that_changes_nothing_writes_nothing_otherwise():
     scene = Scene()
     assert scene.ask(scene.outsider, OTHERS[0]).replies == [None]

@@ -91,6 +91,7 @@ def key_of(cluster: Cluster, wanted) -> bytes:
 # --- hints --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_an_owner_that_missed_a_write_gets_it_when_it_is_back(cluster):
     key = key_of(cluster, lambda owners: "n1" not in owners)
     first, *_ = owners = cluster.owners(key)
@@ -191,6 +192,7 @@ def write_all(cluster: Cluster, keys: list[bytes], value: bytes) -> None:
 # --- reading repairs ------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_read_mends_the_replica_that_lacks_the_newest(cluster):
     key = key_of(cluster, lambda owners: "n1" in owners)
     cluster.ask("n1", WriteRequest(key, b"old"))
@@ -206,6 +208,7 @@ def test_a_read_mends_the_replica_that_lacks_the_newest(cluster):
 # --- updates --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_one_of_fifty_creations_at_once_wins(cluster):
     begun = [
         cluster.begin(IDS[number % 5], UpdateRequest(b"lock", "put", CREATE, value=b"%d" % number))
@@ -219,6 +222,7 @@ def test_one_of_fifty_creations_at_once_wins(cluster):
     assert record_value(cluster.ask("n3", ReadRequest(b"lock")).record) == winner
 
 
+@pytest.mark.slow
 def test_no_step_of_a_counter_is_lost_or_counted_twice(cluster):
     begun = [cluster.begin(IDS[number % 5], UpdateRequest(b"hits", "increment", step=1)) for number in range(100)]
     cluster.wait(5)
@@ -226,6 +230,7 @@ def test_no_step_of_a_counter_is_lost_or_counted_twice(cluster):
     assert numbers == list(range(1, 101))
 
 
+@pytest.mark.slow
 def test_a_change_is_made_on_what_was_read_and_on_nothing_else(cluster):
     written = cluster.ask("n1", WriteRequest(b"key", b"one"))
     match = (Condition(is_match=True, versions=(written.version,)),)
@@ -249,6 +254,7 @@ def test_a_deadline_is_changed_and_the_value_stays(cluster):
     assert cluster.ask("n4", UpdateRequest(b"key", "expire", ttl_ms=2000)).failure is Failure.ABSENT
 
 
+@pytest.mark.slow
 def test_updates_go_on_after_the_first_owner_is_gone(cluster):
     cluster.ask("n1", UpdateRequest(b"hits", "increment", step=1))
     first = cluster.owners(b"hits")[0]
@@ -276,6 +282,7 @@ def test_the_minority_of_a_split_changes_nothing(cluster):
 # --- batches, listings, explanations --------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_batch_sends_each_peer_one_frame(cluster):
     node, now = cluster.node("n1"), cluster.simulation.instant()
     requests = [WriteRequest(b"batch-%d" % number, b"%d" % number) for number in range(100)]

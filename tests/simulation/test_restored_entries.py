@@ -106,6 +106,7 @@ class Restarts:
 # --- one node -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 def test_a_node_keeps_what_is_unchanged_with_its_time_of_use():
     cluster = Restarts()
     cluster.write(OTHER, b"used", quorum="all")
@@ -130,10 +131,12 @@ def deleted_and_forgotten_meanwhile():
     return cluster.read(KEY), cluster.read(OTHER)
 
 
+@pytest.mark.slow
 def test_a_deletion_holds_that_the_others_have_forgotten():
     assert deleted_and_forgotten_meanwhile() == (None, b"old")
 
 
+@pytest.mark.slow
 def test_it_would_not_if_the_highest_version_won(monkeypatch):
     monkeypatch.setattr(restore, "weigh", lambda *_: witness.IN_SYNC)
     assert deleted_and_forgotten_meanwhile() == (b"old", b"old")
@@ -327,6 +330,7 @@ def test_random_runs_are_red_if_files_are_served_unchecked_or_not_at_all(monkeyp
     assert any(RestartsRun(seed).run().verdict(check).colour == "red" for seed in (11, 13, 1, 2, 3))
 
 
+@pytest.mark.slow
 def test_a_node_acknowledges_no_write_while_its_file_is_on_the_disk(monkeypatch):
     cluster = Restarts()
     cluster.stop("n3")

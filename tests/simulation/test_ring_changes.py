@@ -289,6 +289,7 @@ def test_an_outage_of_etcd_while_data_is_copied_fails_no_request_and_the_change_
     assert cluster.read_all("n6") == []
 
 
+@pytest.mark.slow
 def test_one_copy_of_each_key_is_enough_for_joins_and_leaves_to_lose_nothing():
     cluster = Cluster(replicas=1)
     cluster.keys = [b"key-%d" % number for number in range(300)]

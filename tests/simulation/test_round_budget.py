@@ -21,6 +21,7 @@ def script(key, text):
     return UpdateRequest(key, "commands", commands=[[b"eval", text, b"1", key]])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 3])
 def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replicas, monkeypatch):
     scene, runs = Scene.__new__(Scene), []

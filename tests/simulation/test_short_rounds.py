@@ -45,6 +45,7 @@ class Watched(Scene):
         self.wait(0.01)
 
 
+@pytest.mark.slow
 def test_an_update_takes_one_round_trip_on_a_key_that_is_absent_present_deleted_or_expired():
     scene = Watched()
     assert [(scene.count(), [*scene.calls]) for _ in range(2)] == [(1, SHORT), (2, SHORT)]

@@ -78,6 +78,7 @@ def test_waiting_updates_share_a_round_and_only_the_last_etag_matches():
     assert failures == [Failure.PRECONDITION] * 19 + [None, Failure.PRECONDITION]
 
 
+@pytest.mark.slow
 def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
     scene = Scene()
     scene.simulation.tcp_stalled[scene.third] = True
@@ -86,6 +87,7 @@ def test_a_round_needs_its_strictest_quorum_and_then_fails_for_all():
     assert [outcome.failure for outcome in outcomes] == [Failure.UNKNOWN] * 3
 
 
+@pytest.mark.slow
 def test_an_impossible_quorum_or_a_missed_deadline_fails_only_its_own_update():
     scene = Scene()
     in_long_round = increment(4, quorum="quorum")  # A short one would have sent all before that deadline.
@@ -293,6 +295,7 @@ def test_an_owner_is_not_passed_over_for_rare_stalls():
     assert passed_over(scene) == []
 
 
+@pytest.mark.slow
 def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
     scene = Scene()
     scene.simulation.tcp_stalled[scene.third] = True

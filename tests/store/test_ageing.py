@@ -75,6 +75,7 @@ def restarted(cache):
     return new
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
 @pytest.mark.parametrize(("page_size", "session_size"), [(4000, 300), (300, 4000), (20_000, 10)])
 def test_unread_sessions_outlast_pages_that_were_used_once_long_ago(use, page_size, session_size):
@@ -111,6 +112,7 @@ def test_loaded_entries_age_and_stay_as_they_would_have(use):
     cache.store.check_invariants()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("use", USES)
 @pytest.mark.parametrize("period_ms", [pytest.param(SECOND_MS, marks=pytest.mark.thorough), HOUR_MS])
 def test_entries_in_steady_use_survive_floods_between_their_uses(use, period_ms):
@@ -245,6 +247,7 @@ def test_each_victim_obeys_the_rules_whatever_the_pauses(seed):
     cache.store.check_invariants()
 
 
+@pytest.mark.slow
 def test_the_tiers_agree_with_a_dict():
     protected, model, rng = Protected(), {}, random.Random(1)
     for step in range(3000):

@@ -92,6 +92,7 @@ def test_a_lock_outlives_older_pages_that_were_read_once():
         assert cache.has(b"lock-%d" % turn)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("sizes", [(10, 10), (10, 100)])
 def test_an_overwrite_is_a_use(policy, sizes):

@@ -60,6 +60,7 @@ def get(store: Store, key: bytes, at_ms: int) -> bytes | None:
     return None if record is None else record_value(record)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["slru", "sieve", "lru"])
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(1, 12))])
 def test_random_operations_agree_with_a_naive_model(policy: str, seed: int):
