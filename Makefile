@@ -34,7 +34,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci packages release release-check publish clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -69,6 +69,11 @@ help:
 	@echo "                  ONLY=detection is not part of all; it installs kinship in .venv-bench, and needs serf, and root"
 	@echo "                  for silent failures"
 	@echo "make soak         run full nodes under a memory limit, with a kill each minute: MINUTES=20 (needs Docker and Compose)"
+	@echo "make ci           run all that a change must pass; make packages installs only its system packages (as root)"
+	@echo "make release      build all that users download into dist/release; PARTS='source wheels image chart site sums'"
+	@echo "make release-check  try those files, and play the long checks whole:"
+	@echo "                  PARTS='artifacts simulations explore operate containers chaos'"
+	@echo "make publish      publish dist/release; the workflow for a tag calls it"
 	@echo "make clean        remove all files that the targets made"
 
 # This file changes only with the content of the sources. Their times change far more often, and a build takes minutes.
@@ -106,7 +111,7 @@ $(INSTALLED): $(INSTALLED)-runtime
 	@$(call install,dev)
 	@touch $@
 
-$(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz $(INSTALLED)-pictures: $(INSTALLED)-%: $(INSTALLED)
+$(INSTALLED)-browser $(INSTALLED)-docs $(INSTALLED)-fuzz $(INSTALLED)-pictures $(INSTALLED)-release: $(INSTALLED)-%: $(INSTALLED)
 	$(call install,$*)
 	@touch $@
 
@@ -218,14 +223,30 @@ convergence: $(INSTALLED) images
 containers: $(INSTALLED) images
 	$(BIN)/python -m pytest -m containers $(ARGS) tests/containers
 
-images: $(if $(ON_WHEEL),$(WHEEL_MADE))
-	WHEEL="$(if $(ON_WHEEL),$(WHEEL))" deploy/images.sh
+images: $(if $(ON_WHEEL),$(INSTALLED)-runtime)
+	$(if $(ON_WHEEL),WHEEL="$(WHEEL)" WHEEL_PYTHON="$$(realpath $(BIN)/python)",WHEEL=) deploy/images.sh
 
 bench: $(INSTALLED)-redis
 	$(RUN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
 soak: $(INSTALLED)-pictures images
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
+
+ci:
+	.ci/run
+
+packages:
+	.ci/packages required
+	.ci/packages optional
+
+release: $(INSTALLED)-release $(INSTALLED)-docs
+	VENV="$(VENV)" .ci/release $(PARTS)
+
+release-check: $(INSTALLED)-runtime
+	VENV="$(VENV)" .ci/release-check $(PARTS)
+
+publish: $(INSTALLED)-release
+	VENV="$(VENV)" .ci/publish
 
 clean:
 	rm -rf $(VENV) .venv-bench build dist *.egg-info .pytest_cache .mypy_cache .ruff_cache .hypothesis .import_linter_cache .coverage*

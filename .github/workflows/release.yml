@@ -1,0 +1,71 @@
+# Builds and tries all that users download: each night, and for a tag such as v0.5.0, which it also publishes.
+# CONTRIBUTING.md names the variables and secrets.
+name: release
+on:
+  push:
+    tags: ["v*"]
+  schedule:
+    - cron: "47 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+env:
+  TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
+  IMAGE_REPOSITORY: ${{ vars.REGISTRY && format('{0}/{1}', vars.REGISTRY, github.repository) || '' }}
+jobs:
+  long-checks:
+    if: github.ref_type == 'tag'
+    uses: ./.github/workflows/long-checks.yml
+
+  build:
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            3.11
+            3.12
+            3.13
+            3.14
+      - uses: azure/setup-helm@v4
+      - run: make release PARTS="source wheels image chart site sums"
+      - run: make release-check PARTS=artifacts
+      # Only the compiled wheels and the image differ between the architectures.
+      - uses: actions/upload-artifact@v5
+        with:
+          name: ${{ matrix.runner }}
+          path: |
+            dist/release/*-cp3*.whl
+            dist/release/zephyrcache-image-*
+            ${{ matrix.runner == 'ubuntu-24.04' && 'dist/release/*' || '' }}
+          if-no-files-found: error
+
+  publish:
+    if: github.ref_type == 'tag'
+    needs: [long-checks, build]
+    runs-on: ubuntu-24.04
+    permissions:
+      contents: write
+      packages: write
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v6
+        with:
+          path: dist/release
+          merge-multiple: true
+      - run: make release PARTS=sums
+      - run: make publish
+        env:
+          GH_TOKEN: ${{ github.token }}
+          REGISTRY_USER: ${{ vars.REGISTRY_USER || github.actor }}
+          REGISTRY_TOKEN: ${{ secrets.REGISTRY_TOKEN || github.token }}
+          TWINE_PASSWORD: ${{ secrets.PYPI_TOKEN }}
