@@ -82,6 +82,7 @@ async def serves(etcd) -> None:
     writer.close()
 
 
+@pytest.mark.slow
 async def test_a_pause_of_an_etcd_that_has_ended_or_does_not_stop_is_an_error(etcd, monkeypatch):
     with monkeypatch.context() as changed:
         changed.setattr(embedded, "PAUSE_MAX_S", 0.1)
@@ -105,6 +106,7 @@ input()
 """Takes ports and stays. All are given one process id: ids that repeat modulo the number of blocks are ordinary."""
 
 
+@pytest.mark.slow
 def test_processes_side_by_side_are_given_no_port_twice():
     with contextlib.ExitStack() as stack:
         given = []
@@ -143,9 +145,11 @@ def test_a_child_starts_without_prctl(not_linux):
 
 
 def test_ports_are_claimed_without_abstract_sockets(request):
-    first = free_port() - PORTS_PER_BLOCK + 1
+    firsts = [free_port() - PORTS_PER_BLOCK + 1 for _ in range(PORTS_PER_BLOCK)]
     request.getfixturevalue("not_linux")
-    with claim_ports(first) as claim:
+    # A port that is free for a server may still be in TIME_WAIT from an earlier test, and then cannot be a claim.
+    first, claim = next((first, claim) for first in firsts if (claim := claim_ports(first)))
+    with claim:
         assert claim_ports(first) is None
         assert claim.getsockname()[1] not in {free_port() for _ in range(PORTS_PER_BLOCK)}
     with claim_ports(first):
