@@ -72,6 +72,7 @@ def test_an_etcd_that_is_away_changes_no_ring():
         assert item.failed == 0
 
 
+@pytest.mark.slow
 def test_a_wiped_etcd_is_whole_again_only_when_every_node_has_seen_it():
     driver = SimulatedDriver(NODES, 4)
     report = play(SCENARIOS["wipe-etcd"], driver=driver)
@@ -195,6 +196,7 @@ def test_a_cluster_that_does_not_start_is_closed_all_the_same():
     assert closed == [True]
 
 
+@pytest.mark.slow
 def test_nothing_is_done_to_a_cluster_that_is_not_whole_to_begin_with():
     class Half(SimulatedDriver):
         async def open(self) -> str:
@@ -209,6 +211,7 @@ def test_nothing_is_done_to_a_cluster_that_is_not_whole_to_begin_with():
         play(SCENARIOS["kill-one"], Plan(1, 3.0, None, 4), Half(NODES))
 
 
+@pytest.mark.slow
 def test_a_fault_that_cannot_be_made_ends_the_run_and_closes_the_cluster():
     closed = []
 
@@ -255,6 +258,7 @@ def test_a_signal_closes_the_cluster_before_the_run_ends(at_s):
     assert closed == [False]
 
 
+@pytest.mark.slow
 def test_a_signal_while_the_cluster_is_closed_changes_nothing():
     closed = []
 

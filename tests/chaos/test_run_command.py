@@ -61,6 +61,7 @@ def test_progress_has_a_line_for_each_node_whenever_it_shows_something_else(run_
     assert f" {victim}: no answer" in err
 
 
+@pytest.mark.slow
 def test_json_is_the_document_and_etcd_has_nothing_to_be_unroutable(run_command):
     code, out, _ = run_command("run", "kill-etcd", *SIMULATED, "-o", "json")
     document = json.loads(out)
@@ -83,6 +84,7 @@ def test_views_that_do_not_agree_in_time_are_exit_code_1(run_command):
     assert "to repeat this run: --seed 1" in err
 
 
+@pytest.mark.slow
 def test_failed_requests_are_shown(run_command, monkeypatch):
     from zephyr.chaos.drivers.simulated import SimulatedDriver  # noqa: PLC0415
 

@@ -59,6 +59,7 @@ def test_zones_say_what_trying_every_order_says(history):
     assert (not conflicts(writes, reads)) == is_atomic_by_trying(writes, reads), history
 
 
+@pytest.mark.slow
 def test_about_as_many_small_histories_are_atomic_as_not():
     verdicts = []
 

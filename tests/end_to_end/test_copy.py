@@ -131,10 +131,12 @@ async def test_release_0_2_gives_and_takes_everything_once_its_redis_port_is_nam
     assert b"keys: 4 supported" in out
 
 
+@pytest.mark.slow
 def test_a_cluster_is_not_copied_to_itself_under_another_address(lone_node, copy):
     assert "the same cluster" in refused(copy(lone_node.http.replace("127.0.0.1", "localhost")), 1)
 
 
+@pytest.mark.slow
 def test_vanishing_keys_are_skipped_and_a_failed_copy_says_how_far_it_got(copy, target):
     with contextlib.closing(StandIn()) as source:
         source.will_answer(404)

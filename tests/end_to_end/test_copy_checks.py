@@ -87,6 +87,7 @@ def test_verify_finds_each_kind_of_difference_and_no_other(sides, copy):
     assert "the target has another value for 11 keys" in refused((code, out, err), 0)
 
 
+@pytest.mark.slow
 def test_only_the_keys_of_the_prefix_and_the_named_databases_are_compared(old, ours, copy):
     with client(old, 3) as source, client(ours, 5) as target, client(ours, 3) as elsewhere:
         source.mset({"a:same": 1, "a:missing": 1, "b:missing": 1})
@@ -112,6 +113,7 @@ def test_what_one_side_cannot_hold_is_a_difference(ports, old, back, ours, copy)
     assert verify(copy, old, back, "--prefix", "s") == (1, {(0, b"stream"): "unchecked"})
 
 
+@pytest.mark.slow
 def test_a_key_that_is_about_to_expire_may_be_on_one_side_only(old, ours, copy, monkeypatch):
     with client(old) as source, client(ours) as target:
         source.set("missing", 1, ex=TTL_S)
@@ -133,6 +135,7 @@ def test_one_member_of_a_paged_collection_is_a_difference(old, ours, copy, betwe
     assert verify(copy, old, ours) == (1, {(0, b"key"): "value"})
 
 
+@pytest.mark.slow
 def test_a_collection_that_cannot_be_read_in_one_state_is_not_called_equal(old, back, copy, between_pages, monkeypatch):
     for port in (old, back):
         with client(port) as server:
@@ -141,6 +144,7 @@ def test_a_collection_that_cannot_be_read_in_one_state_is_not_called_equal(old, 
     assert verify(copy, user_url(old, "+@read", "+info"), back) == (1, {(0, b"key"): "unchecked"})
 
 
+@pytest.mark.slow
 def test_a_copy_needs_no_right_to_read_the_target(old, back, copy):
     for port in (old, back):
         with client(port) as server:
@@ -148,6 +152,7 @@ def test_a_copy_needs_no_right_to_read_the_target(old, back, copy):
     assert "1 key that could not be compared" in refused(copy(old, user_url(back, "+set", "+info")), 0)
 
 
+@pytest.mark.slow
 def test_neither_option_sends_a_write(old, back, ours, copy, between_pages):
     with client(old) as source, client(back) as target:
         fill(source)
@@ -166,6 +171,7 @@ def test_neither_option_sends_a_write(old, back, ours, copy, between_pages):
         assert "only compares" in refused(copy(old, ours, "--verify", flag), 64)
 
 
+@pytest.mark.slow
 def test_output_is_bounded_and_cannot_control_a_terminal(ports, old, ours, copy, monkeypatch):
     monkeypatch.setattr(copy_reports, "KEYS_SHOWN", len(HOSTILE_KEYS))
     with client(old) as source, client(ours) as target:
@@ -183,6 +189,7 @@ def test_output_is_bounded_and_cannot_control_a_terminal(ports, old, ours, copy,
         assert (text.count("\n"), len(text) < 4000, "secret" in text) == (lines, True, False)
 
 
+@pytest.mark.slow
 def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, copy):
     with client(old) as source:
         source.config_resetstat()
@@ -203,6 +210,7 @@ def test_a_dry_run_names_the_commands_and_keys_that_would_not_work(old, ours, co
     assert calls == {"lpop": 2, "client|tracking": 1, "renamenx": 1, "pfadd": 1, "xadd": 1}
 
 
+@pytest.mark.slow
 def test_a_dry_run_tells_subscribers_that_there_are_no_keyspace_events(old, ours, copy):
     with client(old) as source, source.pubsub() as subscriber:
         source.config_resetstat()
@@ -229,6 +237,7 @@ def test_a_dry_run_fails_if_the_source_runs_scripts_and_the_target_does_not(old,
         node.kill()
 
 
+@pytest.mark.slow
 def test_redis_as_a_target_has_limits_too(old, back, ours, copy):
     with client(ours) as source, client(old) as other:
         fill(source)

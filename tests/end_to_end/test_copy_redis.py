@@ -55,6 +55,7 @@ def test_existing_keys_are_kept_or_replaced_but_never_merged(old, either, copy, 
     assert dump(either) == dump(old)
 
 
+@pytest.mark.slow
 def test_what_stays_behind_is_counted(ports, old, ours, copy):
     with client(old) as source, client(old, 17) as beyond:
         source.mset({"": 1, "k" * 1025: 1, "huge": bytes(2 << 20)})
@@ -72,6 +73,7 @@ def test_what_stays_behind_is_counted(ports, old, ours, copy):
         assert "could not copy huge" in err
 
 
+@pytest.mark.slow
 def test_a_url_chooses_a_database_and_a_prefix_is_literal(old, ours, copy):
     for database in (0, 3):
         with client(old, database) as source:
@@ -116,6 +118,7 @@ def test_a_collection_that_is_refused_leaves_the_old_value(ports, old, ours, cop
         assert dump(ours) == {b"key": ({b"old": b"1"}, True)}
 
 
+@pytest.mark.slow
 def test_a_collection_that_only_its_last_command_refuses_leaves_the_old_value_in_redis(ours, back, copy, monkeypatch):
     with client(ours) as source, client(back) as target:
         source.zadd("key", {"a": 1})
@@ -125,6 +128,7 @@ def test_a_collection_that_only_its_last_command_refuses_leaves_the_old_value_in
     assert dump(back) == {b"key": (b"old", False)}
 
 
+@pytest.mark.slow
 def test_a_ttl_that_the_target_refuses_publishes_nothing(old, either, copy, between_pages, monkeypatch):
     with client(old) as source:
         add(source, "set", "key", range(600), size=70)
@@ -184,6 +188,7 @@ def test_a_collection_that_changes_and_is_too_long_for_one_command_fails(directi
     assert dump(direction[1]) == {b"key": (b"old", False)}
 
 
+@pytest.mark.slow
 def test_a_change_while_the_connection_was_broken_is_noticed(old, back, copy, between_pages):
     with client(old) as source:
         states = [generation(source, "set", 0)]
@@ -198,6 +203,7 @@ def test_a_change_while_the_connection_was_broken_is_noticed(old, back, copy, be
     assert dump(back) in states
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("rights", [(), ("+watch",), ("+watch", "+multi"), ("+multi", "+exec")])
 def test_a_user_who_may_not_watch_gets_one_state_or_advice(old, ours, copy, between_pages, monkeypatch, *, rights):
     url = f"redis://reader:{ANY_SECRET}@127.0.0.1:{old}"
@@ -214,6 +220,7 @@ def test_a_user_who_may_not_watch_gets_one_state_or_advice(old, ours, copy, betw
         assert (copy(url, ours, "--overwrite")[0], dump(ours)) == (0, states[1])
 
 
+@pytest.mark.slow
 def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
     with client(old) as source, client(either) as target:
         add(source, "hash", "large", range(600), size=70)
@@ -222,6 +229,7 @@ def test_a_write_during_the_copy_wins(old, either, copy, between_pages):
     assert dump(either) == {b"large": (b"newer", False)}
 
 
+@pytest.mark.slow
 def test_a_copy_outlasts_broken_connections(old, back, copy, between_pages):
     with client(old) as source, client(back) as target:
         add(source, "set", "large", range(300), size=70)
@@ -230,6 +238,7 @@ def test_a_copy_outlasts_broken_connections(old, back, copy, between_pages):
     assert dump(back) == dump(old)
 
 
+@pytest.mark.slow
 def test_passwords_and_certificates(ports, ours, copy, tmp_path):
     files, port, ca = ClientSecrets(tmp_path), free_port(), tmp_path / "ca.crt"
     files.ca.cert_pem.write_to_path(ca)
@@ -257,6 +266,7 @@ def test_passwords_and_certificates(ports, ours, copy, tmp_path):
         assert cluster.get("a") == b"1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "url",
     [f"redis://:{ANY_SECRET}{sign}{ANY_SECRET}@127.0.0.1:1" for sign in "/?#["]
@@ -266,6 +276,7 @@ def test_a_malformed_url_is_not_repeated(url, copy):
     assert "--from: " in refused(copy(url, "http://127.0.0.1:1"), 64)
 
 
+@pytest.mark.slow
 def test_a_wrong_port_fails_at_once(ports, old, copy):
     assert "refused" in refused(copy(free_port(), old), 2)
     assert "the only URL" in refused(copy(f"redis://127.0.0.1:{old},redis://127.0.0.1:{ports[1]}", ports[3]), 1)

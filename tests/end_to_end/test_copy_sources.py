@@ -24,6 +24,7 @@ copy, between_pages = copy_servers.copy, copy_servers.between_pages
 YEAR_S = 365 * 86400
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "is_tls", "database"),
     [
@@ -40,6 +41,7 @@ def test_the_urls_of_other_clients_are_read(text, is_tls, database):
     assert (others, url.host, url.port, url.is_tls, url.database) == ("", "host", 6379, is_tls, database)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "advice"),
     [
@@ -65,6 +67,7 @@ def test_a_redis_port_without_its_scheme_gets_advice(ports, old, copy, monkeypat
         assert "write redis://" in refused(copy(*sides), 4)
 
 
+@pytest.mark.slow
 def test_a_refused_password_with_a_percent_sign_gets_advice(old, ours, copy):
     with client(old) as source:
         source.execute_command("ACL", "SETUSER", "percent", "on", f">{ANY_SECRET}%cd12", "~*", "+@all")
@@ -72,6 +75,7 @@ def test_a_refused_password_with_a_percent_sign_gets_advice(old, ours, copy):
     assert copy(f"valkey://percent:{ANY_SECRET}%25cd12@127.0.0.1:{old}?protocol=3", ours)[0] == 0
 
 
+@pytest.mark.slow
 def test_a_hosted_redis_is_trusted_beside_the_authority_of_the_target(ours, copy, tmp_path, monkeypatch):
     files, port = ClientSecrets(tmp_path), free_port()
     public, private = tmp_path / "public.crt", tmp_path / "private.crt"
@@ -89,6 +93,7 @@ def test_a_hosted_redis_is_trusted_beside_the_authority_of_the_target(ours, copy
         assert copy(f"rediss://localhost:{port}?ssl_check_hostname=false", ours)[0] == 0
 
 
+@pytest.mark.slow
 def test_a_user_without_info_copies_all_databases(old, back, copy):
     for database in (0, 19):
         with client(old, database) as source:
@@ -103,6 +108,7 @@ def test_a_user_without_info_copies_all_databases(old, back, copy):
         assert "the same cluster" in refused(copy(*sides, "--verify"), 1)
 
 
+@pytest.mark.slow
 def test_a_user_who_cannot_find_the_databases_must_name_one(old, ours, copy):
     with client(old) as source:
         fill(source)
@@ -124,16 +130,19 @@ def replies(monkeypatch):
     return changes
 
 
+@pytest.mark.slow
 def test_a_sentinel_of_valkey_is_recognised(old, ours, copy, replies):
     replies[b"INFO"] = lambda _words, text: text.replace(b"redis_mode:standalone", b"server_mode:sentinel")
     assert "is a Sentinel" in refused(copy(old, ours), 1)
 
 
+@pytest.mark.slow
 def test_two_users_of_a_proxy_may_have_different_keys(old, copy, replies):
     replies[b"INFO"] = lambda _words, text: text.replace(b"run_id:", b"hidden:")
     assert copy(old, user_url(old, "+@all"))[0] == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", [b"HPTTL", b"HTTL", None])
 def test_the_expiry_of_fields_is_found_with_whichever_command_the_source_has(old, ours, copy, replies, command):
     with client(old) as source:

@@ -96,6 +96,7 @@ async def dialogue(etcd):
     await made.client.close()
 
 
+@pytest.mark.slow
 async def test_each_call_is_answered_by_its_own_event(dialogue):
     assert await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead) == EtcdSnapshotRead(1, ())
     lease = await dialogue.ask(GrantLease(30), LeaseGranted)
@@ -138,6 +139,7 @@ async def test_the_watch_reports_puts_deletions_and_ended_leases_one_revision_at
     assert [change.value for change in ended.changes] == [None, None], "both keys went at one revision"
 
 
+@pytest.mark.slow
 async def test_a_new_watch_ends_the_old_one_without_a_word(dialogue):
     dialogue.client.execute(WatchKeys(1, 2))
     dialogue.client.execute(WatchKeys(2, 2))

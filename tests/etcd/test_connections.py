@@ -83,6 +83,7 @@ async def test_a_renewed_certificate_and_authority_are_used_without_a_restart(tm
     assert client.expiries["etcd-cert"] == expiry
 
 
+@pytest.mark.slow
 async def test_without_an_authority_of_its_own_the_client_trusts_the_systems(files, tls_etcd, closing, monkeypatch):
     authority = files.pop("etcd_ca")
     assert not await closing(Client(tls_etcd.endpoint, **files)).is_served()
@@ -158,6 +159,7 @@ async def test_files_as_windows_saves_them_are_read(tmp_path, files, tls_etcd, c
     assert client.expiries.keys() == {"etcd-ca", "etcd-cert"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("host", "advice"), [("127.0.0.1", "--etcd-ca"), ("localhost", "another host")])
 async def test_a_refused_certificate_of_etcd_is_explained(files, tls_etcd, closing, host, advice):
     if advice == "--etcd-ca":

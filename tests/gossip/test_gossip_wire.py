@@ -596,6 +596,7 @@ def test_arbitrary_bytes_raise_nothing_but_wire_errors(data, kind):
     open_quietly(envelope("n2"), plain(data, kind))
 
 
+@pytest.mark.slow
 @given(kind=st.integers(0, 12), fields=st.lists(values, max_size=6), several=st.lists(values, max_size=3))
 def test_arbitrary_fields_raise_nothing_but_wire_errors(kind, fields, several):
     for packet_kind in (0, 2):

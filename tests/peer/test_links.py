@@ -247,6 +247,7 @@ async def test_every_call_ends_once_and_unsent_means_unserved_whatever_breaks(wo
     assert sum(len(node.failures) for node in nodes) > 0
 
 
+@pytest.mark.slow
 async def test_a_peer_that_is_left_out_receives_a_goodbye_and_its_calls_fail(world):
     n1, peer = await world.node("n1"), await world.stranger()
     await n1.join(peer)

@@ -97,6 +97,7 @@ async def test_a_slow_peer_gets_everything_in_the_end(world):
     assert link._unsent_bytes == 0
 
 
+@pytest.mark.slow
 async def test_a_caller_that_does_not_read_its_answers_is_not_read_from(world):
     n1 = await world.node("n1")
     n1.records[b"big"] = bytes(VALUE_MAX)

@@ -198,6 +198,7 @@ def test_random_bytes_are_frames_or_wire_errors(data):
     assert all(type(frame) in (Hello, Goodbye) for frame in frames)
 
 
+@pytest.mark.slow
 @given(requests | replies | goodbyes | hellos, st.data())
 def test_mutated_frames_are_frames_or_wire_errors(frame, data):
     body = bytearray(encode(frame)[LENGTH_BYTES:])

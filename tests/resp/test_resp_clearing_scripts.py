@@ -51,6 +51,7 @@ async def held_at_third_key(served, redis):
     return name
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("script", [BY_KEYS, AT_ONCE, BY_SCAN], ids=["keys", "at once", "scan"])
 async def test_it_deletes_the_matching_keys_of_the_selected_database(redis, script):
     names = [b"group:{tag}%d" % number for number in range(150)] + [
@@ -179,6 +180,7 @@ async def test_a_failure_ends_it_despite_pcall_and_says_that_a_part_ran(served, 
     assert await redis(after_listing("redis.pcall('get', 'other')")) == "-TRYAGAIN unavailable: by the test"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("limits", "script", "error"),
     [

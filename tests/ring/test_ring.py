@@ -172,6 +172,7 @@ def test_a_ring_of_one_member_gives_it_every_slot():
 # --- zones -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=25)
 @given(member_lists(), st.integers(1, 7))
 def test_replicas_stand_in_as_many_zones_as_there_are_up_to_n(members, replicas):
@@ -194,6 +195,7 @@ def test_zones_do_not_change_the_primary(members):
 # --- moves of a change -------------------------------------------------------------------------------
 
 
+@pytest.mark.slow
 @settings(deadline=None, max_examples=15)
 @given(member_lists(min_size=2), st.integers(1, 5))
 def test_a_join_gives_primaries_to_the_newcomer_and_moves_none_between_others(members, replicas):
@@ -314,6 +316,7 @@ MIXED = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("slots_max", [None, 1, 50, 64, 1000, SLOTS])
 def test_a_table_filled_in_slices_equals_one_filled_by_questions(nothing_built, slots_max):
     asked = build_ring(MIXED, 3, 256)

@@ -42,6 +42,7 @@ def test_a_stop_signal_has_a_handler_before_the_slow_imports(number):
         assert process.log.text() == ""
 
 
+@pytest.mark.slow
 def test_a_sighup_during_the_start_is_handled_afterwards():
     with node(program=("-c", SIGNAL_DURING_IMPORTS.format(signal.SIGHUP))) as process:
         block_until(lambda: "keyring" in process.log.text() or process.poll() is not None)

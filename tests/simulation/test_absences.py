@@ -180,6 +180,7 @@ def test_a_node_may_return_at_another_address_with_a_clock_that_was_set_back():
     assert cluster.kept_places()
 
 
+@pytest.mark.slow
 def test_an_absence_lasts_until_every_member_has_heard_of_the_return():
     cluster = Saving(etcd=())
     cluster.stop("n1")

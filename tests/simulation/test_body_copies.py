@@ -25,6 +25,7 @@ def copy_by_no_owner(scene, monkeypatch):
     return target, scene.run(scene.first, restore)
 
 
+@pytest.mark.slow
 def test_the_owners_fetch_a_body_from_a_writer_that_is_no_owner(monkeypatch):
     scene = Large()
     target, reply = copy_by_no_owner(scene, monkeypatch)

@@ -99,6 +99,7 @@ def short_pages(monkeypatch):
     monkeypatch.setattr(body, "PAGE_BYTES_MAX", 8192)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "changes",
     [
@@ -122,6 +123,7 @@ def test_one_snapshot_is_enough_however_much_is_written_meanwhile(changes, monke
     assert scene.node(scene.first).store.evictions == evictions
 
 
+@pytest.mark.slow
 def test_a_snapshot_continues_at_another_source(monkeypatch):
     scene = Large()
     scene.node(scene.third).store.lose(key_slot(KEY), KEY)
@@ -181,6 +183,7 @@ def following_heads(node, count, now):
     return heads, made
 
 
+@pytest.mark.slow
 def test_healing_does_not_wait_for_the_steps_that_follow_its_last_slot():
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()

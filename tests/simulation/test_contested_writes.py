@@ -156,6 +156,7 @@ def test_a_write_that_an_update_has_found_expired_is_not_repeated():
     assert scene.read(scene.second) == b"lock"
 
 
+@pytest.mark.slow
 def test_a_write_that_was_read_and_overwritten_is_not_repeated():
     scene = SlowWrite()
     scene.send(b"slow")
@@ -167,6 +168,7 @@ def test_a_write_that_was_read_and_overwritten_is_not_repeated():
     assert scene.read(scene.second) == b"later"
 
 
+@pytest.mark.slow
 def test_a_read_does_not_return_a_write_that_promises_keep_out():
     scene = SlowWrite()
     scene.send(b"slow")
@@ -252,6 +254,7 @@ def test_a_write_that_a_repair_has_brought_to_a_majority_is_not_repeated():
     assert scene.read(scene.second) == b"later"
 
 
+@pytest.mark.slow
 def test_a_write_from_a_slow_clock_replaces_an_earlier_one_that_a_silent_owner_shares():
     scene = SlowWrite()
     scene.simulation.clock_offsets_ms[scene.outsider] = -100

@@ -25,6 +25,7 @@ def ended(cluster: Cluster, begun: tuple[str, int]) -> Outcome:
     return cluster.simulation.outcomes[begun]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("by", ["n1", pytest.param("n5", marks=pytest.mark.thorough)])
 def test_flushed_keys_are_gone_at_every_replica_when_the_flush_is_answered(cluster, by):
     cluster.write_all(b"old")
@@ -103,6 +104,7 @@ def test_a_write_that_a_replica_missed_is_not_handed_over_after_a_flush(cluster)
     assert [cluster.node(node_id).store.items for node_id in IDS] == [0] * 5
 
 
+@pytest.mark.slow
 def test_a_flush_is_refused_while_etcd_is_away_and_unknown_when_it_goes_away_meanwhile(cluster):
     cluster.write_all(b"old")
     stamp = cluster.ask("n1", WriteRequest(b"key-", None))
@@ -127,6 +129,7 @@ def test_a_flush_during_a_change_of_the_ring_is_answered_and_holds(cluster):
     assert cluster.read_all("n6") == KEYS
 
 
+@pytest.mark.slow
 def test_without_etcd_a_flush_is_known_to_every_member():
     cluster = Cluster(etcd=())
     for node_id in IDS:
@@ -155,6 +158,7 @@ def write_ahead_then_flush(cluster: Cluster, ahead_ms: int, between=lambda: None
     return key, simulation.now_s - began_s
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead_ms", [100, pytest.param(450, marks=pytest.mark.thorough)])
 def test_a_flush_removes_a_write_from_a_clock_that_is_ahead_without_waiting_for_it(cluster, ahead_ms):
     key, took_s = write_ahead_then_flush(cluster, ahead_ms)
@@ -170,6 +174,7 @@ def test_a_flush_removes_a_write_from_a_clock_that_was_ahead_on_a_node_that_was_
     assert cluster.ask("n1", ReadRequest(key)).record is None
 
 
+@pytest.mark.slow
 def test_a_flush_removes_a_write_that_only_a_silent_owner_has(cluster):
     simulation, ring = cluster.simulation, cluster.node("n1").ring
     key = next(key for key in KEYS if "n2" in ring.owners(key_slot(key)))

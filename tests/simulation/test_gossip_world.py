@@ -71,6 +71,7 @@ def test_a_node_that_was_paused_probes_as_often_as_before():
     assert node.host.packets_sent - before == pytest.approx(60, abs=8), "one ping and one ack a second"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refusing", [False, True])
 def test_a_partition_heals_whether_it_was_silent_or_refusing(refusing):
     shown = values(f"partition,nodes=10,refusing={refusing}")

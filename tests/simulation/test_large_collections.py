@@ -102,6 +102,7 @@ def scene(monkeypatch):
     return Large()
 
 
+@pytest.mark.slow
 def test_only_the_change_and_the_reply_travel(scene, monkeypatch):
     sizes = []
     arrive = scene.simulation._arrive, scene.simulation._answer
@@ -113,6 +114,7 @@ def test_only_the_change_and_the_reply_travel(scene, monkeypatch):
     scene.assert_replicated()
 
 
+@pytest.mark.slow
 def test_an_explanation_has_the_type_and_the_size_of_a_value_unless_old_nodes_may_read_it(scene):
     def explained(key):
         asked = scene.simulation.submit(scene.outsider, ExplainRequest(key))
@@ -207,6 +209,7 @@ def acknowledges_only_with_a_quorum_of_bodies(scene):
     scene.change(1)
 
 
+@pytest.mark.slow
 def test_a_head_without_its_body_counts_for_no_update(scene):
     acknowledges_only_with_a_quorum_of_bodies(scene)
 
@@ -229,6 +232,7 @@ def test_the_first_owner_fetches_what_it_has_evicted_so_that_no_second_node_comp
     scene.assert_replicated()
 
 
+@pytest.mark.slow
 def test_it_passes_updates_on_if_that_takes_long(scene):
     scene.drop(Operation.PULL_SNAPSHOT)
     scene.node(scene.first).store.lose(key_slot(KEY), KEY)

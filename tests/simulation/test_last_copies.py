@@ -89,6 +89,7 @@ def held_only_by(cluster, key, holder):
             item.node.store.discard(key_slot(key), key, record_version(record))
 
 
+@pytest.mark.slow
 def test_a_read_during_a_ring_change_finds_a_last_copy_at_a_new_owner(monkeypatch):
     cluster = UnevenCluster(3, share=0.1)
     monkeypatch.setattr(Proposer, "_is_step_over", lambda *_: False)

@@ -41,6 +41,7 @@ def test_without_subscribers_an_idle_node_sends_nothing_and_a_busy_one_asks_once
     assert (cluster.publish("n2", b"first"), cluster.heard) == (1, [b"first"])
 
 
+@pytest.mark.slow
 def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cluster):
     cluster.publish("n2", b"nobody")
     cluster.cut("n2", "n1")
@@ -51,6 +52,7 @@ def test_a_subscription_waits_for_a_publisher_that_sleeps_and_cannot_be_woken(cl
     assert cluster.heard == [b"late"]
 
 
+@pytest.mark.slow
 def test_a_lost_answer_repeats_no_message_and_disconnects_nobody(cluster):
     cluster.subscribe("n1")
     cluster.cuts["n1", "n2"] = True

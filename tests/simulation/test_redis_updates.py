@@ -19,6 +19,7 @@ def block(*commands):
     return request_for(KEY, commands, Settings().value_max)
 
 
+@pytest.mark.slow
 def test_commands_scripts_and_http_updates_count_together():
     scene = Scene(redis="6379")
     outcomes = scene.together(scene.outsider, increment(), block([b"incr", KEY], [b"hlen", KEY]), block(SCRIPT))
@@ -46,6 +47,7 @@ def test_owners_without_scripts_are_passed_over(runner):
     assert scene.unfit() == []
 
 
+@pytest.mark.slow
 def test_a_node_without_lua_declines_the_scripts_of_its_peers(monkeypatch):
     monkeypatch.setattr("zephyr.config.HAS_LUA", False)
     scene = Scene(redis="6379")

@@ -46,6 +46,7 @@ def test_an_update_that_finds_only_ghosts_makes_the_miss_final(scene, update):
     assert is_gone_after(scene, update)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("update", REMOVALS)
 def test_a_removal_cleans_up_after_a_write_that_reached_one_owner(scene, update):
     scene.ask(scene.outsider, WriteRequest(KEY, None, quorum="all"))

@@ -215,6 +215,7 @@ def test_a_silent_owner_is_passed_over_until_it_has_proved_fit_for_a_while():
     assert scene.updates(scene.second).rounds.update_count == 4  # Its first read was slow, which caused a probe.
 
 
+@pytest.mark.slow
 def test_an_update_ends_when_its_owner_is_declared_dead():
     scene = Scene()
     scene.simulation.stop(scene.first)

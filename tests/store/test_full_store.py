@@ -196,6 +196,7 @@ def test_a_lowered_limit_takes_the_unused_entries():
     assert all(map(cache.has, used))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("policy", POLICIES)
 def test_compaction_changes_no_entry_while_writes_go_on(policy, monkeypatch):
     monkeypatch.setattr("zephyr.store.compaction.SLICE_OBJECTS", 50)

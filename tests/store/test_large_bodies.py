@@ -50,6 +50,7 @@ def assert_like(body, model, rng):
         assert body.rank(probe) == bisect_left(sort_keys, probe)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_ranked", [False, True])
 def test_a_body_grows_and_shrinks_like_a_dict_and_its_past_stays_as_it_was(is_ranked):
     rng, body, model, past = random.Random(1), empty_body(is_ranked=is_ranked), {}, []
