@@ -34,7 +34,7 @@ SHELL_EXAMPLES = [
     ("docs/http.md", "Cluster health"),
     ("docs/operations.md", "Previewing a change"),
     ("docs/cli.md", "Keys in the shell"),
-    ("docs/web-application.md", "Preventing a cache stampede"),
+    ("docs/web-application.md", "Filling a key from another language"),
 ]
 SHELL = f"""
 set -euo pipefail
@@ -128,16 +128,16 @@ async def test_the_web_application_makes_a_report_once_and_survives_a_missing_no
     async def make_report(name):
         made.append(name)
         await asyncio.sleep(0.2)
-        return f"report {name}".encode()
+        return f"report {name}"
 
-    example["cached_report"].__globals__["make_report"] = make_report
+    example["application"].__globals__["make_report"] = make_report
     nobody = "http://127.0.0.1:1"
     application = example["application"]([nobody, *(f"http://{node.http}" for node in nodes)])
     async with TestClient(TestServer(application)) as client:
 
         async def ask():
             async with client.get("/reports/a%2Fb") as answer:
-                return answer.status, await answer.text()
+                return answer.status, await answer.json()
 
         assert set(await asyncio.gather(*(ask() for _ in range(5)))) == {(200, "report a/b")}
         assert await ask() == (200, "report a/b")

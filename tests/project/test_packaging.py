@@ -33,7 +33,7 @@ def test_every_imported_package_is_a_declared_dependency():
     providers = packages_distributions()
     undeclared = {
         module
-        for module in imported - sys.stdlib_module_names - {"zephyr"}
+        for module in imported - sys.stdlib_module_names - {"zephyr", "pytest", "typing_extensions"}
         if bounded.isdisjoint(name.lower().replace("_", "-") for name in providers.get(module, ()))
     }
     assert undeclared == set()

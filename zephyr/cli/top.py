@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from importlib.util import find_spec
 from typing import Any, NamedTuple
 
 import click
@@ -289,7 +290,7 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         _print(Errors._fields, errors_of(first), output)
     elif show == "slow":
         _print(Slow._fields, slow_of(first), output)
-    elif show is None and output == "table" and sys.stdin.isatty() and sys.stdout.isatty():
+    elif show is None and output == "table" and _has_terminal():
         _show_live(first, look, interval_s)
     else:
         time.sleep(interval_s)
@@ -299,6 +300,11 @@ def top(interval_s: float, show: str | None, urls: list[str], timeout_s: float, 
         if show is None and output == "table":  # Programs expect one table on stdout.
             for line in table.misses + [line for line, _ in table.lists(2 * LIST_LINES_MIN)]:
                 click.echo(line, err=True)
+
+
+def _has_terminal() -> bool:
+    """Tell whether the live view can run. Windows has no `termios`."""
+    return sys.stdin.isatty() and sys.stdout.isatty() and find_spec("termios") is not None
 
 
 def _print(fields: Sequence[str], rows: Sequence[Sequence[Any]], output: str) -> None:

@@ -5,7 +5,7 @@
         cache.get("greeting")
 
 Operations and failover are written once, as generators that yield the I/O they need. `Client` performs that I/O with
-http.client and `AsyncClient` with aiohttp. Each is imported on first use, so a script does not pay for the other.
+plain sockets and `AsyncClient` with aiohttp. Each is imported on first use, so a script does not pay for the other.
 """
 
 from importlib import import_module
@@ -20,7 +20,7 @@ from zephyr.client.errors import (
     UnavailableError,
     UnreachableError,
 )
-from zephyr.client.messages import Entry, Response
+from zephyr.client.messages import Entry, Miss, Response, Stats
 
 __all__ = [
     "AccessDeniedError",
@@ -29,9 +29,11 @@ __all__ = [
     "ClientError",
     "ConditionFailedError",
     "Entry",
+    "Miss",
     "OutcomeUnknownError",
     "RejectedError",
     "Response",
+    "Stats",
     "UnavailableError",
     "UnreachableError",
 ]

@@ -4,20 +4,37 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
 import io
+import json
 import socket
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
-from typing import Any, Concatenate, ParamSpec, Self, Unpack
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
-import aiohttp
-from yarl import URL
-
+from zephyr.client._cached import CachedFunction, Decorator
+from zephyr.client._fills import Fill, FillSteps, Operation
+from zephyr.client._outage import Outage
+from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
-from zephyr.client.errors import UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
-from zephyr.client.messages import Response
-from zephyr.client.operations import Key, Operations, Options
+from zephyr.client.errors import ClientError, UnavailableError
+from zephyr.client.failover import CONNECT_SHARE, Background, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
+from zephyr.client.messages import Response, Stats
+from zephyr.client.operations import Key, Operations, Options, Ttl
 from zephyr.text.readers import format_address
+
+try:
+    import aiohttp
+    from yarl import URL
+except ModuleNotFoundError as missing:
+    raise ModuleNotFoundError(
+        "AsyncClient needs aiohttp: install the client with its extra, as zephyrcache-client[aiohttp]", name="aiohttp"
+    ) from missing
+
+if sys.version_info >= (3, 11):
+    from typing import Self, Unpack
+elif TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
 
 IN_FLIGHT_MAX = 100
 """Further requests wait for their turn before their timeout starts."""
@@ -42,6 +59,18 @@ async def _once(request: aiohttp.ClientRequest, send: aiohttp.ClientHandlerType)
         raise ConnectionEndedError(str(error)) from error
 
 
+@functools.lru_cache(maxsize=8)
+def _timeout(seconds: float) -> aiohttp.ClientTimeout:
+    return aiohttp.ClientTimeout(total=seconds, sock_connect=seconds * CONNECT_SHARE)
+
+
+def _begin(work: Coroutine[Any, Any, Result], tasks: set[asyncio.Task[Any]]) -> asyncio.Task[Result]:
+    task = asyncio.create_task(work)
+    tasks.add(task)
+    task.add_done_callback(tasks.discard)
+    return task
+
+
 def _awaitable(
     operation: Callable[Concatenate[Operations, Arguments], Steps[Result]],
 ) -> Callable[Concatenate[AsyncClient, Arguments], Coroutine[Any, Any, Result]]:
@@ -64,6 +93,8 @@ class AsyncClient:
     ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections, and is left open."""
         self._operations = Operations(urls, **options)
+        self._outage = Outage(self._operations)
+        self._decorator = Decorator(is_async=True)
         self._session = session
         self._owns_session = session is None
         is_left_to_session = session is not None and not names_authorities(options.get("ca"))
@@ -71,10 +102,13 @@ class AsyncClient:
         # A request's middlewares replace those of its session, for which aiohttp has no public name.
         self._middlewares = (*(getattr(session, "_middlewares", None) or ()), _once)
         self._turns = asyncio.Semaphore(IN_FLIGHT_MAX)
-        self._probes: set[asyncio.Task[None]] = set()
+        self._probes: set[asyncio.Task[Any]] = set()
+        self._writes: set[asyncio.Task[Any]] = set()
+        """Of fills. They end even if their caller is cancelled, so that no marker is left behind."""
 
     get = _awaitable(Operations.get)
     get_entry = _awaitable(Operations.get_entry)
+    lookup = _awaitable(Operations.lookup)
     set = _awaitable(Operations.set)
     add = _awaitable(Operations.add)
     delete = _awaitable(Operations.delete)
@@ -87,6 +121,35 @@ class AsyncClient:
     flush = _awaitable(Operations.flush)
     request = _awaitable(Operations.request)
 
+    async def get_or_set(
+        self,
+        key: Key,
+        make: Callable[[], object],
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        serializer: Serializer | None = None,
+    ) -> Any:
+        """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
+        return await self._get_or_set(key, make, Policy(ttl, stale, lease, serializer), Stats())
+
+    def cached(
+        self,
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        key: Callable[..., Key] | None = None,
+        serializer: Serializer = json,
+    ) -> Callable[
+        [Callable[Arguments, Coroutine[Any, Any, Result]]],
+        CachedFunction[Arguments, Coroutine[Any, Any, Result], Coroutine[Any, Any, None]],
+    ]:
+        """Return a decorator that calls a function through `get_or_set`."""
+        policy = Policy(ttl, stale, lease, serializer)
+        return lambda function: self._decorator.wrap(function, key, policy, self._get_or_set, self.delete)
+
     async def scan(self, prefix: Key = "") -> AsyncIterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""
         cursor: str | None = ""
@@ -97,6 +160,8 @@ class AsyncClient:
 
     async def close(self) -> None:
         """Close the pooled connections."""
+        await asyncio.gather(*self._writes, return_exceptions=True)
+        self._outage.forget()
         for probe in self._probes:
             probe.cancel()
         await asyncio.gather(*self._probes, return_exceptions=True)
@@ -112,14 +177,61 @@ class AsyncClient:
         """Close the client."""
         await self.close()
 
-    async def _run(self, steps: Steps[Result]) -> Result:
+    async def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
+        fill, writes = Fill(self._outage, key, policy, stats), list[asyncio.Task[Any]]()
         try:
-            async with asyncio.timeout(TURN_WAIT_MAX_S if self._turns.locked() else None):
-                await self._turns.acquire()
-        except TimeoutError:
+            if found := await self._fill(fill.find(), writes):
+                return found.result
+            result = make()
+            return await self._fill(fill.store(await result if inspect.isawaitable(result) else result), writes)
+        except asyncio.CancelledError:
+            _begin(self._release(fill, writes), self._writes)
+            raise
+        except Exception:
+            await asyncio.shield(_begin(self._release(fill, writes), self._writes))
+            raise
+
+    async def _release(self, fill: Fill, writes: list[asyncio.Task[Any]]) -> None:
+        await asyncio.gather(*writes, return_exceptions=True)  # The marker may still be on its way.
+        await self._fill(fill.release(), [])
+
+    async def _fill(self, steps: FillSteps[Result], writes: list[asyncio.Task[Any]]) -> Result:
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    outcome = await self._take_step(step, writes)
+                except ClientError as error:  # noqa: PERF203  # each step may fail
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(outcome)
+        except StopIteration as stop:
+            result: Result = stop.value
+            return result
+
+    def _take_step(self, step: Operation | Pause, writes: list[asyncio.Task[Any]]) -> Awaitable[object]:
+        """Only an operation takes a turn: a caller that waits or computes must not hold one."""
+        if isinstance(step, Pause):
+            return asyncio.sleep(step.seconds)
+        if not step.is_write:
+            return self._run(step.steps)
+        writes.append(_begin(self._run(step.steps), self._writes))
+        return asyncio.shield(writes[-1])
+
+    async def _run(self, steps: Steps[Result]) -> Result:
+        turn = self._turns.acquire()
+        try:
+            await (asyncio.wait_for(turn, TURN_WAIT_MAX_S) if self._turns.locked() else turn)
+        except asyncio.TimeoutError:
             raise UnavailableError(
                 f"the request waited for {TURN_WAIT_MAX_S:g} s behind others of this client"
             ) from None
+        try:
+            return await self._drive(steps)
+        finally:
+            self._turns.release()
+
+    async def _drive(self, steps: Steps[Result]) -> Result:
         outcome = None
         try:
             while True:
@@ -127,17 +239,13 @@ class AsyncClient:
         except StopIteration as stop:
             result: Result = stop.value
             return result
-        finally:
-            self._turns.release()
 
     async def _perform(self, step: Step) -> object:
         if isinstance(step, Pause):
             await asyncio.sleep(step.seconds)
             return None
-        if isinstance(step, Probe):
-            task = asyncio.create_task(self._probe(step))
-            self._probes.add(task)
-            task.add_done_callback(self._probes.discard)
+        if isinstance(step, Probe | Background):
+            _begin(self._probe(step.steps), self._probes)
             return None
         try:
             if isinstance(step, Resolve):
@@ -146,23 +254,25 @@ class AsyncClient:
             return await self._exchange(step)
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL) as error:
             return Failed(step.url, error)
-        except (aiohttp.ClientError, OSError, UnicodeError) as error:
+        except (aiohttp.ClientError, OSError, UnicodeError, asyncio.TimeoutError) as error:
             return Failed(step.url, error, was_sent=isinstance(step, Send))
 
-    async def _probe(self, probe: Probe) -> None:
+    async def _probe(self, steps: Steps[None]) -> None:
         if self._session is not None and not self._session.closed:
-            probe.done(await self._perform(probe.send))
+            await self._drive(steps)
 
     async def _exchange(self, send: Send) -> Response:
         url, request, body = send.url, send.request, send.request.body
         if self._session is None:
-            self._session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=IN_FLIGHT_MAX))
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=IN_FLIGHT_MAX), cookie_jar=aiohttp.DummyCookieJar()
+            )
         async with self._session.request(
             request.method,
             URL(f"{url.scheme}://{format_address(send.address, url.port)}{url.prefix}{request.target}", encoded=True),
             data=io.BytesIO(body) if body and len(body) > WHOLE_BODY_BYTES_MAX else body,
             headers=send.headers,
-            timeout=aiohttp.ClientTimeout(total=request.timeout_s, sock_connect=request.timeout_s * CONNECT_SHARE),
+            timeout=_timeout(request.timeout_s),
             ssl=self._tls or True,
             server_hostname=url.host if url.scheme == "https" else None,
             allow_redirects=False,

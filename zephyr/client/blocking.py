@@ -1,32 +1,33 @@
-"""`Client`: the operations on http.client."""
+"""`Client`: the operations on blocking sockets."""
 
 from __future__ import annotations
 
 import contextlib
 import functools
-import os
-import select
+import json
 import socket
+import sys
 import threading
 import time
 import weakref
 from collections.abc import Callable, Iterable, Iterator
-from http.client import HTTPConnection, HTTPException, HTTPResponse
-from ssl import SSLEOFError
-from typing import Concatenate, NamedTuple, ParamSpec, Self, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
-from zephyr.client.errors import UnavailableError
-from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Probe, Resolve, Result, Send, Step, Steps
-from zephyr.client.messages import Response
-from zephyr.client.operations import Key, Operations, Options
-from zephyr.client.urls import Url
-from zephyr.system.clock import monotonic_s
+from zephyr.client._cached import CachedFunction, Decorator
+from zephyr.client._fills import Fill, FillSteps
+from zephyr.client._http import Connection
+from zephyr.client._outage import Outage
+from zephyr.client._policy import LEASE_S, Policy, Serializer
+from zephyr.client._pool import Pool
+from zephyr.client.errors import ClientError, UnavailableError
+from zephyr.client.failover import CONNECT_SHARE, Failed, Pause, Resolve, Result, Send, Step, Steps
+from zephyr.client.messages import Response, Stats
+from zephyr.client.operations import Key, Operations, Options, Ttl
 
-IDLE_CONNECTIONS_MAX = 64
-IDLE_MAX_S = 15.0
-"""Well below a node's `--idle-timeout`, so that no request meets a connection that the node is closing."""
-LINE_BYTES_MAX = 1 << 20
-"""Longest line of an event stream, far longer than any event."""
+if sys.version_info >= (3, 11):
+    from typing import Self, Unpack
+elif TYPE_CHECKING:
+    from typing_extensions import Self, Unpack
 
 Arguments = ParamSpec("Arguments")
 
@@ -47,11 +48,14 @@ class Client:
     def __init__(self, urls: str | Iterable[str] | None = None, **options: Unpack[Options]) -> None:
         """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
         self._operations = Operations(urls, **options)
-        self._pool = _Pool()
+        self._outage = Outage(self._operations)
+        self._decorator = Decorator(is_async=False)
+        self._pool = Pool()
         weakref.finalize(self, self._pool.close)
 
     get = _blocking(Operations.get)
     get_entry = _blocking(Operations.get_entry)
+    lookup = _blocking(Operations.lookup)
     set = _blocking(Operations.set)
     add = _blocking(Operations.add)
     delete = _blocking(Operations.delete)
@@ -65,6 +69,32 @@ class Client:
     request = _blocking(Operations.request)
     stream = _blocking(Operations.stream)
 
+    def get_or_set(
+        self,
+        key: Key,
+        make: Callable[[], object],
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        serializer: Serializer | None = None,
+    ) -> Any:
+        """Return a value, which one of all callers that miss it computes. It is bytes, unless there is a serializer."""
+        return self._get_or_set(key, make, Policy(ttl, stale, lease, serializer), Stats())
+
+    def cached(
+        self,
+        *,
+        ttl: Ttl = None,
+        stale: Ttl = None,
+        lease: Ttl = LEASE_S,
+        key: Callable[..., Key] | None = None,
+        serializer: Serializer = json,
+    ) -> Callable[[Callable[Arguments, Result]], CachedFunction[Arguments, Result, None]]:
+        """Return a decorator that calls a function through `get_or_set`."""
+        policy = Policy(ttl, stale, lease, serializer)
+        return lambda function: self._decorator.wrap(function, key, policy, self._get_or_set, self.delete)
+
     def scan(self, prefix: Key = "") -> Iterator[bytes]:
         """Yield the keys with a prefix. A key can appear more than once."""
         cursor: str | None = ""
@@ -74,6 +104,7 @@ class Client:
 
     def close(self) -> None:
         """Close the pooled connections."""
+        self._outage.forget()
         self._pool.close()
 
     def __enter__(self) -> Self:
@@ -83,6 +114,29 @@ class Client:
     def __exit__(self, *_error: object) -> None:
         """Close the client."""
         self.close()
+
+    def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
+        fill = Fill(self._outage, key, policy, stats)
+        try:
+            found = self._fill(fill.find())
+            return found.result if found else self._fill(fill.store(make()))
+        except BaseException:
+            self._fill(fill.release())
+            raise
+
+    def _fill(self, steps: FillSteps[Result]) -> Result:
+        try:
+            step = next(steps)
+            while True:
+                try:
+                    outcome = self._perform(step) if isinstance(step, Pause) else self._run(step.steps)
+                except ClientError as error:  # noqa: PERF203  # each step may fail
+                    step = steps.throw(error)
+                else:
+                    step = steps.send(outcome)
+        except StopIteration as stop:
+            result: Result = stop.value
+            return result
 
     def _run(self, steps: Steps[Result]) -> Result:
         outcome = None
@@ -94,108 +148,60 @@ class Client:
             return result
 
     def _perform(self, step: Step) -> object:
+        if isinstance(step, Send):
+            return self._send(step)
+        if isinstance(step, Resolve):
+            try:
+                return [found[4][0] for found in socket.getaddrinfo(step.url.host, None, type=socket.SOCK_STREAM)]
+            except (OSError, UnicodeError) as error:
+                return Failed(step.url, error)
         if isinstance(step, Pause):
             time.sleep(step.seconds)
-            return None
-        if isinstance(step, Probe):
+        else:
             with contextlib.suppress(RuntimeError):  # No thread can start, as while the interpreter exits.
-                threading.Thread(target=lambda: step.done(self._perform(step.send)), daemon=True).start()
-            return None
-        try:
-            if isinstance(step, Resolve):
-                return [found[4][0] for found in socket.getaddrinfo(step.url.host, None, type=socket.SOCK_STREAM)]
-            connection = self._pool.take(step) or self._connect(step)
-        except (OSError, UnicodeError) as error:
-            return Failed(step.url, error)
-        try:
-            with contextlib.ExitStack() as on_failure:
-                on_failure.callback(connection.close)
-                response = self._exchange(connection, step)
-                on_failure.pop_all()
-        except (OSError, HTTPException) as error:
-            return Failed(step.url, error, was_sent=True)
-        return response
-
-    def _connect(self, send: Send) -> HTTPConnection:
-        connection = HTTPConnection(send.address, send.url.port, timeout=send.request.timeout_s * CONNECT_SHARE)
-        connection.connect()
-        if send.url.scheme == "https":  # HTTPSConnection would verify the address instead of the name.
-            assert self._operations.tls is not None
-            connection.sock = self._operations.tls.wrap_socket(connection.sock, server_hostname=send.url.host)
-        return connection
-
-    def _exchange(self, connection: HTTPConnection, send: Send) -> Response:
-        url, request, sock = send.url, send.request, connection.sock
-        sock.settimeout(request.timeout_s)
-        encoded = {name: text.encode(errors="surrogateescape") for name, text in send.headers.items()}
-        # A node may refuse a value before it has read all of it. Its response can still be read.
-        with contextlib.suppress(BrokenPipeError, ConnectionResetError, SSLEOFError):
-            connection.request(request.method, url.prefix + request.target, request.body, encoded)
-        raw = connection.getresponse()
-        headers = {
-            name.lower(): text.encode("latin-1").decode(errors="surrogateescape") for name, text in raw.getheaders()
-        }
-        if request.silence_max_s and raw.status == 200 and raw.headers.get_content_type() == "text/event-stream":
-            sock.settimeout(request.silence_max_s)
-            return Response(raw.status, headers, b"", str(url), _lines(connection, raw, send))
-        with raw:
-            body = raw.read()
-        if connection.sock is not None:
-            self._pool.give(send, connection)
-        return Response(raw.status, headers, body, str(url))
-
-
-def _lines(connection: HTTPConnection, response: HTTPResponse, send: Send) -> Iterator[bytes]:
-    with contextlib.closing(connection), response:
-        try:
-            while (line := response.readline(LINE_BYTES_MAX)).endswith(b"\n"):
-                yield line
-        except TimeoutError:
-            raise UnavailableError(f"{send.url}: has been silent for {send.request.silence_max_s:g} s") from None
-        except (OSError, HTTPException) as error:
-            raise UnavailableError(str(Failed(send.url, error))) from error
-
-
-class _Idle(NamedTuple):
-    node: tuple[Url, str]
-    connection: HTTPConnection
-    since_s: float
-
-
-class _Pool:
-    """Idle connections, the oldest first."""
-
-    def __init__(self) -> None:
-        self._idle: list[_Idle] = []
-        self._locks = {os.getpid(): threading.Lock()}
-
-    def take(self, send: Send) -> HTTPConnection | None:
-        with self._own() as idle:
-            for item in [item for item in reversed(idle) if item.node == (send.url, send.address)]:
-                idle.remove(item)
-                poll = select.poll()
-                poll.register(item.connection.sock, select.POLLIN)
-                if not poll.poll(0):  # An idle connection is readable only if the node has closed it.
-                    return item.connection
-                item.connection.close()
+                threading.Thread(target=self._run, args=(step.steps,), daemon=True).start()
         return None
 
-    def give(self, send: Send, connection: HTTPConnection) -> None:
-        with self._own() as idle:
-            idle.append(_Idle((send.url, send.address), connection, monotonic_s()))
+    def _send(self, send: Send) -> Response | Failed:
+        try:
+            connection = self._pool.take((send.url, send.address)) or self._connect(send)
+        except (OSError, UnicodeError) as error:
+            return Failed(send.url, error)
+        try:
+            return self._exchange(connection, send)
+        except BaseException as error:
+            connection.close()
+            if isinstance(error, OSError):
+                return Failed(send.url, error, was_sent=True)
+            raise
 
-    def close(self) -> None:
-        with self._own() as idle:
-            while idle:
-                idle.pop().connection.close()
+    def _connect(self, send: Send) -> Connection:
+        url, timeout_s = send.url, send.request.timeout_s * CONNECT_SHARE
+        tls = self._operations.tls if url.scheme == "https" else None
+        assert tls is not None or url.scheme == "http"
+        return Connection.open(send.address, url.port, timeout_s, tls, url.host)
 
-    @contextlib.contextmanager
-    def _own(self) -> Iterator[list[_Idle]]:
-        """Lock the list, and drop connections that are surplus, old or inherited. A fork may inherit a held lock."""
-        pid, idle = os.getpid(), self._idle
-        with self._locks.setdefault(pid, threading.Lock()):
-            is_forked, oldest_s = len(self._locks) > 1, monotonic_s() - IDLE_MAX_S
-            while idle and (is_forked or len(idle) > IDLE_CONNECTIONS_MAX or idle[0].since_s < oldest_s):
-                idle.pop(0).connection.close()
-            self._locks = {pid: self._locks[pid]}
-            yield idle
+    def _exchange(self, connection: Connection, send: Send) -> Response:
+        url, request = send.url, send.request
+        connection.set_timeout(request.timeout_s)
+        connection.send(request.method, url.prefix + request.target or "/", send.headers, request.body)
+        status, headers = connection.read_head(request.method)
+        if request.silence_max_s and status == 200 and headers.get("content-type", "").startswith("text/event-stream"):
+            connection.set_timeout(request.silence_max_s)
+            return Response(status, headers, b"", str(url), _lines(connection, send))
+        body = connection.read_body()
+        if connection.is_reusable():
+            self._pool.give((url, send.address), connection)
+        else:
+            connection.close()
+        return Response(status, headers, body, str(url))
+
+
+def _lines(connection: Connection, send: Send) -> Iterator[bytes]:
+    with contextlib.closing(connection):
+        try:
+            yield from connection.read_lines()
+        except TimeoutError:
+            raise UnavailableError(f"{send.url}: has been silent for {send.request.silence_max_s:g} s") from None
+        except OSError as error:
+            raise UnavailableError(str(Failed(send.url, error))) from error

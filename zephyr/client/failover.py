@@ -17,6 +17,8 @@ one too, before the client moves to it. Probes run beside the requests, so no re
 
 from __future__ import annotations
 
+import logging
+import math
 import random
 from collections.abc import Callable, Generator, Sequence
 from functools import partial
@@ -43,6 +45,8 @@ CONNECT_SHARE = 0.4
 """Share of the timeout for connecting. A connection that times out proves that nothing was sent."""
 _RANDOM = random.SystemRandom()
 """It has no state, so forked workers pick different nodes."""
+
+log = logging.getLogger(__package__)
 
 Result = TypeVar("Result")
 
@@ -73,6 +77,17 @@ class Probe(NamedTuple):
     send: Send
     done: Callable[[object], None]
 
+    @property
+    def steps(self) -> Steps[None]:
+        """What to run in the background."""
+        self.done((yield self.send))
+
+
+class Background(NamedTuple):
+    """Begin steps that nobody waits for."""
+
+    steps: Generator[Any, Any, None]
+
 
 class Pause(NamedTuple):
     """Sleep."""
@@ -89,19 +104,22 @@ class Failed(NamedTuple):
 
     def __str__(self) -> str:
         """Name the node and the cause."""
-        why = "timed out" if isinstance(self.cause, TimeoutError) else str(self.cause) or type(self.cause).__name__
+        kind = type(self.cause).__name__  # In Python 3.10, asyncio has a TimeoutError of its own.
+        why = "timed out" if isinstance(self.cause, TimeoutError) or kind == "TimeoutError" else str(self.cause) or kind
         return f"{self.url}: {why}"
 
 
-Step: TypeAlias = Resolve | Send | Probe | Pause
+Step: TypeAlias = Resolve | Send | Probe | Background | Pause
 Steps: TypeAlias = Generator[Step, Any, Result]
 
 
 class Attempts:
     """The failures of one request so far, and what is left of its budgets."""
 
-    def __init__(self, request: Request, retries: int, wait_max_s: float) -> None:
+    def __init__(self, request: Request, retries: int, wait_max_s: float, give_up_at_s: float = math.inf) -> None:
+        self._give_up_at_s = give_up_at_s
         self.request = request
+        """As the next attempt sends it."""
         self._retries = retries
         self._wait_left_s = wait_max_s
         self._failures: list[Failed] = []
@@ -111,24 +129,25 @@ class Attempts:
 
     def fail_over(self, result: Failed | Response) -> bool:
         """Record a failure. Return whether the next node may be tried at once."""
+        log.info("an attempt failed: %r", str(result if isinstance(result, Failed) else result.error()))
         if isinstance(result, Failed):
             self._failures.append(result)
             self._is_in_doubt |= result.was_sent
             self._was_reached |= result.was_sent
-            return self._is_safe
+            return self._may_go_on()
         self._refusal, self._was_reached = result, True
         self._is_in_doubt |= result.is_inconclusive
         if result.status == 429 and result.retry_after is not None:
             return False  # Trying every node would multiply the load on an overloaded cluster.
         self._retries -= 1
-        return self._is_safe and self._retries >= 0
+        return self._may_go_on() and self._retries >= 0
 
     def start_over(self) -> Pause | None:
         """Return the pause before the next round, or None to give up. A cluster that is down fails at once."""
         if self._refusal is None:
             self._retries -= 1
         pause_s = max(PAUSE_S, (self._refusal and self._refusal.retry_after) or 0)
-        if not self._is_safe or not self._was_reached or self._retries < 0 or pause_s > self._wait_left_s:
+        if not self._may_go_on(pause_s) or not self._was_reached or self._retries < 0 or pause_s > self._wait_left_s:
             return None
         pause_s = min(pause_s * _RANDOM.uniform(1, 1 + JITTER), self._wait_left_s)
         self._wait_left_s -= pause_s
@@ -152,9 +171,12 @@ class Attempts:
             error = (UnavailableError if self._was_reached else UnreachableError)(detail)
         raise error from (self._failures[-1].cause if self._failures else None)
 
-    @property
-    def _is_safe(self) -> bool:
-        return self.request.is_idempotent or not self._is_in_doubt
+    def _may_go_on(self, pause_s: float = 0.0) -> bool:
+        """Tell whether another attempt is safe and in time, and leave it only the time that remains."""
+        left_s = self._give_up_at_s - monotonic_s() - pause_s
+        if 0 < left_s < self.request.timeout_s:
+            self.request = self.request._replace(timeout_s=left_s)
+        return left_s > 0 and (self.request.is_idempotent or not self._is_in_doubt)
 
 
 class Nodes:

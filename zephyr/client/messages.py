@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from zephyr.client.errors import (
@@ -15,6 +16,9 @@ from zephyr.client.errors import (
 )
 
 NODE_HEADER = "x-zephyr-coordinator"
+TEXT_TYPE = "text/plain; charset=utf-8"
+MARKER_TYPE = "application/vnd.zephyr.fill"
+"""The content type of what a key holds while `get_or_set` computes its value."""
 _REJECTIONS = {401: AccessDeniedError, 403: AccessDeniedError, 412: ConditionFailedError}
 
 
@@ -26,6 +30,33 @@ class Entry(NamedTuple):
     content_type: str
     ttl: int | None
     """Seconds until expiry, rounded down. None if the value does not expire."""
+
+
+class Miss(NamedTuple):
+    """Why a key has no value. It is false, like the None of `get`."""
+
+    cause: str
+    """One of the causes in docs/misses.md, or `filling` while `get_or_set` computes the value."""
+    unix_ms: int | None = None
+    """When the value went, if that is known."""
+
+    def __bool__(self) -> bool:
+        """Be false, although a tuple with items is true."""
+        return False
+
+
+@dataclass
+class Stats:
+    """What the calls of a cached function have met in this process."""
+
+    hits: int = 0
+    """Calls that got a value at once, fresh or aged."""
+    misses: int = 0
+    """All other calls: they waited or computed."""
+    fills: int = 0
+    """Results that were stored."""
+    errors: int = 0
+    """Results that were not stored because the cache failed or refused them."""
 
 
 class Request(NamedTuple):

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import math
 import os
 import re
 import sys
 import warnings
 from base64 import b64decode, b64encode
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import timedelta
+from functools import partial
 from typing import Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from zephyr.client.credentials import Authorities, bearer, tls_context
 from zephyr.client.errors import ConditionFailedError
 from zephyr.client.failover import Attempts, Nodes, Steps
-from zephyr.client.messages import Entry, Request, Response
+from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, Miss, Request, Response
 from zephyr.client.urls import DEFAULT_URL, parse_url, split_urls
 from zephyr.text.readers import unquoted
 
@@ -28,6 +31,15 @@ FLUSH_DEADLINE_S = 10.0
 PAGE_KEYS_MAX = 1000
 BATCH_OPERATIONS_MAX = 500
 BATCH_BYTES_MAX = 2 << 20
+DATABASES = 16
+SIDE_PREFIX = b"zephyr-refresh:"
+"""Of the keys that say who refreshes an aged value."""
+MARKERS_MAX = 4
+"""Markers that one operation removes from its key before it reports the node's refusal."""
+_QUOTED = [quote(bytes([byte]), safe="") for byte in range(256)]
+_TARGET = re.compile(r"(/[!-~]*)?")
+_TOKEN = re.compile(r"[-\w!#$%&'*+.^`|~]+", re.ASCII)
+_LINE_BREAK = re.compile(r"[\r\n\0]")
 
 Key: TypeAlias = str | bytes
 Value: TypeAlias = str | bytes | bytearray | memoryview
@@ -46,6 +58,7 @@ class Options(TypedDict, total=False):
     retries: int
     max_wait: float
     shuffle: bool
+    database: int
 
 
 class Operations:
@@ -61,6 +74,7 @@ class Operations:
         retries: int = 3,
         max_wait: float = 5.0,
         shuffle: bool = True,
+        database: int = 0,
     ) -> None:
         """Raises ValueError for an unusable argument."""
         if urls is None:
@@ -70,10 +84,16 @@ class Operations:
             raise ValueError("set at least one URL")
         if not (timeout and timeout > 0 and retries >= 0 and max_wait >= 0):
             raise ValueError("timeout must be above 0, and retries and max_wait at least 0")
+        if type(database) is not int or not 0 <= database < DATABASES:
+            raise ValueError(f"database is a number from 0 to {DATABASES - 1}")
+        self._database = database
+        deadline = _duration(timeout * DEADLINE_SHARE) if timeout < TIMEOUT_S else None
+        self._parameters = _present({"timeout": deadline, "database": database or None})
         self.tls = tls_context(ca) if any(url.scheme == "https" for url in parsed) else None
         self._nodes = Nodes(parsed, is_shuffled=shuffle)
         self._authorization = bearer(token)
-        self._timeout_s, self._retries, self._wait_max_s = timeout, retries, max_wait
+        self.timeout_s: float = timeout
+        self._retries, self._wait_max_s = retries, max_wait
 
     # --- one key ------------------------------------------------------------------------------------
 
@@ -84,12 +104,13 @@ class Operations:
 
     def get_entry(self, key: Key, *, r: Quorum = None) -> Steps[Entry | None]:
         """Return a value with its ETag, content type and TTL, or None if the key is missing."""
-        response = yield from self.request("GET", self._target(key_path(key), r=r))
-        if is_miss(response):
-            return None
-        headers = checked(response).headers
-        ttl = int(headers["x-zephyr-ttl"]) if "x-zephyr-ttl" in headers else None
-        return Entry(response.body, headers.get("etag", ""), headers.get("content-type", ""), ttl)
+        found = yield from self.lookup(key, r=r)
+        return found if isinstance(found, Entry) else None
+
+    def lookup(self, key: Key, *, r: Quorum = None) -> Steps[Entry | Miss]:
+        """Return a value with its metadata, or why the key has none."""
+        found = entry_of((yield from self.request("GET", self._target(key_path(key), r=r))))
+        return Miss("filling") if isinstance(found, Entry) and found.content_type == MARKER_TYPE else found
 
     def set(
         self,
@@ -104,10 +125,13 @@ class Operations:
         sloppy: bool = False,
     ) -> Steps[str]:
         """Store a value and return its ETag. Raises ConditionFailedError if a condition is not met."""
-        conditions = _conditions(if_match, if_none_match)
-        headers = {"Content-Type": content_type or _content_type(value), **conditions}
+        condition = conditions(if_match, if_none_match)
+        headers = {"Content-Type": content_type or content_type_of(value), **condition}
         target = self._target(key_path(key), ttl=_duration(ttl), w=w, sloppy="true" if sloppy else None)
-        response = yield from self.request("PUT", target, _bytes(value), headers, idempotent=not conditions)
+        send = partial(self.request, "PUT", target, to_bytes(value), headers, idempotent=not condition)
+        if if_match == "*":
+            yield from self._remove_marker(key)
+        response = yield from (self._past_markers(key, 412, send) if if_none_match == "*" else send())
         return checked(response).headers.get("etag", "")
 
     def add(
@@ -122,20 +146,61 @@ class Operations:
     def delete(self, key: Key, *, if_match: str | None = None, w: Quorum = None, sloppy: bool = False) -> Steps[None]:
         """Delete a key, whether or not it exists. Raises ConditionFailedError if `if_match` is not met."""
         target = self._target(key_path(key), w=w, sloppy="true" if sloppy else None)
-        checked((yield from self.request("DELETE", target, None, _conditions(if_match), idempotent=if_match is None)))
+        if if_match == "*":
+            yield from self._remove_marker(key)
+        checked((yield from self.request("DELETE", target, None, conditions(if_match), idempotent=if_match is None)))
 
     def incr(self, key: Key, step: int = 1, *, ttl: Ttl = None, w: Quorum = None) -> Steps[int]:
         """Add to a counter and return the sum. A missing counter starts at 0, and only then gets `ttl`."""
-        response = yield from self.request("POST", self._target(key_path(key), incr=str(step), ttl=_duration(ttl), w=w))
+        target = self._target(key_path(key), incr=str(step), ttl=_duration(ttl), w=w)
+        response = yield from self._past_markers(key, 409, partial(self.request, "POST", target))
         return int(checked(response).body)
 
     def expire(self, key: Key, ttl: Ttl, *, if_match: str | None = None, w: Quorum = None) -> Steps[bool]:
         """Give a value a new TTL, or none. Return whether the key exists."""
         target = self._target(key_path(key), ttl="none" if ttl is None else _duration(ttl), w=w)
-        response = yield from self.request("PATCH", target, None, _conditions(if_match), idempotent=if_match is None)
+        response = yield from self.request("PATCH", target, None, conditions(if_match), idempotent=if_match is None)
         if is_miss(response):
             return False
-        checked(response)
+        has_version = "etag" in checked(response).headers
+        return not (has_version and if_match in (None, "*") and (yield from self._remove_marker(key)))
+
+    def send_by(
+        self,
+        give_up_at_s: float,
+        method: str,
+        key: Key,
+        headers: Mapping[str, str],
+        *,
+        body: bytes | None = None,
+        ttl: Ttl = None,
+    ) -> Steps[Response]:
+        """Send a read or a conditional write by a deadline. An attempt has half the timeout, so that two fit."""
+        is_write, target = method not in ("GET", "HEAD"), self._target(key_path(key), ttl=_duration(ttl))
+        request = Request(method, target, body, headers, self.timeout_s / 2, is_write, is_idempotent=not is_write)
+        return self._send(request, give_up_at_s)
+
+    # --- markers: a key that is being filled counts as missing --------------------------------------
+
+    def _past_markers(self, key: Key, refusal: int, send: Callable[[], Steps[Response]]) -> Steps[Response]:
+        """Send an update, and again if it was refused because of a marker."""
+        for _ in range(MARKERS_MAX):
+            response = yield from send()
+            if response.status != refusal or response.is_transient or (yield from self._remove_marker(key)) is False:
+                break
+        return response
+
+    def _remove_marker(self, key: Key) -> Steps[bool | None]:
+        """Overtake a fill, as any write does. Return whether there was a marker, or None if the key is missing."""
+        target = self._target(key_path(key))
+        response = yield from self.request("HEAD", target)
+        if response.is_transient:
+            checked(response)
+        if response.headers.get("content-type") != MARKER_TYPE:
+            return None if response.status == 404 else False
+        with contextlib.suppress(ConditionFailedError):
+            condition = conditions(response.headers["etag"])
+            checked((yield from self.request("DELETE", target, None, condition, idempotent=True)))
         return True
 
     # --- many keys: an operation that fails in its batch is repeated alone, with the usual retries and errors ---
@@ -146,7 +211,8 @@ class Operations:
         for batch in _batches((key, {"op": "get"}) for key in _several(keys)):
             for key, row in (yield from self._batch(batch, is_write=False, r=r)):
                 if row["status"] == 200:
-                    values[key] = b64decode(row["value"])
+                    if row.get("content_type") != MARKER_TYPE:
+                        values[key] = b64decode(row["value"])
                 elif row["status"] != 404 and (value := (yield from self.get(key, r=r))) is not None:
                     values[key] = value
         return values
@@ -157,7 +223,10 @@ class Operations:
         """Store several values. This is not atomic: after any error, some of them may be stored."""
 
         def put(value: Value) -> dict[str, str]:
-            fields = {"value": b64encode(_bytes(value)).decode(), "content_type": content_type or _content_type(value)}
+            fields = {
+                "value": b64encode(to_bytes(value)).decode(),
+                "content_type": content_type or content_type_of(value),
+            }
             return {"op": "put", **fields, **_present({"ttl": _duration(ttl)})}
 
         for batch in _batches((key, put(value)) for key, value in values.items()):
@@ -176,24 +245,25 @@ class Operations:
         self, batch: Mapping[AnyKey, str], *, is_write: bool, **quorums: Quorum
     ) -> Steps[Iterable[tuple[AnyKey, Any]]]:
         body = f"[{','.join(batch.values())}]".encode()
-        if len(body) > 2 * BATCH_BYTES_MAX:  # One huge value.
+        if self._database or len(body) > 2 * BATCH_BYTES_MAX:  # Batches have only database 0, and no huge value.
             return [(key, {"status": 413}) for key in batch]
         target, headers = self._target("/batch", **quorums), {"Content-Type": "application/json"}
-        response = yield from self._send(Request("POST", target, body, headers, self._timeout_s, is_write))
+        response = yield from self._send(Request("POST", target, body, headers, self.timeout_s, is_write))
         return zip(batch, checked(response).json(), strict=True)
 
     def scan_page(self, prefix: Key = "", cursor: str | None = None) -> Steps[tuple[list[bytes], str | None]]:
         """Return one page of keys, which may be empty, and the cursor of the next page, or None at the end."""
-        target = self._target("/scan", prefix=_bytes(prefix) or None, limit=PAGE_KEYS_MAX, cursor=cursor or None)
+        target = self._target("/scan", prefix=to_bytes(prefix) or None, limit=PAGE_KEYS_MAX, cursor=cursor or None)
         page = checked((yield from self.request("GET", target))).json()
         if not cursor:
             _warn_of_pattern(prefix)
-        return [unquote_to_bytes(key) for key in page["keys"]], page["cursor"]
+        # A key that is being filled stays listed: whoever scans to delete must overtake that fill too.
+        return [key for key in map(unquote_to_bytes, page["keys"]) if not key.startswith(SIDE_PREFIX)], page["cursor"]
 
     def flush(self, prefix: Key) -> Steps[None]:
-        """Remove all keys with a prefix. The empty prefix removes all of database 0."""
-        target = self._target("/kv/", prefix=_bytes(prefix), timeout=FLUSH_DEADLINE_S)
-        request = Request("DELETE", target, None, {}, FLUSH_DEADLINE_S + self._timeout_s, is_write=True)
+        """Remove all keys with a prefix. The empty prefix removes the whole database."""
+        target = self._target("/kv/", prefix=to_bytes(prefix), timeout=FLUSH_DEADLINE_S)
+        request = Request("DELETE", target, None, {}, FLUSH_DEADLINE_S + self.timeout_s, is_write=True)
         checked((yield from self._send(request)))
         _warn_of_pattern(prefix)
 
@@ -212,29 +282,41 @@ class Operations:
 
         After an unknown outcome, only GET, HEAD and `idempotent` requests are sent again.
         """
-        is_read = method in ("GET", "HEAD")
-        request = Request(method, target, body, headers or {}, self._timeout_s, not is_read, idempotent or is_read)
+        is_read, data = method in ("GET", "HEAD"), None if body is None else to_bytes(body)
+        request = Request(method, target, data, headers or {}, self.timeout_s, not is_read, idempotent or is_read)
         return self._send(request)
 
     def stream(self, target: str, headers: Mapping[str, str], silence_max_s: float) -> Steps[Response]:
         """Open an event stream, which arrives in `Response.lines`."""
-        return self._send(Request("GET", target, None, headers, self._timeout_s, silence_max_s=silence_max_s))
+        return self._send(Request("GET", target, None, headers, self.timeout_s, silence_max_s=silence_max_s))
 
-    def _send(self, request: Request) -> Steps[Response]:
-        if not re.fullmatch(r"(/[!-~]*)?", request.target):
+    def _send(self, request: Request, give_up_at_s: float = math.inf) -> Steps[Response]:
+        if not _TARGET.fullmatch(request.target):
             raise ValueError("a target starts with / and is percent-encoded")
+        for name in (request.method, *request.headers):
+            if not _TOKEN.fullmatch(name):
+                raise ValueError(f"{name!r} is no name of a method or header")
         for name, text in request.headers.items():
-            if re.search(r"[\r\n\0]", text):
+            if _LINE_BREAK.search(text):
                 raise ValueError(f"{name} cannot contain a line break or NUL")
         if self._authorization:
             request = request._replace(headers={"Authorization": self._authorization, **request.headers})
-        return self._nodes.exchange(Attempts(request, self._retries, self._wait_max_s))
+        return self._nodes.exchange(Attempts(request, self._retries, self._wait_max_s, give_up_at_s))
 
     def _target(self, path: str, **parameters: object) -> str:
-        if self._timeout_s < TIMEOUT_S:
-            parameters.setdefault("timeout", _duration(self._timeout_s * DEADLINE_SHARE))
-        query = urlencode(_present(parameters), quote_via=quote)  # Older nodes take a `+` literally.
-        return f"{path}?{query}" if query else path
+        parameters = self._parameters | _present(parameters)
+        # Older nodes take a `+` literally.
+        return f"{path}?{urlencode(parameters, quote_via=quote)}" if parameters else path
+
+
+def entry_of(response: Response) -> Entry | Miss:
+    """Return what the response to a read of one key says. Raises ClientError."""
+    headers = response.headers
+    if is_miss(response):
+        since = headers.get("x-zephyr-miss-unix-ms")
+        return Miss(headers.get("x-zephyr-miss", "unknown"), int(since) if since else None)
+    ttl = int(headers["x-zephyr-ttl"]) if "x-zephyr-ttl" in headers else None
+    return Entry(checked(response).body, headers.get("etag", ""), headers.get("content-type", ""), ttl)
 
 
 def checked(response: Response) -> Response:
@@ -255,19 +337,21 @@ def key_path(key: Key) -> str:
 
 
 def _quoted(key: Key) -> str:
-    if not (encoded := _bytes(key)):
+    if not (encoded := to_bytes(key)):
         raise ValueError("the key is empty; it needs at least one byte")
-    return quote(encoded, safe="")
+    return "".join([_QUOTED[byte] for byte in encoded])
 
 
-def _bytes(value: Value) -> bytes:
+def to_bytes(value: Value) -> bytes:
+    """Return a key or value as it is stored. Raises TypeError."""
     if not isinstance(value, Value):
         raise TypeError(f"keys and values are str or bytes, not {type(value).__name__}")
     return value.encode(errors="surrogateescape") if isinstance(value, str) else bytes(value)
 
 
-def _content_type(value: Value) -> str:
-    return "text/plain; charset=utf-8" if isinstance(value, str) else "application/octet-stream"
+def content_type_of(value: Value) -> str:
+    """Return the default content type of a value."""
+    return TEXT_TYPE if isinstance(value, str) else "application/octet-stream"
 
 
 def _duration(ttl: Ttl) -> str | None:
@@ -276,7 +360,8 @@ def _duration(ttl: Ttl) -> str | None:
     return f"{ttl.total_seconds() if isinstance(ttl, timedelta) else ttl:f}".rstrip("0").rstrip(".")
 
 
-def _conditions(if_match: str | None, if_none_match: str | None = None) -> dict[str, str]:
+def conditions(if_match: str | None, if_none_match: str | None = None) -> dict[str, str]:
+    """Return the headers of a conditional request. Raises ValueError."""
     if "" in (if_match, if_none_match):
         raise ValueError("a condition is an ETag or *, and cannot be empty")
     return _present({"If-Match": if_match, "If-None-Match": if_none_match})

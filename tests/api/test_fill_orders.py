@@ -1,0 +1,188 @@
+"""Every order of the requests of two fillers and one invalidation, against a real node, with at most one fault.
+
+A fault is a lost request, a lost reply, or the end of a lease. A filler computes by reading `Play.row`, as early as it
+can: the moment that it gets the right to. The invalidation changes the row, and then the key.
+"""
+
+import contextlib
+import itertools
+
+import pytest
+from http_served import serving
+from waiting import NEVER_S
+
+from zephyr.client import ClientError, Response, Stats
+from zephyr.client._fills import Fill
+from zephyr.client._outage import Outage, Requests
+from zephyr.client._policy import GRACE_S, Policy
+from zephyr.client.failover import Failed, Pause
+from zephyr.client.messages import MARKER_TYPE
+from zephyr.client.operations import Operations
+
+POLICY = Policy(ttl=10_000, stale=10_000, lease=10_000, serializer=None)
+AGED_TTL_S = 9_000
+ARRIVE = "arrive"
+CHANGES = {
+    "delete": lambda operations, key: operations.delete(key),
+    "set": lambda operations, key: operations.set(key, b"new"),
+    "flush": lambda operations, _key: operations.flush(""),
+}
+
+
+def operations():
+    """Return a client that repeats a lost request without a pause, at its second URL."""
+    return Operations("1,2", timeout=NEVER_S)
+
+
+def requests_of(fill_steps):
+    """Yield the requests and pauses of a fill."""
+    try:
+        step = next(fill_steps)
+        while True:
+            try:
+                outcome = (yield step) if isinstance(step, Pause) else (yield from step.steps)
+            except ClientError as error:
+                step = fill_steps.throw(error)
+            else:
+                step = fill_steps.send(outcome)
+    except StopIteration as stop:
+        return stop.value
+
+
+class Play:
+    """One order. Each actor is a generator, and a move sends its next request."""
+
+    def __init__(self, connection, key, change):
+        self.connection, self.key = connection, key
+        self.row = b"old"
+        self.late_results, self.computed, self.fault = [], [], None
+        self.ended_leases = set()
+        self.actors = {"a": self.filler(), "b": self.filler(), "change": self.invalidation(change)}
+        self.steps = {name: next(actor) for name, actor in self.actors.items()}
+        self.asleep = set()
+        """Waiters. Looking again tells them nothing new until something has changed."""
+
+    def filler(self):
+        fill = Fill(Outage(operations()), self.key, POLICY, Stats())
+        yield ARRIVE
+        is_late = "change" not in self.steps
+        if found := (yield from requests_of(fill.find())):
+            result = found.result
+        else:
+            self.computed.append(self.row)
+            result = yield from requests_of(fill.store(self.row))
+        if is_late:
+            self.late_results.append(result)
+
+    def invalidation(self, change):
+        yield ARRIVE
+        self.row = b"new"
+        yield from CHANGES[change](operations(), self.key)
+
+    def moves(self):
+        """List what can happen next. The fillers are alike, so `a` arrives first."""
+        names = [
+            name for name in self.steps if name not in self.asleep and (name, self.steps.get("a")) != ("b", ARRIVE)
+        ]
+        moves = [(name, None) for name in names]
+        if self.fault is None:
+            writers = [name for name in names if self.is_writing(name)]
+            moves += itertools.product(writers, ["lost request", "lost reply"])
+            moves += [(None, "ended lease")] * (
+                ARRIVE not in self.steps.values() or bool(self.asleep) or "a" in writers
+            )
+        return moves or [(None, "ended lease")]  # Only a marker whose owner has given up is left.
+
+    def is_writing(self, name):
+        return name == "change" if self.steps[name] == ARRIVE else self.steps[name].request.is_write
+
+    async def move(self, name, fault):
+        self.fault = self.fault or fault
+        if fault == "ended lease":
+            self.ended_leases.add(await self.value())
+            self.asleep.clear()
+            return
+        actor = self.actors[name]
+        send = actor.send(None) if self.steps[name] == ARRIVE else self.steps[name]
+        response = None if fault == "lost request" else await self.ask(send.request)
+        try:
+            self.steps[name] = actor.send(
+                Failed(send.url, ConnectionResetError(), was_sent=True) if fault else response
+            )
+        except StopIteration:
+            del self.steps[name]
+        if isinstance(self.steps.get(name), Pause):
+            self.steps[name] = actor.send(None)
+            self.asleep.add(name)
+
+    async def ask(self, request):
+        answer = await self.connection.ask(request.method, request.target, request.body, **request.headers)
+        if request.is_write and answer.status < 300:
+            self.asleep.clear()
+        if answer.body in self.ended_leases and answer.headers.get("content-type") == MARKER_TYPE:
+            answer.headers["x-zephyr-ttl"] = str(GRACE_S - 1)  # What the node reports once that much time has passed.
+        return Response(answer.status, answer.headers, answer.body)
+
+    async def value(self):
+        return (await self.connection.ask("GET", f"/kv/{self.key}")).body
+
+
+async def plays(change, *, is_aged):
+    """Yield each order after its end, with the value that it has left."""
+    path = []
+    async with serving() as served:
+        connection = await served.connect()
+        for number in itertools.count():
+            play = Play(connection, f"k{number}", change)
+            if is_aged:
+                await connection.ask("PUT", f"/kv/{play.key}?ttl={AGED_TTL_S}", b"old")
+            for depth in itertools.count():
+                if not play.steps:
+                    break
+                moves = play.moves()
+                if depth == len(path):
+                    path.append([0, len(moves)])
+                assert path[depth][1] == len(moves), "an order must repeat exactly"
+                await play.move(*moves[path[depth][0]])
+            yield play, await play.value()
+            served.node.forget()
+            while path and path[-1][0] + 1 == path[-1][1]:
+                path.pop()
+            if not path:
+                return
+            path[-1][0] += 1
+
+
+def is_stale(play, left):
+    return b"old" in (*play.late_results, left)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("is_aged", [False, True], ids=["missing", "aged"])
+@pytest.mark.parametrize("change", ["delete", "set", pytest.param("flush", marks=pytest.mark.chaos)])
+async def test_no_order_leaves_a_stale_value_or_computes_twice(change, is_aged, figure):
+    faults = []
+    async for play, left in plays(change, is_aged=is_aged):
+        assert not is_stale(play, left)
+        if play.fault is None:  # One computation before the invalidation, and one after it.
+            assert play.computed.count(b"old") <= 1
+        faults.append(play.fault)
+    assert set(faults) == {None, "lost request", "lost reply", "ended lease"}
+    figure(f"orders of two fills of a key that is {'aged' if is_aged else 'missing'}, and a {change}", len(faults), "")
+
+
+@pytest.mark.parametrize("is_aged", [False, True], ids=["missing", "aged"])
+@pytest.mark.parametrize("mutant", ["no condition", "any marker"])
+@pytest.mark.slow
+async def test_a_mutant_leaves_a_stale_value(mutant, is_aged, monkeypatch):
+    put = Requests.put
+
+    def unconditional(self, key, body, content_type, *rest):
+        return put(self, key, body, content_type, *rest) if content_type == MARKER_TYPE else operations().set(key, body)
+
+    if mutant == "no condition":
+        monkeypatch.setattr(Requests, "put", unconditional)
+    else:
+        monkeypatch.setattr("zephyr.client._fills._token", lambda _: b"token")
+    async with contextlib.aclosing(plays("delete", is_aged=is_aged)) as orders:
+        assert await anext((True async for order in orders if is_stale(*order)), False)

@@ -1,0 +1,242 @@
+"""One call of `get_or_set`, without I/O (docs/decisions/0070-fills.md).
+
+Before it computes, a caller puts a *marker* into the key itself, and it stores its result only in place of that marker.
+Whatever writes, deletes or flushes the key destroys the marker, so an overtaken result cannot be stored.
+
+    the key holds                       the caller
+    a fresh value                       returns it
+    an aged value                       returns it, unless it wins a side key: then it computes, to replace that version
+    nothing, or an unreadable value     puts a marker with a new token, and computes
+    a marker within its lease           looks again after a pause
+    a marker after its lease            renews it with the same token, and computes
+
+A marker's body is its token, and after a renewal also a new word. An equal token proves that nothing has
+invalidated the key, so the first result wins, whoever has the lease. A marker lives for the lease and `GRACE_S`, a
+value for `ttl` and `stale`. The remaining TTL thus tells the age of both, without a shared clock.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+from collections.abc import Generator
+from typing import Any, NamedTuple, TypeAlias
+
+from zephyr.client._outage import Outage, Requests
+from zephyr.client._policy import GRACE_S, Policy
+from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
+from zephyr.client.failover import Pause, Result, Steps
+from zephyr.client.messages import MARKER_TYPE, Entry, Miss, Stats
+from zephyr.client.operations import SIDE_PREFIX, Key, to_bytes
+from zephyr.system.clock import monotonic_s
+
+FILLERS_AWAITED_MAX = 3
+"""After so many fillers without a result, a caller computes for itself. Otherwise all would compute one by one."""
+WRITES_MAX = 8
+"""Attempts at one conditional write. An ETag can change although the marker has not."""
+POLL_FIRST_S, POLL_GROWTH, POLL_MAX_S = 0.01, 1.5, 0.2
+NO_ROOM = 507
+"""The only refusal that is the cluster's own problem, and no mistake of the caller."""
+
+log = logging.getLogger(__package__)
+
+
+class Operation(NamedTuple):
+    """Run one operation to its end. Its result is sent into the fill, and its ClientError thrown there."""
+
+    steps: Steps[Any]
+    is_write: bool
+
+
+FillSteps: TypeAlias = Generator[Operation | Pause, Any, Result]
+
+
+class Found(NamedTuple):
+    """A cached result, which may be None."""
+
+    result: Any
+
+
+class _Claim(NamedTuple):
+    """A marker that this caller has sent. It may or may not be stored."""
+
+    key: Key
+    body: bytes
+
+
+class Fill:
+    """A client runs `find`. If that finds nothing, it computes and runs `store`. After any exception, `release`."""
+
+    def __init__(self, outage: Outage, key: Key, policy: Policy, stats: Stats) -> None:
+        self._requests = Requests(outage)
+        self._key, self._policy, self._stats = key, policy, stats
+        self._claim: _Claim | None = None
+        self._replaces: str | None = None
+        """The ETag that the result may replace. Without one, it must not be stored."""
+
+    def find(self) -> FillSteps[Found | None]:
+        """Return a cached result, or None if the caller must compute. Raises RejectedError, as for a wrong token."""
+        try:
+            entry = yield from self._read(self._key)
+            found = self._decoded(entry)
+            if found and isinstance(entry, Entry):
+                if not self._is_aged(entry) or not (yield from self._wins_refresh(entry)):
+                    self._stats.hits += 1
+                    return found
+                log.debug("%r misses: aged", self._key)
+                found = None
+            else:
+                log.debug("%r misses: %s", self._key, _cause(entry))
+                found = yield from self._wait_or_claim(entry)
+        except ClientError as error:
+            if isinstance(error, RejectedError) and error.status != NO_ROOM:
+                raise
+            self._count(error)
+            found = None
+        self._stats.misses += 1
+        return found
+
+    def store(self, result: object) -> FillSteps[Any]:
+        """Store a result if nothing has overtaken it. Return it as a hit would."""
+        body, content_type = self._policy.encode(result)
+        result = self._policy.decode(body, content_type)
+        try:
+            if (yield from self._replace(body, content_type)):
+                self._stats.fills += 1
+            else:
+                log.debug("%r is not stored by this call", self._key)
+        except ClientError as error:
+            self._count(error)
+            yield from self.release()
+        return result
+
+    def release(self) -> FillSteps[None]:
+        """Remove this caller's marker, so that the next caller need not wait for the end of the lease."""
+        claim, self._claim = self._claim, None
+        if claim is None:
+            return
+        try:
+            for _ in range(WRITES_MAX):
+                marker = _marker((yield from self._read(claim.key)))
+                if marker is None or marker.value != claim.body:
+                    return
+                if (yield from _write(self._requests.delete(claim.key, marker.etag))):
+                    return
+        except ClientError as error:
+            log.debug("the marker of %r stays until its lease ends: %r", self._key, str(error))
+
+    # --- the right to store -------------------------------------------------------------------------
+
+    def _wait_or_claim(self, entry: Entry | Miss) -> FillSteps[Found | None]:
+        """Return another caller's result. Otherwise this one has the marker, or has waited long enough."""
+        first_seen_s: dict[bytes, float] = {}
+        pause_s, lost_claims = POLL_FIRST_S, 0
+        while lost_claims < WRITES_MAX:
+            is_held = False
+            if marker := _marker(entry):
+                if self._claim is not None and marker.value == self._claim.body:  # Only the reply was lost.
+                    self._replaces = marker.etag
+                    return None
+                waited_s = monotonic_s() - first_seen_s.setdefault(marker.value, monotonic_s())
+                is_held = (marker.ttl or 0) >= GRACE_S and waited_s < self._policy.lease_s
+            if len(first_seen_s) > FILLERS_AWAITED_MAX:
+                return None
+            if is_held:
+                yield Pause(pause_s)
+                pause_s = min(pause_s * POLL_GROWTH, POLL_MAX_S)
+            elif (yield from self._wins_marker(entry)):
+                return None
+            else:
+                lost_claims += 1
+            entry = yield from self._read(self._key)
+            if found := self._decoded(entry):
+                return found
+        return None
+
+    def _wins_marker(self, entry: Entry | Miss) -> FillSteps[bool]:
+        """Put a marker in place of an entry. Each attempt has its own body, because a lost one may arrive late."""
+        marker = _marker(entry)
+        body = b"%b %b" % (_token(marker.value), _new_word()) if marker else _new_token()
+        self._claim, etag = _Claim(self._key, body), entry.etag if isinstance(entry, Entry) else None
+        ttl_s = self._policy.marker_ttl_s
+        self._replaces = yield from _write(self._requests.put(self._key, body, MARKER_TYPE, ttl_s, etag))
+        return bool(self._replaces)
+
+    def _is_aged(self, entry: Entry) -> bool:
+        return entry.ttl is not None and entry.ttl < self._policy.aged_below_s
+
+    def _wins_refresh(self, entry: Entry) -> FillSteps[bool]:
+        # It names the version, and stays after a success: a caller that has just read the old value must not win it.
+        side_key = SIDE_PREFIX + hashlib.sha256(entry.etag.encode() + to_bytes(self._key)).hexdigest().encode()
+        self._claim = claim = _Claim(side_key, _new_token())
+        try:
+            if (yield from _write(self._requests.put(side_key, claim.body, MARKER_TYPE, self._policy.lease_s, None))):
+                self._replaces = entry.etag
+        except ClientError as error:
+            log.debug("%r is not refreshed: %r", self._key, str(error))
+        return bool(self._replaces)
+
+    def _replace(self, body: bytes, content_type: str) -> FillSteps[bool]:
+        claim, etag = self._claim, self._replaces
+        if claim is None or not etag:
+            return False
+        for _ in range(WRITES_MAX):
+            if (yield from _write(self._requests.put(self._key, body, content_type, self._policy.value_ttl_s, etag))):
+                return True
+            marker = _marker((yield from self._read(self._key)))
+            if marker is None or _token(marker.value) != _token(claim.body):
+                return False
+            etag = marker.etag
+        raise UnavailableError("the marker keeps changing")
+
+    # --- reading ------------------------------------------------------------------------------------
+
+    def _read(self, key: Key) -> FillSteps[Entry | Miss]:
+        entry: Entry | Miss = yield Operation(self._requests.read(key), is_write=False)
+        return entry
+
+    def _decoded(self, entry: Entry | Miss) -> Found | None:
+        if isinstance(entry, Miss) or entry.content_type == MARKER_TYPE:
+            return None
+        try:
+            return Found(self._policy.decode(entry.value, entry.content_type))
+        except Exception as error:  # noqa: BLE001  # each serializer has its own
+            log.warning("the value of %r is unreadable, and counts as a miss: %s", self._key, type(error).__name__)
+            return None
+
+    def _count(self, error: ClientError) -> None:
+        self._stats.errors += 1
+        if isinstance(error, RejectedError):  # An outage is logged once for all calls.
+            log.warning("the result for %r is not cached: %r", self._key, str(error))
+
+
+def _write(steps: Steps[Result]) -> FillSteps[Result | None]:
+    """Return None if the condition failed or the outcome is unknown. Only a read can tell more."""
+    try:
+        result: Result = yield Operation(steps, is_write=True)
+    except (ConditionFailedError, OutcomeUnknownError):
+        return None
+    return result
+
+
+def _marker(entry: Entry | Miss) -> Entry | None:
+    return entry if isinstance(entry, Entry) and entry.content_type == MARKER_TYPE else None
+
+
+def _new_word() -> bytes:
+    return os.urandom(16).hex().encode()
+
+
+def _new_token() -> bytes:
+    return b"zephyr-fill-" + _new_word()
+
+
+def _token(body: bytes) -> bytes:
+    return body.partition(b" ")[0]
+
+
+def _cause(entry: Entry | Miss) -> str:
+    if isinstance(entry, Miss):
+        return entry.cause
+    return "filling" if _marker(entry) else "unreadable"

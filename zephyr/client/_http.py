@@ -1,0 +1,177 @@
+"""The HTTP/1.1 connection of `Client` (docs/decisions/0072-own-http-connection.md).
+
+It carries one request at a time, to a node or to a proxy in front of one. Every failure is an OSError, after which the
+connection must be closed.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+import select
+import socket
+from collections.abc import Iterator, Mapping
+from ssl import SSLContext, SSLEOFError
+
+HEAD_BYTES_MAX = 64 << 10
+LINE_BYTES_MAX = 1 << 20
+"""Longest line of an event stream, far longer than any event."""
+INTERIM_RESPONSES_MAX = 16
+TRAILERS_MAX = 100
+RECEIVE_BYTES = 64 << 10
+JOINED_BYTES_MAX = 64 << 10
+"""A body up to this size is sent in one piece with its head. A larger one is not worth copying."""
+
+_STATUS_LINE = re.compile(r"HTTP/1\.([01]) ([1-9]\d\d)(?: |\r?$)", re.ASCII)
+_HEAD_END = re.compile(rb"\n\r?\n")
+_LINE_END = re.compile(rb"\n")
+_LENGTH = re.compile(r"\d{1,18}", re.ASCII)
+_CHUNK_SIZE = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;.*)?\r?")
+_FRAMING = {"content-length", "transfer-encoding"}
+
+
+class ProtocolError(OSError):
+    """The response is no HTTP, or it is incomplete."""
+
+
+class Connection:
+    """Call `send`, then `read_head`, and then `read_body` or `read_lines`."""
+
+    def __init__(self, sock: socket.socket) -> None:
+        self._sock = sock
+        self._buffer = b""
+        self._body: Iterator[bytes] = iter(())
+        self._stays_open = False
+
+    @classmethod
+    def open(cls, address: str, port: int, timeout_s: float, tls: SSLContext | None, name: str) -> Connection:
+        """Connect to an address. With TLS, the server must have a certificate for `name`."""
+        with contextlib.ExitStack() as on_failure:
+            sock = on_failure.enter_context(socket.create_connection((address, port), timeout_s))
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            connection = cls(sock if tls is None else tls.wrap_socket(sock, server_hostname=name))
+            on_failure.pop_all()
+        return connection
+
+    def set_timeout(self, timeout_s: float) -> None:
+        """Limit each wait for the other side."""
+        if timeout_s != self._sock.gettimeout():  # Setting it takes a system call.
+            self._sock.settimeout(timeout_s)
+
+    def send(self, method: str, target: str, headers: Mapping[str, str], body: bytes | None) -> None:
+        """Send a request, whose parts the caller has checked."""
+        lines = [f"{method} {target} HTTP/1.1", *[f"{name}: {text}" for name, text in headers.items()]]
+        if (body is not None or method in ("PUT", "POST", "PATCH")) and _FRAMING.isdisjoint(map(str.lower, headers)):
+            lines.append(f"Content-Length: {len(body or b'')}")
+        head = ("\r\n".join(lines) + "\r\n\r\n").encode(errors="surrogateescape")
+        try:
+            if body and len(body) > JOINED_BYTES_MAX:
+                self._sock.sendall(head)
+                self._sock.sendall(body)
+            else:
+                self._sock.sendall(head + (body or b""))
+        except (ConnectionError, SSLEOFError):
+            pass  # A node may refuse a value before it has read all of it. Its response can still be read.
+
+    def read_head(self, method: str) -> tuple[int, dict[str, str]]:
+        """Return the status and headers of the final response, with names in lower case."""
+        for _ in range(INTERIM_RESPONSES_MAX):
+            self._buffer = self._buffer or self._receive("before a response came")
+            if not b"HTTP/".startswith(self._buffer[:5]):  # Another protocol may never send an empty line.
+                raise ProtocolError(f"the response is not HTTP, but begins with {self._buffer[:40]!r}")
+            first, *lines = self._take_until(_HEAD_END).decode(errors="surrogateescape").split("\n")
+            if not (found := _STATUS_LINE.match(first)):
+                raise ProtocolError(f"the response is not HTTP/1.1, but begins with {first[:40]!r}")
+            if (status := int(found[2])) >= 200:
+                break
+        else:
+            raise ProtocolError("the server sends only interim responses")
+        headers = {}
+        for line in lines:
+            name, _colon, text = line.partition(":")
+            headers[name.lower()] = text.strip(" \t\r")
+        options = headers.get("connection", "").lower()
+        self._stays_open = "close" not in options if found[1] == "1" else "keep-alive" in options
+        self._body = iter(()) if method == "HEAD" or status in (204, 304) else self._framed(headers)
+        return status, headers
+
+    def read_body(self) -> bytes:
+        """Return the whole body."""
+        return b"".join(self._body)
+
+    def read_lines(self) -> Iterator[bytes]:
+        """Yield each whole line of the body as soon as it has arrived."""
+        rest = b""
+        for piece in self._body:
+            *lines, rest = (rest + piece).split(b"\n")
+            yield from (line + b"\n" for line in lines)
+            if len(rest) > LINE_BYTES_MAX:
+                raise ProtocolError(f"a line has more than {LINE_BYTES_MAX} bytes")
+
+    def is_reusable(self) -> bool:
+        """Tell whether the response that was just read lets another request follow."""
+        return self._stays_open and not self._buffer
+
+    def has_ended(self) -> bool:
+        """Tell whether the server has closed this idle connection, which is all that makes it readable."""
+        if not hasattr(select, "poll"):  # Windows. Elsewhere, `select` refuses descriptors from 1,024 on.
+            return bool(select.select([self._sock], [], [], 0)[0])
+        poll = select.poll()
+        poll.register(self._sock, select.POLLIN)
+        return bool(poll.poll(0))
+
+    def close(self) -> None:
+        """Close the socket."""
+        self._sock.close()
+
+    # --- the three ways in which a body ends (RFC 9112, 6.3) -------------------------------------------
+
+    def _framed(self, headers: Mapping[str, str]) -> Iterator[bytes]:
+        coding, length = headers.get("transfer-encoding"), headers.get("content-length")
+        if coding is not None:
+            if coding.lower() != "chunked":
+                raise ProtocolError(f"the response has the unknown transfer coding {coding[:40]!r}")
+            return self._chunks()
+        if length is None:
+            self._stays_open = False
+            return self._until_closed()
+        if not _LENGTH.fullmatch(length):
+            raise ProtocolError(f"the response has the length {length[:40]!r}")
+        return self._exactly(int(length))
+
+    def _exactly(self, size_bytes: int) -> Iterator[bytes]:
+        while size_bytes:
+            data = self._buffer or self._receive()
+            piece, self._buffer = data[:size_bytes], data[size_bytes:]
+            size_bytes -= len(piece)
+            yield piece
+
+    def _chunks(self) -> Iterator[bytes]:
+        while found := _CHUNK_SIZE.fullmatch(self._take_until(_LINE_END)):
+            if not (size_bytes := int(found[1], 16)):
+                if any(self._take_until(_LINE_END) in (b"", b"\r") for _ in range(TRAILERS_MAX)):
+                    return
+                break
+            yield from self._exactly(size_bytes)
+            if self._take_until(_LINE_END) not in (b"", b"\r"):
+                break
+        raise ProtocolError("the response has a malformed chunk")
+
+    def _until_closed(self) -> Iterator[bytes]:
+        piece, self._buffer = self._buffer, b""
+        yield piece
+        while piece := self._sock.recv(RECEIVE_BYTES):
+            yield piece
+
+    def _take_until(self, end: re.Pattern[bytes]) -> bytes:
+        while not (found := end.search(self._buffer, 0, HEAD_BYTES_MAX)):
+            if len(self._buffer) >= HEAD_BYTES_MAX:
+                raise ProtocolError(f"the response has more than {HEAD_BYTES_MAX} bytes of headers")
+            self._buffer += self._receive()
+        taken, self._buffer = self._buffer[: found.start()], self._buffer[found.end() :]
+        return taken
+
+    def _receive(self, when: str = "in the middle of the response") -> bytes:
+        if not (data := self._sock.recv(RECEIVE_BYTES)):
+            raise ProtocolError(f"the connection was closed {when}")
+        return data

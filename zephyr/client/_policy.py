@@ -1,0 +1,79 @@
+"""The options of `get_or_set` and `cached`: how long a result lives, and how it becomes a stored value."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any, Protocol
+
+from zephyr.client.messages import TEXT_TYPE
+from zephyr.client.operations import Ttl, Value, content_type_of, to_bytes
+from zephyr.text.readers import NO_TTL_WORDS, advice_of, is_word, parse_duration_s
+
+LEASE_S = 10.0
+DURATION_MIN_S = 0.001
+DURATION_MAX_S = 3650 * 86400.0
+"""The longest TTL that a node accepts."""
+GRACE_S = 300
+"""A marker outlives its lease by this time, so that a slow filler can still store. All clients must agree on it."""
+
+
+class Serializer(Protocol):
+    """Any object with `dumps` and `loads`, such as the modules `json` and `pickle`."""
+
+    def dumps(self, value: Any, /) -> bytes | str:
+        """Encode a value."""
+
+    def loads(self, data: Any, /) -> Any:
+        """Decode what `dumps` has returned."""
+
+
+class Policy:
+    """Checked options."""
+
+    def __init__(self, ttl: Ttl, stale: Ttl, lease: Ttl, serializer: Serializer | None) -> None:
+        """Raises ValueError or TypeError."""
+        if serializer is not None and not all(callable(getattr(serializer, name, None)) for name in ("dumps", "loads")):
+            raise TypeError("a serializer is an object with dumps and loads, such as the module json")
+        ttl_s = _seconds("ttl", ttl, DURATION_MIN_S)
+        stale_s = _seconds("stale", stale, 0) or 0
+        if stale_s and ttl_s is None:
+            raise ValueError("stale needs a ttl, because a value without one never ages")
+        self._serializer = serializer
+        self.value_ttl_s = None if ttl_s is None else min(ttl_s + stale_s, DURATION_MAX_S)
+        self.aged_below_s = int(stale_s)
+        """Nodes report whole seconds. The fraction counts as fresh, so that no value outlives `ttl` and `stale`."""
+        self.lease_s = _seconds("lease", lease, DURATION_MIN_S) or LEASE_S
+        self.marker_ttl_s = min(self.lease_s + GRACE_S, DURATION_MAX_S)
+
+    def encode(self, result: object) -> tuple[bytes, str]:
+        """Return the body and content type of a result. Raises TypeError, or what the serializer raises."""
+        data = result if self._serializer is None else self._serializer.dumps(result)
+        if not isinstance(data, Value):
+            source = "without a serializer such as json, a result" if self._serializer is None else "what dumps returns"
+            raise TypeError(f"{source} must be str or bytes, not {type(data).__name__}")
+        return to_bytes(data), content_type_of(data)
+
+    def decode(self, body: bytes, content_type: str) -> Any:
+        """Return the result that a value holds. `loads` gets text if `dumps` has returned text."""
+        if self._serializer is None:
+            return body
+        return self._serializer.loads(body.decode(errors="surrogateescape") if content_type == TEXT_TYPE else body)
+
+
+def _seconds(name: str, duration: Ttl, least_s: float) -> float | None:
+    if duration is None or (isinstance(duration, str) and is_word(duration, *NO_TTL_WORDS)):
+        return None
+    if isinstance(duration, str):
+        try:
+            seconds = parse_duration_s(duration)
+        except ValueError as error:
+            raise ValueError(f'{name} is {duration!r}, not a duration such as "10m"{advice_of(error)}') from None
+    elif isinstance(duration, timedelta):
+        seconds = duration.total_seconds()
+    elif isinstance(duration, int | float) and not isinstance(duration, bool):
+        seconds = duration
+    else:
+        raise TypeError(f'{name} is seconds, a timedelta or a duration such as "10m", not {type(duration).__name__}')
+    if not least_s <= seconds <= DURATION_MAX_S:
+        raise ValueError(f"{name} must be between {least_s:g} s and ten years")
+    return seconds
