@@ -22,6 +22,7 @@ import click
 from rich.console import Console
 
 from bench import (
+    cached,
     commits,
     detection,
     eviction,
@@ -52,7 +53,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        memory, eviction, detection, idle,
+        cached, memory, eviction, detection, idle,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
