@@ -13,7 +13,7 @@ from waiting import NEVER_S
 
 from zephyr.client import ClientError, Response, Stats
 from zephyr.client._fills import Fill
-from zephyr.client._outage import Outage, Requests
+from zephyr.client._outage import Outages, Requests
 from zephyr.client._policy import GRACE_S, Policy
 from zephyr.client.failover import Failed, Pause
 from zephyr.client.messages import MARKER_TYPE
@@ -63,7 +63,7 @@ class Play:
         """Waiters. Looking again tells them nothing new until something has changed."""
 
     def filler(self):
-        fill = Fill(Outage(operations()), self.key, POLICY, Stats())
+        fill = Fill(Outages(operations()), self.key, POLICY, Stats())
         yield ARRIVE
         is_late = "change" not in self.steps
         if found := (yield from requests_of(fill.find())):

@@ -1,6 +1,8 @@
 """The keys, options and types of cached functions. None of these tests sends a request."""
 
 import enum
+import functools
+import importlib
 import inspect
 import os
 import subprocess
@@ -119,6 +121,47 @@ print(report.key({"a", "b", "c", "d"}, Size.S).decode())
     assert keys == {"shop.report(arguments=tuple(set('a','b','c','d'),shop.Size('S')))\n"}
 
 
+def test_a_script_in_a_package_has_the_name_that_it_is_imported_by(tmp_path):
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop/__init__.py").touch()
+    (tmp_path / "shop/main.py").write_text(
+        "from zephyr.client import Client\n@Client('1').cached()\ndef load(): ...\nprint(load.key())"
+    )
+    assert run(sys.executable, tmp_path / "shop/main.py") == "b'shop.main.load()'\n"
+
+
+def test_a_module_can_be_edited_and_reloaded_but_not_use_one_name_twice(tmp_path, monkeypatch):
+    source, function = tmp_path / "reloaded.py", "@cache.cached()\ndef load(): return {}\n"
+    monkeypatch.syspath_prepend(tmp_path)
+    source.touch()
+    module = importlib.import_module("reloaded")
+    module.cache = Client("1")
+    for text in (function.format(1), "\n" + function.format(22)):
+        source.write_text(text)
+        importlib.reload(module)
+    source.write_text(function.format(1) + function.format(2))
+    with pytest.raises(ValueError, match="another cached function"):
+        importlib.reload(module)
+
+
+def test_a_method_is_invalidated_only_with_its_instance():
+    class Shop:
+        @Client("1").cached(key=lambda _, customer: f"report:{customer}")
+        def report(self, customer=0): ...
+
+    shop = type("Branch", (Shop,), {})()
+    assert shop.report.key(shop, 42) == b"report:42"
+    with pytest.raises(TypeError, match="pass its instance first"):
+        shop.report.invalidate(42)
+
+
+def test_a_key_function_takes_the_arguments_that_another_decorator_leaves():
+    def load(session, number): ...
+
+    with_session = functools.wraps(load)(lambda number: load(None, number))
+    assert cached(with_session, key=lambda number: f"row:{number}").key(1) == b"row:1"
+
+
 def test_an_argument_without_a_stable_form_is_named_with_the_remedy():
     class Shop:
         @Client("1").cached()
@@ -147,7 +190,7 @@ def test_functions_of_one_name_are_refused_unless_they_are_the_same():
 
     decorate = Client("1").cached()
     assert decorate(plain()).key() == decorate(plain()).key()
-    decorate(closure(1))
+    assert decorate(closure(1)).key() == decorate(closure(1)).key()
     with pytest.raises(ValueError, match="another cached function is called"):
         decorate(closure(2))
     for nameless in (lambda: 1, "text".upper, Client("1").close):

@@ -5,9 +5,13 @@ import json
 import logging
 import os
 import pickle
+import re
 import runpy
+import shutil
 import signal
 import socket
+import subprocess
+import threading
 from functools import partial
 from pathlib import Path
 
@@ -15,10 +19,11 @@ import pytest
 from aiohttp.test_utils import TestClient, TestServer
 from both_clients import CLIENTS
 from lone_client import ROOT, python_example
-from waiting import NEVER_S, WAIT_MAX_S, until
+from waiting import NEVER_S, WAIT_MAX_S, block_until, until
 
 from zephyr.client import AsyncClient, Client, ClientError, ConditionFailedError, RejectedError, Stats
 from zephyr.client.asynchronous import IN_FLIGHT_MAX
+from zephyr.client.failover import Failed
 
 AGING = {"ttl": 1000, "stale": 1000, "lease": NEVER_S}
 AGED_TTL_S = 900
@@ -238,6 +243,17 @@ async def test_a_caller_that_is_cancelled_at_any_point_leaves_no_marker(cache, l
     assert (turns > 2, call.result()) == (True, b"v")
 
 
+async def test_closing_the_client_frees_the_keys_that_it_was_filling(cache, lone_node):
+    began = asyncio.Event()
+    async with AsyncClient(lone_node.http, timeout=WAIT_MAX_S) as client:
+        call = asyncio.create_task(client.get_or_set("k", lambda: began.set() or asyncio.sleep(NEVER_S)))
+        await began.wait()
+        call.cancel()
+    assert cache.lookup("k").cause == "deleted"
+    await asyncio.wait([call])
+    assert client._session is None
+
+
 async def test_more_waiters_than_turns_do_not_starve_their_filler(async_cache):
     made = []
 
@@ -255,12 +271,57 @@ async def test_an_outage_costs_one_timeout_for_all_nodes_and_an_invalidation_rai
     monkeypatch.setattr("zephyr.client._outage.PROBE_PAUSE_S", NEVER_S)
     caplog.set_level(logging.INFO, "zephyr.client")
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        async with kind([str(silent.getsockname()[1])] * 5, timeout=0.1) as client:
-            assert [await client.get_or_set("k", lambda: "v") for _ in range(20)] == [b"v"] * 20
+        async with kind([str(silent.getsockname()[1])] * 3, timeout=0.1, retries=0) as client:
+            assert [await client.get_or_set(str(number), lambda: "v") for number in range(20)] == [b"v"] * 20
             # Each failed attempt is logged, and has had half of the timeout.
             assert [record.levelname for record in caplog.records] in (["INFO", "WARNING"], ["INFO", "INFO", "WARNING"])
             with pytest.raises(ClientError):
                 await client.delete("k")
+
+
+class Silence:
+    """Lets a client's requests that `matches` go unanswered, and counts those that its callers wait for."""
+
+    def __init__(self, cache, matches, monkeypatch):
+        self.matches, self.waits, self._send = matches, 0, cache._send
+        monkeypatch.setattr(cache, "_send", self.send)
+        monkeypatch.setattr("zephyr.client._outage.SLOW_SHARE", 0)
+        monkeypatch.setattr("zephyr.client._outage.PROBE_PAUSE_S", 0.01)
+
+    def send(self, send):
+        if not self.matches(send.request):
+            return self._send(send)
+        self.waits += threading.current_thread() is threading.main_thread()
+        return Failed(send.url, TimeoutError(), was_sent=True)
+
+
+def test_while_only_writes_hang_hits_are_served_and_only_the_first_miss_waits(cache, monkeypatch):
+    cache.set("hit", "cached")
+    cache.set("aged", "cached", ttl=AGED_TTL_S)
+    silence = Silence(cache, lambda request: request.is_write, monkeypatch)
+    for number in range(20):
+        results = [cache.get_or_set(key, lambda: "made", **AGING) for key in (str(number), "hit", "aged")]
+        assert results == [b"made", b"cached", b"cached"]
+    assert silence.waits == 1
+    silence.matches = lambda _: False
+    block_until(lambda: cache.get_or_set("0", lambda: "made") == cache.get("0"), "results are stored again")
+
+
+def test_a_key_that_hangs_costs_one_wait_and_leaves_the_others_cached(cache, monkeypatch):
+    cache.set_many({"good": "cached", "bad": "cached"})
+    silence = Silence(cache, lambda request: request.target == "/kv/bad", monkeypatch)
+    assert cache.get_or_set("bad", lambda: "made") == b"made"
+    waits = silence.waits
+    block_until(lambda: cache.get_or_set("good", lambda: "made") == b"cached", "other keys are cached again")
+    assert (cache.get_or_set("bad", lambda: "made"), silence.waits) == (b"made", waits)
+    silence.matches = lambda _: False
+    block_until(lambda: cache.get_or_set("bad", lambda: "made") == b"cached", "that key is cached again")
+
+
+def test_a_failed_look_for_a_marker_does_not_hide_the_outcome_of_a_write(cache, monkeypatch):
+    cache.set("k", "v")
+    Silence(cache, lambda request: request.method == "HEAD", monkeypatch)
+    assert (cache.expire("k", 100), cache.add("k", "other")) == (True, None)
 
 
 @pytest.mark.parametrize("kind", CLIENTS)
@@ -275,7 +336,8 @@ async def test_caching_resumes_by_itself_after_an_outage(kind, cache, lone_node,
         finally:
             lone_node.signal(signal.SIGCONT)
         await until(lambda: "the cache is available again" in caplog.messages)
-        assert not (client._client if kind is not AsyncClient else client)._outage.is_on()
+        while await client.get_or_set("k", lambda: "computed") != b"cached":  # noqa: ASYNC110
+            await asyncio.sleep(0.01)
 
 
 def test_a_client_keeps_to_its_database(cache, lone_node):
@@ -300,6 +362,18 @@ async def test_the_example_leaves_no_stale_value_after_a_slow_fill(cache, lone_n
     async with TestClient(TestServer(names["application"]([lone_node.http]))) as client:
         for number in range(30):
             assert [await (await client.get(f"/reports/{number}")).json() for _ in range(2)] == ["old", "new"]
+
+
+@pytest.mark.skipif(shutil.which("curl") is None, reason="CURL IS MISSING")
+def test_the_manuals_fill_with_curl_stores_nothing_without_the_marker(cache, lone_node):
+    [script] = re.findall(r"```sh\n(token=.*?)```", (ROOT / "docs/web-application.md").read_text(), re.DOTALL)
+    command = ["/bin/sh", "-c", script.replace("127.0.0.1:8080", lone_node.http)]
+    cache.set("report:42", "another caller's")
+    subprocess.run(command, check=False)
+    assert cache.get("report:42") == b"another caller's"
+    cache.delete("report:42")
+    subprocess.run(command, check=True)
+    assert cache.get_or_set("report:42", pytest.fail, serializer=json) == {"total": 5}
 
 
 def test_the_manual_invalidates_a_group_more_often_than_flushes_could(cache):

@@ -46,7 +46,8 @@ class Decorator:
 
     def __init__(self, *, is_async: bool) -> None:
         self._is_async = is_async
-        self._functions: dict[str, Callable[..., object]] = {}
+        self._functions: dict[str, tuple[Callable[..., object], object]] = {}
+        """Name -> the function, and the `_run_of` its module."""
 
     def wrap(
         self,
@@ -61,42 +62,80 @@ class Decorator:
             raise TypeError("Client caches plain functions, and AsyncClient those with async def")
         if key is not None and not callable(key):
             raise TypeError("key is a function that takes the same arguments, and returns the key")
-        name, signature, stats = "" if key else self._name(function), inspect.signature(function), Stats()
-        names = list(signature.parameters)
-        is_plain = all(item.kind <= item.POSITIONAL_OR_KEYWORD for item in signature.parameters.values())
-
-        def key_of(*args: Any, **kwargs: Any) -> bytes:
-            if is_plain and not kwargs and len(args) == len(names):  # Binding would take a tenth of a hit.
-                return shortened(to_bytes(key(*args) if key else call_key(name, dict(zip(names, args, strict=True)))))
-            call = signature.bind(*args, **kwargs)
-            call.apply_defaults()
-            return shortened(to_bytes(key(*call.args, **call.kwargs) if key else call_key(name, call.arguments)))
+        keys, stats = _Keys(function, "" if key else self._name(function), key), Stats()
 
         def blocking(*args: Any, **kwargs: Any) -> Any:
-            return get_or_set(key_of(*args, **kwargs), lambda: function(*args, **kwargs), policy, stats)
+            return get_or_set(keys.of_call(args, kwargs), lambda: function(*args, **kwargs), policy, stats)
 
         async def awaitable(*args: Any, **kwargs: Any) -> Any:
             return await blocking(*args, **kwargs)
 
         cached = functools.wraps(function)(awaitable if self._is_async else blocking)
         vars(cached).update(
-            key=key_of,
-            invalidate=lambda *args, **kwargs: delete(key_of(*args, **kwargs)),
+            key=keys.named,
+            invalidate=lambda *args, **kwargs: delete(keys.named(*args, **kwargs)),
             stats=lambda: dataclasses.replace(stats),
         )
         return cached
 
     def _name(self, function: Callable[..., object]) -> str:
-        name = function_name(function)
-        if not _is_same(self._functions.setdefault(name, function), function):
+        name, run = function_name(function), _run_of(function)
+        earlier, earlier_run = self._functions.get(name, (function, run))
+        if earlier_run == run and not _is_same(earlier, function):
             raise ValueError(f"another cached function is called {name}, and would share its keys: give cached a key=")
+        self._functions[name] = function, run
         return name
 
 
-def _is_same(first: Callable[..., object], second: Callable[..., object]) -> bool:
-    """Tell whether both are one function, perhaps defined again, as when a module is reloaded. Closures may differ."""
+class _Keys:
+    """The keys of one function's calls."""
+
+    def __init__(self, function: Callable[..., object], name: str, key: Callable[..., Key] | None) -> None:
+        self._function, self._name, self._key = function, name, key
+        self._signature = inspect.signature(function)
+        self._parameters = list(self._signature.parameters)
+        self._is_plain = all(item.kind <= item.POSITIONAL_OR_KEYWORD for item in self._signature.parameters.values())
+
+    def of_call(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> bytes:
+        """Raises TypeError."""
+        key = self._key
+        if self._is_plain and not kwargs and len(args) == len(self._parameters):  # Binding takes a tenth of a hit.
+            text = key(*args) if key else call_key(self._name, dict(zip(self._parameters, args, strict=True)))
+            return shortened(to_bytes(text))
+        try:
+            call = self._signature.bind(*args, **kwargs)
+        except TypeError:
+            if key is None or not hasattr(self._function, "__wrapped__"):
+                raise
+            return shortened(to_bytes(key(*args, **kwargs)))  # Another decorator supplies an argument.
+        call.apply_defaults()
+        return shortened(to_bytes(key(*call.args, **call.kwargs) if key else call_key(self._name, call.arguments)))
+
+    def named(self, /, *args: Any, **kwargs: Any) -> bytes:
+        """`shop.report.invalidate(42)` gets no instance, and with defaults would silently name another key."""
+        name = getattr(self._function, "__qualname__", "")
+        owner = name.rpartition(".")[0]
+        is_method = self._parameters[:1] == ["self"] and owner and not owner.endswith("<locals>")
+        if is_method and args and args[0] is not None and owner not in [k.__qualname__ for k in type(args[0]).__mro__]:
+            raise TypeError(f"{name} is a method, so pass its instance first")
+        return self.of_call(args, kwargs)
+
+
+def _run_of(function: Callable[..., object]) -> object:
+    """Return what differs once a module is reloaded or a notebook's cell is edited, which replaces its functions."""
+    inner = inspect.unwrap(function)
+    spec = inner.__globals__.get("__spec__")
+    return inner.__code__.co_filename, id(spec), spec  # Specs compare equal. Keeping one keeps its id its own.
+
+
+def _is_same(first: object, second: object) -> bool:
+    """Tell whether both are one function, perhaps defined twice with the same captured values."""
     if first is second:
         return True
     if not (inspect.isfunction(first) and inspect.isfunction(second)):
+        return type(first) in (str, bytes, int) and type(first) is type(second) and first == second
+    try:
+        cells = zip(first.__closure__ or (), second.__closure__ or (), strict=False)
+        return first.__code__ == second.__code__ and all(_is_same(a.cell_contents, b.cell_contents) for a, b in cells)
+    except (ValueError, RecursionError):  # A variable has no value yet, or a function has captured itself.
         return False
-    return first.__closure__ is None and first.__code__ == second.__code__

@@ -23,7 +23,7 @@ import os
 from collections.abc import Generator
 from typing import Any, NamedTuple, TypeAlias
 
-from zephyr.client._outage import Outage, Requests
+from zephyr.client._outage import Outages, Requests
 from zephyr.client._policy import GRACE_S, Policy
 from zephyr.client.errors import ClientError, ConditionFailedError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Pause, Result, Steps
@@ -68,8 +68,8 @@ class _Claim(NamedTuple):
 class Fill:
     """A client runs `find`. If that finds nothing, it computes and runs `store`. After any exception, `release`."""
 
-    def __init__(self, outage: Outage, key: Key, policy: Policy, stats: Stats) -> None:
-        self._requests = Requests(outage)
+    def __init__(self, outages: Outages, key: Key, policy: Policy, stats: Stats) -> None:
+        self._requests = Requests(outages)
         self._key, self._policy, self._stats = key, policy, stats
         self._claim: _Claim | None = None
         self._replaces: str | None = None

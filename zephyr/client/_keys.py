@@ -6,12 +6,14 @@ keys. The forms depend on neither the process nor the version of Python. They ha
 
 from __future__ import annotations
 
+import functools
 import hashlib
 import inspect
 import sys
 from collections.abc import Callable, Mapping
 from enum import Enum
-from pathlib import PurePath
+from itertools import takewhile
+from pathlib import Path
 from typing import Any
 
 KEY_BYTES_MAX = 1024
@@ -36,7 +38,16 @@ def _module_name(name: str, names: Mapping[str, Any]) -> str:
     """Give a script the name that it has when it is imported."""
     if name not in ("__main__", "__mp_main__"):
         return name
-    return getattr(names.get("__spec__"), "name", None) or PurePath(names.get("__file__", "__main__")).stem
+    if names.get("__spec__") is not None or "__file__" not in names:
+        return str(getattr(names.get("__spec__"), "name", "__main__"))
+    return _script_name(names["__file__"])
+
+
+@functools.cache
+def _script_name(file: str) -> str:
+    path = Path(file).absolute()
+    packages = takewhile(lambda folder: (folder / "__init__.py").exists(), path.parents)
+    return ".".join(reversed([path.stem, *(folder.name for folder in packages)]))
 
 
 def call_key(name: str, arguments: Mapping[str, object]) -> str:

@@ -1,12 +1,16 @@
 """Lets cached functions pass by a cluster that does not respond, so that they do not each wait for a timeout.
 
-The first request that fails slowly begins an outage. Its caller and all later ones then compute without the cluster,
-while the client repeats a read of that key in the background. Any response ends the outage.
+A request that fails slowly begins an outage. Its caller and all later ones then compute without the cluster, while the
+client probes in the background. A response for any key ends that. Only the key that has failed stays passed by until it
+is served too, because its owners may be the only ones that are down.
+
+Reads and writes have an outage each. While only writes fail, hits are still served.
 """
 
 from __future__ import annotations
 
 import logging
+import os
 
 from zephyr.client.errors import ClientError, OutcomeUnknownError, RejectedError, UnavailableError
 from zephyr.client.failover import Background, Pause, Steps
@@ -19,31 +23,40 @@ SLOW_SHARE = 0.02
 PROBE_PAUSE_S = 0.5
 IDLE_MAX_S = 60.0
 """Probing ends after this time without a call."""
+PROBED_KEYS_MAX = 8
+_NO_VERSION = conditions(f'"{"0" * 32}"')
+"""Lets a write take its usual way, and change nothing."""
 
 log = logging.getLogger(__package__)
 
 
 class Outage:
-    """Whether a client's calls pass by the cluster. That is a deadline, so it ends even where a fork has no prober."""
+    """Whether one kind of request passes by the cluster. Each state has a deadline, because a fork has no prober."""
 
-    def __init__(self, operations: Operations) -> None:
-        self.operations = operations
+    def __init__(self, operations: Operations, *, of_writes: bool) -> None:
+        self._operations = operations
+        self._method, self._headers = ("DELETE", _NO_VERSION) if of_writes else ("HEAD", {})
         self._until_s = self._called_at_s = 0.0
+        self._probed_until_s: dict[Key, float] = {}
         self._is_logged = False
 
-    def is_on(self) -> bool:
+    def covers(self, key: Key) -> bool:
         """Tell a call whether to leave the cluster alone."""
-        self._called_at_s = monotonic_s()
-        return self._called_at_s < self._until_s
+        self._called_at_s = now_s = monotonic_s()
+        return now_s < self._until_s or now_s < self._probed_until_s.get(key, 0)
 
     def failed(self, key: Key, error: ClientError, took_s: float) -> Steps[None]:
         """Note a request that got no usable response."""
-        if not self._is_logged:
+        is_slow = took_s >= self._operations.timeout_s * SLOW_SHARE
+        if not self._is_logged and (is_slow or not isinstance(error, OutcomeUnknownError)):
             self._is_logged = True
             log.warning("the cache is unavailable, so functions run uncached: %r", str(error))
-        if not self.is_on() and took_s >= self.operations.timeout_s * SLOW_SHARE:
-            self._extend()
-            yield Background(self._probe(key))
+        if is_slow:
+            self._until_s, now_s = self._deadline_s(), monotonic_s()
+            probed = [other for other, until_s in self._probed_until_s.copy().items() if now_s < until_s]
+            if key not in probed and len(probed) < PROBED_KEYS_MAX:
+                self._probed_until_s[key] = self._until_s
+                yield Background(self._probe(key))
 
     def answered(self) -> None:
         """Note a response."""
@@ -54,33 +67,57 @@ class Outage:
 
     def forget(self) -> None:
         """End the outage and its probing."""
-        self._until_s = 0.0
+        self._until_s, self._probed_until_s = 0.0, {}
 
     def _probe(self, key: Key) -> Steps[None]:
-        while self._until_s and monotonic_s() < self._called_at_s + IDLE_MAX_S:
-            self._extend()
-            give_up_at_s = monotonic_s() + self.operations.timeout_s
-            try:  # The connection is not kept, because the client may have been closed meanwhile.
-                response = yield from self.operations.send_by(give_up_at_s, "HEAD", key, {"Connection": "close"})
-            except ClientError:
-                response = None
-            if response is not None and response.is_from_node and not response.is_transient:
-                self.answered()
-            else:
-                yield Pause(PROBE_PAUSE_S)
-        self.forget()
+        probed_until_s = self._probed_until_s
+        while probed_until_s is self._probed_until_s and monotonic_s() < self._called_at_s + IDLE_MAX_S:
+            probed_until_s[key] = self._deadline_s()
+            if self._until_s:
+                self._until_s = self._deadline_s()
+                if (yield from self._is_served(b"zephyr-probe:" + os.urandom(8).hex().encode())):
+                    self.answered()
+            if not self._until_s and (yield from self._is_served(key)):
+                break
+            yield Pause(PROBE_PAUSE_S)
+        probed_until_s.pop(key, None)
+        if not probed_until_s:  # No outage may be left without a prober.
+            self._until_s = 0.0
 
-    def _extend(self) -> None:
-        self._until_s = monotonic_s() + 2 * (self.operations.timeout_s + PROBE_PAUSE_S)
+    def _is_served(self, key: Key) -> Steps[bool]:
+        """The connection is not kept, because the client may have been closed meanwhile."""
+        give_up_at_s, headers = monotonic_s() + self._operations.timeout_s, {"Connection": "close", **self._headers}
+        try:
+            response = yield from self._operations.send_by(give_up_at_s, self._method, key, headers)
+        except ClientError:
+            return False
+        return response.is_from_node and not response.is_transient
+
+    def _deadline_s(self) -> float:
+        """Return a time after the next round of probing."""
+        return monotonic_s() + 3 * (self._operations.timeout_s + PROBE_PAUSE_S)
+
+
+class Outages:
+    """Those of one client."""
+
+    def __init__(self, operations: Operations) -> None:
+        self.operations = operations
+        self.of_reads = Outage(operations, of_writes=False)
+        self.of_writes = Outage(operations, of_writes=True)
+
+    def forget(self) -> None:
+        """End both, and their probing."""
+        self.of_reads.forget()
+        self.of_writes.forget()
 
 
 class Requests:
     """The requests of one call, whose failures together take one timeout at most. Each raises ClientError."""
 
-    def __init__(self, outage: Outage) -> None:
-        self._outage = outage
-        self._lost_s: float | None = None
-        """The time that a write with an unknown outcome has taken, if there was one."""
+    def __init__(self, outages: Outages) -> None:
+        self._outages = outages
+        self._lost_s = 0.0
 
     def read(self, key: Key) -> Steps[Entry | Miss]:
         """Return what a key holds, even if that is a marker."""
@@ -98,23 +135,23 @@ class Requests:
     def _send(
         self, method: str, key: Key, headers: dict[str, str], body: bytes | None = None, ttl_s: float | None = None
     ) -> Steps[Response]:
-        outage = self._outage
-        if outage.is_on():
+        operations = self._outages.operations
+        outage = self._outages.of_reads if method == "GET" else self._outages.of_writes
+        if outage.covers(key) or self._lost_s >= operations.timeout_s:
             raise UnavailableError("the cache is unavailable")
-        since_s = monotonic_s() - (self._lost_s or 0)
-        give_up_at_s = since_s + outage.operations.timeout_s
+        since_s = monotonic_s()
+        give_up_at_s = since_s + operations.timeout_s - self._lost_s
         try:
-            response = yield from outage.operations.send_by(give_up_at_s, method, key, headers, body=body, ttl=ttl_s)
+            response = yield from operations.send_by(give_up_at_s, method, key, headers, body=body, ttl=ttl_s)
             if not is_miss(response):
                 checked(response)
         except RejectedError:
             outage.answered()
             raise
         except ClientError as error:
-            if isinstance(error, OutcomeUnknownError) and self._lost_s is None:
-                self._lost_s = monotonic_s() - since_s  # Perhaps one node has died, and the next read tells more.
-                raise
-            yield from outage.failed(key, error, monotonic_s() - since_s)
-            raise UnavailableError(str(error), error.status) from error
+            took_s = monotonic_s() - since_s
+            self._lost_s += took_s
+            yield from outage.failed(key, error, took_s)
+            raise
         outage.answered()
         return response

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 
 from zephyr.client._cached import CachedFunction, Decorator
 from zephyr.client._fills import Fill, FillSteps, Operation
-from zephyr.client._outage import Outage
+from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client.credentials import names_authorities
 from zephyr.client.errors import ClientError, UnavailableError
@@ -39,6 +39,8 @@ elif TYPE_CHECKING:
 IN_FLIGHT_MAX = 100
 """Further requests wait for their turn before their timeout starts."""
 TURN_WAIT_MAX_S = 30.0
+RELEASE_WAIT_MAX_S = 0.25
+"""How long an exception or a cancellation waits for its marker to be removed. That then goes on in the background."""
 WHOLE_BODY_BYTES_MAX = 1 << 20
 """aiohttp wants larger bodies as files, which it writes in pieces."""
 
@@ -93,7 +95,7 @@ class AsyncClient:
     ) -> None:
         """`urls` defaults to `ZEPHYR_URL`. A given `session` provides the connections, and is left open."""
         self._operations = Operations(urls, **options)
-        self._outage = Outage(self._operations)
+        self._outages = Outages(self._operations)
         self._decorator = Decorator(is_async=True)
         self._session = session
         self._owns_session = session is None
@@ -105,6 +107,8 @@ class AsyncClient:
         self._probes: set[asyncio.Task[Any]] = set()
         self._writes: set[asyncio.Task[Any]] = set()
         """Of fills. They end even if their caller is cancelled, so that no marker is left behind."""
+        self._fills: dict[Fill, list[asyncio.Task[Any]]] = {}
+        """The calls of `get_or_set` that are under way, each with its writes."""
 
     get = _awaitable(Operations.get)
     get_entry = _awaitable(Operations.get_entry)
@@ -159,9 +163,12 @@ class AsyncClient:
                 yield key
 
     async def close(self) -> None:
-        """Close the pooled connections."""
-        await asyncio.gather(*self._writes, return_exceptions=True)
-        self._outage.forget()
+        """Free the keys that are being filled, and close the pooled connections."""
+        for fill, writes in self._fills.items():
+            _begin(self._release(fill, writes), self._writes)
+        while pending := [task for task in self._writes if not task.done()]:
+            await asyncio.wait(pending)
+        self._outages.forget()
         for probe in self._probes:
             probe.cancel()
         await asyncio.gather(*self._probes, return_exceptions=True)
@@ -178,18 +185,19 @@ class AsyncClient:
         await self.close()
 
     async def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
-        fill, writes = Fill(self._outage, key, policy, stats), list[asyncio.Task[Any]]()
+        fill = Fill(self._outages, key, policy, stats)
+        writes = self._fills[fill] = []
         try:
             if found := await self._fill(fill.find(), writes):
                 return found.result
             result = make()
             return await self._fill(fill.store(await result if inspect.isawaitable(result) else result), writes)
-        except asyncio.CancelledError:
-            _begin(self._release(fill, writes), self._writes)
+        except BaseException as error:
+            if writes and not isinstance(error, GeneratorExit):
+                await asyncio.wait([_begin(self._release(fill, writes), self._writes)], timeout=RELEASE_WAIT_MAX_S)
             raise
-        except Exception:
-            await asyncio.shield(_begin(self._release(fill, writes), self._writes))
-            raise
+        finally:
+            del self._fills[fill]
 
     async def _release(self, fill: Fill, writes: list[asyncio.Task[Any]]) -> None:
         await asyncio.gather(*writes, return_exceptions=True)  # The marker may still be on its way.

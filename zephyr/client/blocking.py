@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec
 from zephyr.client._cached import CachedFunction, Decorator
 from zephyr.client._fills import Fill, FillSteps
 from zephyr.client._http import Connection
-from zephyr.client._outage import Outage
+from zephyr.client._outage import Outages
 from zephyr.client._policy import LEASE_S, Policy, Serializer
 from zephyr.client._pool import Pool
 from zephyr.client.errors import ClientError, UnavailableError
@@ -48,7 +48,7 @@ class Client:
     def __init__(self, urls: str | Iterable[str] | None = None, **options: Unpack[Options]) -> None:
         """`urls` defaults to `ZEPHYR_URL`. Connections are opened on demand."""
         self._operations = Operations(urls, **options)
-        self._outage = Outage(self._operations)
+        self._outages = Outages(self._operations)
         self._decorator = Decorator(is_async=False)
         self._pool = Pool()
         weakref.finalize(self, self._pool.close)
@@ -104,7 +104,7 @@ class Client:
 
     def close(self) -> None:
         """Close the pooled connections."""
-        self._outage.forget()
+        self._outages.forget()
         self._pool.close()
 
     def __enter__(self) -> Self:
@@ -116,7 +116,7 @@ class Client:
         self.close()
 
     def _get_or_set(self, key: Key, make: Callable[[], object], policy: Policy, stats: Stats) -> Any:
-        fill = Fill(self._outage, key, policy, stats)
+        fill = Fill(self._outages, key, policy, stats)
         try:
             found = self._fill(fill.find())
             return found.result if found else self._fill(fill.store(make()))

@@ -17,7 +17,7 @@ from typing import Any, TypeAlias, TypedDict, TypeVar
 from urllib.parse import quote, unquote_to_bytes, urlencode
 
 from zephyr.client.credentials import Authorities, bearer, tls_context
-from zephyr.client.errors import ConditionFailedError
+from zephyr.client.errors import ClientError, ConditionFailedError
 from zephyr.client.failover import Attempts, Nodes, Steps
 from zephyr.client.messages import MARKER_TYPE, TEXT_TYPE, Entry, Miss, Request, Response
 from zephyr.client.urls import DEFAULT_URL, parse_url, split_urls
@@ -163,7 +163,7 @@ class Operations:
         if is_miss(response):
             return False
         has_version = "etag" in checked(response).headers
-        return not (has_version and if_match in (None, "*") and (yield from self._remove_marker(key)))
+        return not (has_version and if_match in (None, "*") and (yield from self._met_marker(key)))
 
     def send_by(
         self,
@@ -186,9 +186,16 @@ class Operations:
         """Send an update, and again if it was refused because of a marker."""
         for _ in range(MARKERS_MAX):
             response = yield from send()
-            if response.status != refusal or response.is_transient or (yield from self._remove_marker(key)) is False:
+            if response.status != refusal or response.is_transient or (yield from self._met_marker(key)) is False:
                 break
         return response
+
+    def _met_marker(self, key: Key) -> Steps[bool | None]:
+        """Like `_remove_marker`, after a write. If that fails, the node's response to the write stands."""
+        try:
+            return (yield from self._remove_marker(key))
+        except ClientError:
+            return False
 
     def _remove_marker(self, key: Key) -> Steps[bool | None]:
         """Overtake a fill, as any write does. Return whether there was a marker, or None if the key is missing."""
