@@ -212,6 +212,20 @@ async def test_the_metric_of_commands_counts_a_wrong_arity_as_unknown(served, re
     assert lines == {f'zephyr_redis_commands_total{{command="{name}"}} {count}.0' for name, count in expected.items()}
 
 
+@pytest.mark.parametrize(
+    ("text", "code"),
+    [
+        ("RATE_LIMITED wait", "RATE_LIMITED"),
+        ("E429 wait", "E429"),
+        ("ann@example.com is late", "ERR"),
+        ("A" * 33 + " b", "ERR"),
+    ],
+)
+async def test_the_code_of_a_scripts_error_is_counted_unless_it_could_be_data(text, code, redis):
+    await redis(["EVAL", "return redis.error_reply(ARGV[1])", 0, text])
+    assert await section(redis, "errorstats") == {f"errorstat_{code}": "count=1"}
+
+
 async def test_scripts_cannot_invent_error_codes_without_end(redis):
     codes = [f"E{first}{second}" for first in "ABCDEFGHIJ" for second in "ABCDEFGHIJ"]
     await redis(*(["EVAL", "return redis.error_reply(ARGV[1])", 0, f"{code} no"] for code in codes))

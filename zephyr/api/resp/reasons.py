@@ -27,7 +27,7 @@ _BY_CODE: Final = {
 }  # fmt: skip
 OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"))
 """A script can return others."""
-_CODE: Final = re.compile(r"[A-Z]{2,15}(?= |$)")
+_CODE: Final = re.compile(r"[A-Z][A-Z0-9_]{1,31}(?= |$)")
 
 _NAME: Final = re.compile(rb"[a-z][a-z0-9._-]*")
 
