@@ -12,7 +12,7 @@ import redis
 from client_secrets import ANY_SECRET, SECRETS, WRONG, ClientSecrets
 from copy_servers import ADDERS, TTL_S, add, client, contents, dump, fill, redis_server
 from stand_in import refused
-from waiting import block_until
+from waiting import WAIT_MAX_S, block_until
 
 from zephyr.client import Client
 from zephyr.client.copy import redis_source, redis_target
@@ -335,6 +335,9 @@ async def test_a_copy_outlasts_a_node_and_reaches_a_locked_cluster(
             assert contents(target) == dump(old)
         assert copy(f"https://{http}", back, "--ca", ca, "--from-token", SECRETS["read"])[0] == 0
         assert dump(back) == dump(old)
+        assert copy(old, f"https://{http}", "--ca", ca, "--token", SECRETS["write"])[0] == 0  # It keeps all keys.
+        with Client(f"https://{http}", ca=str(ca), token=SECRETS["read"], timeout=WAIT_MAX_S) as cache:
+            assert cache.request("GET", "/info").json()["troubles"] == []
 
 
 @pytest.mark.thorough

@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import re
 import shutil
 import sys
 
@@ -115,6 +116,64 @@ def test_a_user_who_cannot_find_the_databases_must_name_one(old, ours, copy):
     url = user_url(old, "+@read")
     assert "name one" in refused(copy(url, ours), 1)
     assert (copy(f"{url}/0", ours)[0], dump(ours)) == (0, dump(old))
+
+
+@pytest.fixture
+def replica(old, tmp_path):
+    """The port of a replica of `old` that is up to date."""
+    with client(old) as master:
+        master.config_set("repl-diskless-sync-delay", 0)
+        master.mset(dict.fromkeys(range(100), "v"))
+    with redis_server(tmp_path, "--databases", 20, "--replicaof", "127.0.0.1", old) as port, client(port) as server:
+        block_until(lambda: server.info()["master_link_status"] == "up")
+        yield port
+
+
+def break_link(port):
+    with client(port) as server:
+        server.replicaof("127.0.0.1", free_port())
+
+
+@pytest.mark.slow
+def test_a_replica_is_a_source_only_while_its_link_is_up(replica, ours, copy):
+    assert copy(replica, ours)[1].startswith(b"100 copied")
+    assert copy(replica, ours, "--verify")[0] == 0
+    assert copy(user_url(replica, "+@all", "-info"), ours, "--verify")[0] == 0
+    break_link(replica)
+    for source in (replica, user_url(replica, "+@all", "-info")):
+        for flags in ((), ("--overwrite",), ("--verify",), ("--dry-run",)):
+            assert "link to its master is down" in refused(copy(source, ours, *flags), 1)
+    assert "link to its master is down" in copy(ours, replica, "--verify")[2]
+    assert "+info" in refused(copy(user_url(replica, "+@all", "-@dangerous"), ours), 1)
+
+
+@pytest.mark.slow
+def test_a_link_that_breaks_while_the_last_keys_are_compared_is_noticed(replica, ours, copy, replies):
+    assert copy(replica, ours)[0] == 0
+    replies[b"GET"] = lambda words, value: (words[1] == b"7" and break_link(replica)) or value
+    code, out, err = copy(replica, ours, "--verify", "--prefix", "7")
+    assert (code, out, "link to its master is down" in err) == (1, b"", True)
+
+
+@pytest.mark.slow
+def test_a_dry_run_at_a_replica_does_not_approve_commands_that_only_its_master_has_seen(replica, old, ours, copy):
+    with client(old) as master:
+        master.lpop("jobs")
+    code, out, err = copy(replica, ours, "--dry-run")
+    assert (code, b"100 supported" in out) == (1, True)
+    assert "commands were not checked: the source is a replica" in err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "is_asked"), [(b"7.0.15", False), (b"7.2.0", True), (b"10.0.0", True)])
+def test_a_source_that_can_leave_the_order_of_eviction_alone_is_asked_to(
+    version, is_asked, old, ours, copy, *, replies
+):
+    asked = []
+    replies[b"INFO"] = lambda _words, text: re.sub(rb"(redis_version:)\S+", rb"\g<1>" + version, text)
+    replies[b"CLIENT"] = lambda words, reply: asked.append(list(words)) or reply
+    assert copy(old, ours)[0] == 0
+    assert asked == [[b"CLIENT", b"NO-TOUCH", b"ON"]] * is_asked
 
 
 @pytest.fixture

@@ -102,6 +102,8 @@ class Cluster:
     def has(self, database: int, key: bytes) -> bool:
         """Return whether a key exists. A miss is confirmed by `read`, because HEAD gives no reason."""
         is_by_http = self._may_have(database, key) and self._has_by_http(database)
+        if is_by_http and self._holds_collection(database, key):
+            return True
         if is_by_http and self._client.request("HEAD", _target(key, database)).status in (200, 409):
             return True
         return self.read(database, key) is not None
@@ -133,7 +135,7 @@ class Cluster:
         """Return a key's value."""
         if not self._may_have(database, key):
             return None
-        if not self._has_by_http(database):
+        if not self._has_by_http(database) or self._holds_collection(database, key):
             return self._redis_port(database).read(database, key, has_changed=has_changed)
         asked_s = monotonic_s()
         found = self._client.request("GET", _target(key, database))
@@ -183,6 +185,13 @@ class Cluster:
             self._warn("some TTLs are lowered to ten years; longer ones need a Redis port, and no content type")
         return None
 
+    def _holds_collection(self, database: int, key: bytes) -> bool:
+        """Ask the Redis port, if there is one. HTTP would tell by an error, which health and /debug then report."""
+        if self._upgrade["cluster_version"] < features.RECORD_EXTENSIONS:
+            return False
+        port = self._found_port()
+        return not isinstance(port, str) and port.holds_collection(database, key)
+
     def _may_have(self, database: int, key: bytes) -> bool:
         return is_valid_key(key) and (not database or database < self._databases)
 
@@ -217,10 +226,18 @@ class Cluster:
         """Before cluster version 2 a cluster has no id, and only database 0."""
         return str(self._upgrade["cluster_id"]) if self._upgrade["cluster_version"] >= features.CLUSTER_ID else ""
 
-    @cached_property
+    @property
     def _is_first_release(self) -> bool:
-        info = self._client.request("GET", "/info")  # That release does not mark this response as a node's.
-        return is_first_release((info if info.status == 200 else _checked(info)).json())
+        return is_first_release(self._info)
+
+    @property
+    def _has_tokens(self) -> bool:
+        return self._info.get("security", {}).get("tokens") is not None
+
+    @cached_property
+    def _info(self) -> Any:
+        info = self._client.request("GET", "/info")  # The first release does not mark this response as a node's.
+        return (info if info.status == 200 else _checked(info)).json()
 
     @cached_property
     def _upgrade(self) -> Any:
@@ -267,6 +284,7 @@ class Cluster:
     def _verified(self, urls: list[RedisUrl], *, is_guess: bool = False) -> Servers:
         """Where ports are mapped, another server may listen at the number that a node names."""
         servers = self._connect(urls)
+        servers.demands_password = self._has_tokens
         cluster_id = servers.first.info.get("zephyr_cluster_id", "" if is_guess else self._id)
         if not servers.first.is_zephyr or cluster_id != self._id:
             raise ClientError(f"{servers.first.url} is no port of the cluster in {self._option}")

@@ -49,12 +49,18 @@ class Link:
         self.is_asking = False
         """Whether commands are for a slot that the server is still importing."""
         self.unknown_commands: set[bytes] = set()
+        self.has_sent_password = False
         self._own_scope = secrets.token_hex(8)
 
     @property
     def is_zephyr(self) -> bool:
         """Whether the server is a node of ZephyrCache."""
         return "zephyr_version" in self.info
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the server follows a master."""
+        return self.info.get("role") in ("slave", "replica")
 
     @property
     def cursor_scope(self) -> str:
@@ -94,7 +100,30 @@ class Link:
                 why = "it has no password" if "without any password" in reply.text else "it refused the password"
                 advice = " (in a URL, write % as %25 and + as %2B)" if self.url.is_password_decoded else ""
                 raise AccessDeniedError(f"{self.url}: {why}{advice}", 401)
+            self.has_sent_password = True
         self.read_info()
+        if not self.is_zephyr and (self.is_at_least("redis", 7, 2) or self.is_at_least("valkey", 7, 2)):
+            self.attempt([b"CLIENT", b"NO-TOUCH", b"ON"])  # Reading every key would change the order of eviction.
+
+    def is_at_least(self, server: str, *version: int) -> bool:
+        """Return whether INFO names such a version of `redis` or `valkey`."""
+        return tuple(map(int, re.findall(r"\d{1,9}", self.info.get(f"{server}_version", "")))) >= version
+
+    def check_current(self) -> None:
+        """Raise ClientError for a replica that may lack changes of its master. It would answer all the same."""
+        if self.is_zephyr:
+            return
+        self.read_info()
+        if not self.is_replica:
+            return
+        is_up = self.info.get("master_link_status", "up") == "up"
+        if not self.has_info:
+            [role] = self.attempt([b"ROLE"])
+            if not isinstance(role, list):
+                raise ClientError(f"{self.url} is a replica, and its user needs +info to tell whether it is current")
+            is_up = role[3:4] == [b"connected"]
+        if not is_up:
+            raise ClientError(f"{self.url} is a replica whose link to its master is down; name the master, or wait")
 
     def read_info(self) -> None:
         """Fill `info`."""
@@ -119,7 +148,8 @@ class Link:
         words = [word.decode(errors="replace") if isinstance(word, bytes) else "" for word in hello]
         said = dict(zip(words[::2], words[1::2], strict=False))
         mode, version = said.get("mode", ""), f"{said.get('server')}_version"
-        return {"redis_mode": mode, "cluster_enabled": str(int(mode == "cluster")), version: said.get("version", "")}
+        guessed = {"redis_mode": mode, "cluster_enabled": str(int(mode == "cluster")), "role": said.get("role", "")}
+        return guessed | {version: said.get("version", "")}
 
     def _exchange(self, commands: Sequence[Command]) -> list[Any]:
         """ASKING holds for one command, or one transaction."""

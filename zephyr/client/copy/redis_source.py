@@ -62,6 +62,8 @@ class RedisSource:
     def command_calls(self) -> Counter[str]:
         """Return how often its primaries have run each command, since their start or CONFIG RESETSTAT."""
         calls: Counter[str] = Counter()
+        if self._servers.first.is_replica and self._servers.first.info.get("cluster_enabled") != "1":
+            raise SkippedError("the source is a replica, which has not seen the commands that its master got")
         for address in self._servers.primaries():
             [text] = self._servers.run_at(address, 0, lambda link: link.attempt([b"INFO", b"commandstats"]))
             for name, figures in info_fields(text).items() if isinstance(text, bytes) else ():
@@ -69,6 +71,7 @@ class RedisSource:
                     calls[name.removeprefix("cmdstat_").lower()] += int(count[1])
         if not calls and not self.is_zephyr:  # At least the commands of this program would be there.
             raise SkippedError("the source does not answer INFO commandstats; its user needs +info")
+        del calls["client|no-touch"]  # `Link` has just sent it.
         return calls
 
     def keys(self, prefix: bytes, database: int | None = None) -> Iterator[list[Listed]]:
@@ -86,6 +89,8 @@ class RedisSource:
                 seen += len(names)
         if servers.primaries() != primaries:
             raise ClientError("slots of the source moved during the copy, so keys may have been missed")
+        for address in primaries:
+            servers.run_at(address, 0, Link.check_current)
 
     def _names(
         self, primaries: dict[Address | None, list[int]], database: int, pattern: bytes
@@ -107,6 +112,8 @@ class RedisSource:
 
         def page(link: Link) -> list[bytes]:
             nonlocal cursor, scope
+            if link.is_replica:
+                link.check_current()
             start = cursor if link.cursor_scope == scope else b"0"
             [(cursor, names)] = link.ask([b"SCAN", start, b"MATCH", pattern, b"COUNT", b"%d" % PAGE_KEYS])
             scope = link.cursor_scope
@@ -121,6 +128,10 @@ class RedisSource:
         return self._may_have(key) and bool(
             self._servers.run(database, key, lambda link: link.ask([b"EXISTS", key])[0])
         )
+
+    def holds_collection(self, database: int, key: bytes) -> bool:
+        """Return whether a key exists, and is no string."""
+        return self._servers.run(database, key, lambda link: link.ask([b"TYPE", key])[0]) not in ("none", "string")
 
     def read(self, database: int, key: bytes, *, has_changed: bool = False) -> Value | None:
         """Return a key's value. The members of a collection are read as they are needed."""
@@ -267,8 +278,8 @@ class _Reader:
     def _check_field_expiry(self, fields: list[bytes]) -> None:
         """From Redis 7.4 and Valkey 9 on, a field can have its own TTL. A copy would keep it for ever."""
         assert self._link is not None
-        name, least = ("valkey_version", [9, 0]) if "valkey_version" in self._link.info else ("redis_version", [7, 4])
-        if fields and [*map(int, re.findall(r"\d+", self._link.info.get(name, "")))] >= least:
+        least = ("valkey", 9, 0) if "valkey_version" in self._link.info else ("redis", 7, 4)
+        if fields and self._link.is_at_least(*least):
             ttls = self._run(partial(self._field_ttls, fields))
             if any(ttl >= 0 for ttl in ttls):
                 raise SkippedError("hashes whose fields expire are not supported")

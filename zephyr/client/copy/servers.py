@@ -51,6 +51,8 @@ class Servers:
         """With `trusts_system`, `ca` adds to the system's authorities. Raises ValueError for unusable files of TLS."""
         self.database = urls[0].database
         self.warn = warn
+        self.demands_password = False
+        """Once that is known, no connection has to find it out by a refused command."""
         self._urls = list(urls)
         self._tls = {url: url.tls(ca, trusts_system=trusts_system) for url in urls}
         self._token = token
@@ -212,15 +214,17 @@ class Servers:
                 raise
             connected = self._socket(url, address, url.host)  # Hosted clusters announce addresses, but certify a name.
         link = Link(url._replace(host=address[0], port=address[1]), Connection(connected))
+        is_demanded = self.demands_password and bool(self._token)
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(link.connection.close)
             try:
-                link.log_in(url.login(self._token), is_offered=bool(url.user or url.password))
+                link.log_in(url.login(self._token), is_offered=bool(url.user or url.password) or is_demanded)
             except NotRespError:
                 raise ClientError(f"{link.url} is no Redis port; check the URL") from None
             except RefusedKeyError as error:
                 raise ClientError(str(error)) from None
             on_failure.pop_all()
+        self.demands_password |= link.is_zephyr and link.has_sent_password
         return link
 
     def _socket(self, url: RedisUrl, address: Address, server_name: str) -> socket.socket:
