@@ -23,6 +23,7 @@ from waiting import NEVER_S, WAIT_MAX_S
 
 from zephyr.local.process import launch
 from zephyr.system.children import die_with_parent
+from zephyr.telemetry.log import log_file
 
 PROGRAM = (sys.executable, "-m", "zephyr")
 _forks = multiprocessing.get_context("forkserver")
@@ -87,7 +88,9 @@ def _run(arguments: tuple[str, ...], environment: dict[str, str], out: Path, err
     try:
         runpy.run_module("zephyr", run_name="__main__")
     finally:
-        atexit._run_exitfuncs()  # multiprocessing skips them, and one of them writes the rest of the log.
+        # multiprocessing skips these functions. Newer Pythons also forget those of the parent, such as the log's.
+        atexit._run_exitfuncs()
+        log_file.drain()
 
 
 def launch_fork(command: Sequence[str], environment: dict[str, str], log: Path, timers: Sequence[str] = ()) -> Any:
