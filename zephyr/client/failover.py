@@ -105,7 +105,8 @@ class Failed(NamedTuple):
     def __str__(self) -> str:
         """Name the node and the cause."""
         kind = type(self.cause).__name__  # In Python 3.10, asyncio has a TimeoutError of its own.
-        why = "timed out" if isinstance(self.cause, TimeoutError) or kind == "TimeoutError" else str(self.cause) or kind
+        is_timeout = isinstance(self.cause, TimeoutError) or kind.endswith("TimeoutError")
+        why = "timed out" if is_timeout else str(self.cause) or kind
         return f"{self.url}: {why}"
 
 
