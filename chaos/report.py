@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
+from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.sim.gossip_scenarios import LIFEGUARD_ARMS, Case, Result
 
 WILSON_Z = 1.959964
@@ -91,11 +92,12 @@ def _claims(scenario: str, cells: dict[Case, list[Result]]) -> Table:
         violations = [run[f"violations {check}"] for run in runs]
         red = sum(count > 0 for count in violations)
         unknown = sum(not count and not broken for count, broken in zip(judged, violations, strict=True))
-        texts = (check, len(runs) - red - unknown, red, unknown, round(sum(judged)), round(sum(violations)))
+        share = judged_share(sum(judged), sum(run[f"unjudged {check}"] for run in runs))
+        texts = (check, len(runs) - red - unknown, red, unknown, round(sum(judged)), share, round(sum(violations)))
         rows.append(tuple(map(str, texts)))
     operations, served = (round(sum(run[name] for run in runs)) for name in ("operations", "served"))
     title = f"{scenario}: {len(runs)} runs, {operations} operations, {served} of them served"
-    return Table(title, ("check", "runs green", "red", "unknown", "judged", "violations"), rows)
+    return Table(title, ("check", "runs green", "red", "unknown", "judged", "share judged", "violations"), rows)
 
 
 def _varies(name: str, cells: dict[Case, list[Result]]) -> bool:

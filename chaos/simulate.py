@@ -29,6 +29,7 @@ from rich.console import Console
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn, TimeRemainingColumn
 from rich.table import Table as RichTable
 
+from zephyr.chaos.checks.checkers import judged_share
 from zephyr.chaos.checks.history import write_history
 from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import claims_scenarios as claims
@@ -178,7 +179,8 @@ def replay_claims(case: Case, *, log: bool, history: Path | None) -> int:
         if history is not None:
             write_history(history, run.simulation.history)
     for verdict in report.verdicts:
-        judged = f"{verdict.judged} judged, {verdict.unknown} unknown, {verdict.violation_count} violations"
+        share = judged_share(verdict.judged, verdict.unknown)
+        judged = f"{verdict.judged} judged ({share}), {verdict.unknown} unknown, {verdict.violation_count} violations"
         print(f"{verdict.name}: {verdict.colour}; {verdict.note or judged}", file=sys.stderr)
         for violation in verdict.violations:
             seen = "".join(f"\n    {item.text()}" for item in violation.operations)

@@ -19,7 +19,7 @@ CALL_OUTCOMES = ("ok", "unmet", "fail", "info")
 CONDITIONS = ("", "if-absent", "if-present", "if-same", "if-changed")
 READS = frozenset([
     "get", "exists", "ttl", "hget", "hgetall", "hlen", "smembers", "scard", "zrange", "zrank", "zcard", "lrange",
-    "watch", "holds",
+    "watch", "holds", "outlives",
 ])  # fmt: skip
 MOVES = frozenset(["rename", "copy", "copyover"])
 """Their argument is a second key. A history has only their claims about each key (`zephyr.chaos.sim.move_client`)."""

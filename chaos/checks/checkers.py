@@ -106,6 +106,11 @@ class Verdict:
         return self
 
 
+def judged_share(judged: float, unjudged: float) -> str:
+    """Return which share of its cases a check has judged."""
+    return f"{judged / (judged + unjudged):.1%}" if judged + unjudged else "-"
+
+
 class Kept(NamedTuple):
     """An operation, and what its time says about it."""
 

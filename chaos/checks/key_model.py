@@ -53,7 +53,7 @@ _STEPS = {
     "": {
         "exists": "", "ttl": "", "watch": "", "delete": "", "flush": "", "drop": "", "del": "", "set": "tn?",
         "setnx": "tn?", "setxx": "t", "expire": "n", "persist": "", "keep": "", "put": "ttn?", "holds": "ttn?",
-        "take": "ttn?", "expireat": "n",
+        "take": "ttn?", "expireat": "n", "outlives": "",
     },
     "string": {
         "get": "", "getdel": "", "release": "t", "swap": "tt", "getset": "t", "incr": "n", "append": "t",
@@ -188,6 +188,7 @@ def run_step(held: Held | None, step: Step, expiry_in: Callable[[int], Expiry]) 
         return held._replace(expiry=(earliest_s - (name == "expireat"), latest_s)), 1
     results: dict[str, tuple[Held | None, StepReply]] = {
         "exists": (held, 1),
+        "outlives": (held, 1),
         "ttl": (held, "some" if has_ttl else "none"),
         "del": (None, 1),
         "persist": (held._replace(expiry=NEVER), int(has_ttl)),

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from itertools import accumulate
 from math import inf
 
-from zephyr.chaos.checks.history import History
+from zephyr.chaos.checks.history import Fault, History
 
 AFTERMATH_S = 3.0
 """Time in which nodes may still avoid a peer that has recovered, or wait for what they sent it."""
@@ -27,9 +27,10 @@ class Periods:
         return at > 0 and self._until_s[at - 1] >= from_s
 
 
-def fault_periods(history: History) -> Periods:
-    """Return when a sorted history had faults. Each lasts until all nodes are in sync, and `AFTERMATH_S` longer."""
+def fault_periods(history: History, faults: Iterable[Fault] | None = None, aftermath_s: float = AFTERMATH_S) -> Periods:
+    """Return when a sorted history had faults, or these. Each lasts until all nodes are in sync, and then some time."""
     recovered_s = [*(item.at_s for item in history.recoveries), inf]
     return Periods(
-        (item.at_s, recovered_s[bisect_left(recovered_s, item.until_s)] + AFTERMATH_S) for item in history.faults
+        (item.at_s, recovered_s[bisect_left(recovered_s, item.until_s)] + aftermath_s)
+        for item in (history.faults if faults is None else faults)
     )

@@ -16,11 +16,13 @@ from zephyr.chaos.checks.calls import Call, Step
 from zephyr.chaos.checks.checkers import Facts, eras
 from zephyr.chaos.checks.history import Fault, History, KeyFact
 from zephyr.chaos.checks.key_model import OK
-from zephyr.chaos.checks.periods import Periods
+from zephyr.chaos.checks.periods import Periods, fault_periods
 from zephyr.protocol.model import NodeId
 
 CLOCKS_AGREE_S = 0.5
 """A write that begins this long after another one has ended is newer by any clock that the guarantees allow."""
+PLANNED = ("leave", "restart")
+"""The faults of a node that was asked to stop, and has handed its data off or saved it."""
 LOST_FILE = "lost file"
 """The fault of a node whose state file did not count, or not all of it."""
 MINORITY_HAS_ETCD = "minority has etcd"
@@ -56,6 +58,12 @@ class Troubles:
         self._facts = facts = Facts(history)
         self.run = history.run
         self.faults = facts.faults
+        self._accidents = fault_periods(history, [item for item in history.faults if item.fault not in PLANNED])
+        planned = [item for item in history.faults if item.fault in PLANNED]
+        self._away = {
+            node: fault_periods(history, [item for item in planned if node in item.nodes], 0.0)
+            for node in self.run.nodes
+        }
         self.ring_changes = Periods(facts.unsettled)
         self.wrong_clocks = [(item.at_s, item.until_s + CLOCKS_AGREE_S) for item in facts.clock_faults]
         self._lost_files = [fault for fault in history.faults if fault.fault == LOST_FILE]
@@ -65,6 +73,22 @@ class Troubles:
         self._key_facts: dict[tuple[str, str], list[KeyFact]] = defaultdict(list)
         for fact in history.key_facts:
             self._key_facts[fact.key, fact.fact].append(fact)
+
+    def excuse_failure(self, call: Call) -> bool:
+        """Return whether a call may fail, or end with an unknown outcome."""
+        period = call.invoked_s, call.completed_s
+        away = [node for node, periods in self._away.items() if periods.touch(*period)]
+        if call.coordinator in away or len(away) > self.run.replicas - self._facts.quorum:
+            return True
+        return self._accidents.touch(*period) or (call.outcome == "info" and bool(away) and self._has_rival(call))
+
+    def _has_rival(self, call: Call) -> bool:
+        """Return whether another call may have changed the key meanwhile."""
+        return any(
+            other.invoked_s <= call.completed_s and other.completed_s >= call.invoked_s
+            for other in self._history.calls
+            if other is not call and not other.is_read and other.touches(call.key)
+        )
 
     def of_key(self, key: str) -> KeyTroubles:
         """Return those that have touched a key."""

@@ -2,12 +2,14 @@
 
 - `values`: the calls of each key have an order in which the model of a key gives their replies (`search`).
 - `values-decided`: the search for that order stayed within its budget.
-- `calm`: without a fault, no call fails, and no outcome is unknown.
+- `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through the
+  node that is away, those for which too few owners are left, and the unknown outcome of writes that compete for a key.
 
 This module says where docs/guarantees.md allows less than such an order:
 
     when                                         what may happen
-    the value was evicted                        a call finds nothing; after a read that did, the value may be back
+    the value was evicted                        a call finds nothing; after a read that did, the value may be back.
+                                                 But the step `outlives` still finds it: see `move_client`
     an outcome is unknown                        the call takes effect once, at any later time, or never
     a flush runs                                 a plain read finds nothing, and a later one the value
     a plain write overlaps a fault               calls that change nothing see it, then another value, then it again
@@ -98,13 +100,14 @@ class _Key:
         troubles, period = self._troubles, (call.invoked_s, call.completed_s)
         is_troubled = troubles.faults.touch(*period)
         is_unsure = call.outcome == "info" or troubles.ring_changes.touch(*period)
+        evicted_s = self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf)
         wrong_clocks_s = [from_s for from_s, until_s in troubles.wrong_clocks if until_s >= call.invoked_s]
         return Terms(
             call,
             is_required,
             self._over_s(call),
             may_miss=call.is_read and self._flushes.touch(*period),
-            evicted_s=self.own.last_eviction_s(call.completed_s if call.outcome != "info" else inf),
+            evicted_s=-inf if call.steps == (("outlives",),) else evicted_s,
             shows_early=not call.is_read and (is_unsure or (call.is_plain_write and is_troubled)),
             sees_early=is_required and is_troubled and not call.is_plain_write and not call.is_flush,
             may_lose_tag=bool(call.tag) and self._is_disturbed(call),
@@ -171,7 +174,7 @@ def _judge(key: _Key, positions_max: int) -> Iterator[Stuck | int]:
 def _check_calm(history: History, troubles: Troubles) -> Verdict:
     verdict = Verdict("calm")
     for call in history.calls:
-        if troubles.faults.touch(call.invoked_s, call.completed_s):
+        if troubles.excuse_failure(call):
             verdict.unknown += 1
             continue
         verdict.judged += 1

@@ -277,6 +277,7 @@ class Played(NamedTuple):
             for verdict in self.report.verdicts:
                 values |= {
                     f"judged {verdict.name}": verdict.judged,
+                    f"unjudged {verdict.name}": verdict.unknown,
                     f"violations {verdict.name}": verdict.violation_count,
                 }
         return values

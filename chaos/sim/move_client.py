@@ -10,9 +10,12 @@ it needs a place among the calls of its key. If the product has done less or mor
     outcome unknown        it may be gone, but only after a write          each write and removal may have taken effect
     any other error        none: nothing has changed                       none
 
+Whatever the reply, a write is taken back only if the old key has been removed or has expired. An eviction is no excuse,
+because both keys would be empty. In a full cache, the old key of some RENAMEs is evicted right after their first write.
+
 If a node dies during the write of a large collection, the new key may be left empty, as docs/guarantees.md says.
 
-An unknown outcome is an error for the check `calm`, unless another client has emptied one of the keys in between.
+An unknown outcome is an error for the check `calm`, unless one of the keys was emptied in between.
 """
 
 from __future__ import annotations
@@ -32,6 +35,8 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import reference_in
 from zephyr.redis.moves import NO_SUCH_KEY, Move, MoveError, advance
 from zephyr.redis.replies import CommandError, Error
+
+EVICTED_ONE_IN = 4
 
 
 @dataclass(slots=True)
@@ -108,9 +113,15 @@ class MoveClient:
                 sent.may_lack_body = is_reference and word == "info" and any(item.stopped for item in lives)
                 assert sent.content != _UNSEEN or word != "ok", "a state was written that no node had"
                 self._sent += [sent] if sent.content != _UNSEEN else []
+                if len(self._sent) == 1 and self._loses_old_key():
+                    self._simulation.evict(product_key(self._call.key))
             self.go_on(outcome)
 
         self._simulation.submit_then(simulated, request, done)
+
+    def _loses_old_key(self) -> bool:
+        call = self._call
+        return self._simulation.history.run.evicts and call.steps[0][0] == "rename" and not call.number % EVICTED_ONE_IN
 
     def _look_into(self, request: UpdateRequest) -> _Sent | None:
         now_s, names = self._simulation.now_s, [words[0] for words in request.commands]
@@ -133,7 +144,7 @@ class MoveClient:
         """Yield what the answered call says about its keys. The caller numbers them."""
         writes = [sent for sent in self._sent if sent.content is not None and sent.outcome != "unmet"]
         removals = [sent for sent in self._sent if sent.content is None and sent.outcome != "unmet"]
-        if ended.outcome == "fail" or (ended.outcome == "info" and not self._has_met_a_rival(writes, removals)):
+        if ended.outcome == "fail" or (ended.outcome == "info" and not self._has_met_a_rival(writes)):
             yield ended._replace(steps=(("watch",),))
         if ended.outcome == "fail":
             return
@@ -146,6 +157,9 @@ class MoveClient:
             yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
             if write.may_lack_body:
                 yield put._replace(outcome="info", steps=(("drop",),))
+        for removal in removals:
+            if removal.key == self._new:
+                yield self._timed(ended.key, ("outlives",), (ended.invoked_s, removal.from_s), 0)
         if ended.outcome == "info":
             yield from map(self._removal, removals if writes and writes[0].outcome == "ok" else [])
         elif ended.replies != (1,):
@@ -156,9 +170,10 @@ class MoveClient:
         elif ended.steps[0][0] == "rename":
             yield self._taken(ended.key, writes[-1], writes[0].until_s, ended)
 
-    def _has_met_a_rival(self, writes: list[_Sent], removals: list[_Sent]) -> bool:
-        """Return whether no request has failed, but one has found its key empty. Its claim says that too."""
-        found = [*writes[1:], *[sent for sent in removals if sent.key != self._new]]
+    def _has_met_a_rival(self, writes: list[_Sent]) -> bool:
+        """Return whether no request has failed, but one has found its key empty."""
+        takes = [sent for sent in self._sent if sent.content is None and sent.key != self._new]
+        found = [*writes[1:], *takes[-1:]]
         return not self._has_failed and not all(sent.existed for sent in found)
 
     def _removal(self, sent: _Sent) -> Call:
