@@ -61,6 +61,15 @@ REGISTRATION_4 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,7],"extensions":[["release","0.4.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":4}'
 )
+RECORD_5 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":5,"step":"settled","by":"n1","why":"upgraded to cluster version 5",'
+    b'"cluster_version":5,"cluster_id":"0ba2188b1a75e549"}'
+)
+REGISTRATION_5 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,8],"extensions":[["release","0.5.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":5}'
+)
 FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
 NEWER = {"cluster_version": CLUSTER_VERSION_MAX + 1}
 
@@ -106,6 +115,13 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
     assert record.version > earlier.next("n1", "much later", above=1 << 31).version
 
 
+def test_a_record_of_version_5_keeps_the_id_and_the_fence_and_outranks_version_4():
+    record, earlier = decode_record(RECORD_5), decode_record(RECORD_4)
+    assert record == earlier.upgrade("n1", 5)
+    assert record.shape == FIRST.shape
+    assert record.version > earlier.next("n1", "much later", above=1 << 31).version
+
+
 def test_a_flush_mark_names_its_database_unless_that_is_0():
     marks = tuple(
         FlushMark(b"", bytes([number] * 16), 1_700_000_060_000, database)
@@ -147,7 +163,7 @@ def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
 
 def test_registrations_of_all_versions_are_read_and_may_grow():
     assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
-    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3), (4, REGISTRATION_4)):
+    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3), (4, REGISTRATION_4), (5, REGISTRATION_5)):
         current, more = member(3 + version).extended(release=f"0.{version}.0"), ((3, 1024), "0123456789abcdef", version)
         assert encode_registration(current, *more) == text
         assert decode_registration("n1", changed(text, later=1)) == Registration(current, 0, 0, *more)

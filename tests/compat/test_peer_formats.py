@@ -9,6 +9,7 @@ from pathlib import Path
 import msgpack
 import pytest
 
+from zephyr.compat.wire._update_texts import TAKES_LONG
 from zephyr.protocol import operations as op
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
@@ -21,7 +22,6 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
-from zephyr.replication.updates.deciding import TAKES_LONG
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.endings import DELETION, eviction_ending
 from zephyr.store.entry import Entry
@@ -179,8 +179,18 @@ VERSION_4 = {
         op.UpdateOutcome("", "", None, VERSION, True, 2, 3, (), pack_reply([lend(Draft(Entry(b"v"), 0, 1)), 1])),
     ),
 }
-BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4}
-CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4
+VERSION_5 = {
+    "update without room": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
+        op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),
+    ),
+    "update that takes long": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500),
+        op.UpdateOutcome("overloaded", "in any words", None, b"", False, 0, 0, (), signal=1),
+    ),
+}
+BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}
+CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")

@@ -14,7 +14,7 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
 
-FENCED = {1: "run the same release", 2: "upgrade this node", 3: "upgrade this node"}
+FENCED = {1: "run the same release", 2: "upgrade this node", 3: "upgrade this node", 4: "upgrade this node"}
 
 
 async def identities(cluster):
@@ -111,8 +111,7 @@ def check_logs(cluster, loads_min):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
-async def test_release_0_4_upgrades_and_rolls_back_even_after_finish(start_cluster, tmp_path, etcd):
-    """Both releases have cluster version 4, so nothing is refused meanwhile and nothing is left to finish."""
+async def test_release_0_4_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, etcd):
     old = old_program(4)
     flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s", "--evict-after", "1h"]
     cluster = await start_cluster(3, *flags, etcd=etcd, program=old, redis=True)
@@ -132,8 +131,7 @@ async def test_release_0_4_upgrades_and_rolls_back_even_after_finish(start_clust
             await upgrade.wait_healthy()
         await upgrade.roll(NEW, second, third)
         assert await running() == [__version__] * 3
-        assert (await upgrade.status())["state"] == "finished"
-        await upgrade.finish()
+        assert (await upgrade.status())["state"] == "ready"
 
         await upgrade.roll(old, first)
         assert await running() == ["0.4.0", __version__, __version__]
@@ -141,6 +139,16 @@ async def test_release_0_4_upgrades_and_rolls_back_even_after_finish(start_clust
             assert "warning" not in await upgrade.restart_all(program)
             assert await running() == [release] * 3
         assert await identities(cluster) == {(4, cluster_id)}
+
+        await upgrade.finish()
+        assert await identities(cluster) == {(5, cluster_id)}
+        await upgrade.stop(third)
+        third.program = old
+        cluster.start(third)
+        await until(lambda: third.ended, "the old release exits")
+        assert (third.process.returncode != 0, FENCED[4] in third.log.read_text()) == (True, True)
+        third.kill()
+        await upgrade.start(third, NEW)
     assert heavy.refusals == []
     assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
     check_logs(cluster, 3)
@@ -178,7 +186,7 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
         for program in (old, NEW) * is_long:
             await upgrade.roll(program)
         await upgrade.finish()
-        assert await identities(cluster) == {(4, cluster_id)}
+        assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         assert await heavy.prune(second, "long", 10_000)
         if is_long:
             refusals = [*heavy.refusals]

@@ -7,10 +7,11 @@ from test_replication import IDS, Cluster
 
 from zephyr.protocol.keys import in_database, key_name
 from zephyr.protocol.model import Failure, Outcome
-from zephyr.redis.dumps import STATE_PASSED
+from zephyr.protocol.requests import Signal
 from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advance
 from zephyr.redis.replies import CommandError
 from zephyr.redis.requests import replies_for, request_for
+from zephyr.replication.jobs import refused
 from zephyr.store.large import states
 
 UNKNOWN = Failure.UNKNOWN
@@ -187,7 +188,7 @@ def test_at_version_3_a_copy_reads_again_if_its_state_has_passed(passed, reply):
     copy = Command(keys, keys.fresh(2), keys.fresh(), may_replace=True)
     for _ in range(passed):
         copy.step()
-        copy.step(Outcome(Failure.UNAVAILABLE, STATE_PASSED), is_applied=False)
+        copy.step(refused("in any words", signal=Signal.STATE_PASSED), is_applied=False)
     assert copy.finish() == reply
 
 

@@ -122,6 +122,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "readers": ("text.readers",),
     "readiness": ("node.readiness",),
     "redact": ("text.redact",),
+    "redis.reply_room": ("compat.wire._update_texts",),
     "replication.catch_up": ("replication.repair.rebalancing",),
     "replication.clock_probe": ("compat.wire.clock_probe", "replication.flush_versions"),
     "replication.compare": ("replication.repair.anti_entropy",),

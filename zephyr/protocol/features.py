@@ -71,3 +71,8 @@ ENDINGS: Final = 4
 """Marks and the tombstones of updates tell why their key has no value."""
 READINESS_REPORTS: Final = 4
 """Nodes tell those with a Sentinel port whether they are ready."""
+
+# --- release 0.5 ------------------------------------------------------------------------------------------
+
+SIGNALS: Final = 5
+"""What a coordinator must do about an update is in fields of its outcome, and not in the text of an error."""

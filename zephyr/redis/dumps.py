@@ -30,7 +30,6 @@ from zephyr.store.slices import ITEM_WORK, Work
 
 DUMPS: Final = Group("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."
-STATE_PASSED: Final = "no owner of the source key has that value any longer"
 LEND: Final = b"lend"
 """It begins a block, and runs before any change of its round. So its state is one that the round has read."""
 _STRING_TAG: Final = b"Zs"

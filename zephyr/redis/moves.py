@@ -29,11 +29,12 @@ from zephyr.protocol import features
 from zephyr.protocol.keys import Key, key_database, key_name
 from zephyr.protocol.limits import copy_s
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, Request, UpdateRequest
+from zephyr.protocol.requests import Signal
 from zephyr.protocol.versions import needs_version
 from zephyr.redis.draft import Draft
-from zephyr.redis.dumps import BUSY, LEND, STATE_PASSED, dump, reference_to
+from zephyr.redis.dumps import LEND, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
-from zephyr.redis.requests import request_for, watch_condition
+from zephyr.redis.requests import update_for, watch_condition
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
 from zephyr.store.record import record_is_tombstone, record_is_valid
@@ -133,7 +134,7 @@ class Move:
             try:
                 yield from self._write(self._content, may_replace=may_replace)
             except MoveError as error:
-                if not attempts_left or error.outcome.detail != STATE_PASSED:
+                if not attempts_left or error.outcome.signal is not Signal.STATE_PASSED:
                     raise
             else:
                 return
@@ -145,7 +146,7 @@ class Move:
 
     def _borrow(self, then: list[list[bytes]]) -> Steps:
         """Read the old key in an update, whose owner keeps the body for a while, whatever becomes of the key."""
-        outcome = yield request_for(self._old, [[LEND], *then], self._settings.value_max)
+        outcome = yield update_for(self._old, [[LEND], *then], self._settings.value_max)
         record, self._record = _replies(outcome)[0], b""
         if record is None:
             self._content = None
@@ -165,23 +166,20 @@ class Move:
     def _write(self, content: Content, *, may_replace: bool) -> Steps:
         """Write the new key. Unlike a plain write, an update tells for certain whether the key had a value."""
         self.is_split = True
+        conditions: tuple[Condition, ...] = () if may_replace else (watch_condition(None),)
         if content.string is not None:
-            conditions: tuple[Condition, ...] = () if may_replace else (watch_condition(None),)
-            outcome = yield UpdateRequest(self._new, "put", conditions, content.string)
-            if outcome.failure is Failure.PRECONDITION:
-                return
-            _succeeded(outcome)
+            request = UpdateRequest(self._new, "put", conditions, content.string)
         else:
             words = [b"restore", key_name(self._new), b"%d" % content.expires_unix_ms, content.payload, b"absttl"]
-            request = request_for(self._new, [[*words, b"replace"] if may_replace else words], self._settings.value_max)
+            request = update_for(self._new, [[*words, b"replace"]], self._settings.value_max, conditions)
             if content.size_bytes:
                 request.timeout_s = self._settings.request_timeout + copy_s(content.size_bytes)
-            outcome = yield request
-            reply = _replies(outcome)[0]
-            if isinstance(reply, Error):
-                if reply.text == BUSY:
-                    return
-                raise CommandError(reply.text)
+        outcome = yield request
+        if outcome.failure is Failure.PRECONDITION:
+            return
+        _succeeded(outcome)
+        if content.string is None and isinstance(reply := _replies(outcome)[0], Error):
+            raise CommandError(reply.text)
         self._written, self.has_written = outcome, True
 
     # --- removing the old key -------------------------------------------------------------------------
@@ -226,7 +224,7 @@ class Move:
     def _dump_and_delete(self) -> Steps:
         name = key_name(self._old)
         block = [[b"dump", name], [b"pexpiretime", name], [b"del", name]]
-        outcome = yield request_for(self._old, block, self._settings.value_max)
+        outcome = yield update_for(self._old, block, self._settings.value_max)
         payload, expires_unix_ms, _ = _replies(outcome)
         if payload is None:
             self._content = None

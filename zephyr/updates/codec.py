@@ -12,8 +12,8 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import BATCH_BYTES_MAX, FRAME_OVERHEAD_BYTES
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpdate, UpdateOutcome
+from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
-from zephyr.redis.dumps import STATE_PASSED as STATE_PASSED  # noqa: PLC0414  # replication takes it from here
 from zephyr.redis.dumps import lends, reference_in
 from zephyr.redis.replies import Error, Reply, pack_reply, unpack_reply, unpacking_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
@@ -27,6 +27,7 @@ LONG_REPLIES_BYTES: Final = 2 << 20
 """Longer replies are decoded in slices."""
 _BLOCK: Final = Decoder(list[Annotated[list[bytes], Meta(min_length=1)]])
 _FAILURES: Final = {"": None, **{failure.value: failure for failure in Failure}}
+_SIGNALS: Final = {signal.value: signal for signal in Signal}
 
 
 def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
@@ -42,6 +43,8 @@ def encode_update(request: UpdateRequest, left_s: float) -> ForwardUpdate:
         request.quorum,
         max(1, int(left_s * 1000)),
         request.sent_version,
+        0,
+        request.room_bytes,
     )
 
 
@@ -61,7 +64,7 @@ def decode_update(message: ForwardUpdate) -> UpdateRequest:
     )
     if request.kind == "commands":
         request.commands, request.value = decode_block(message.value), b""
-        request.seed, request.step = message.step, 0
+        request.seed, request.step, request.room_bytes = message.step, 0, message.room_bytes
     return request
 
 
@@ -104,6 +107,8 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
         outcome.asked,
         outcome.hinted,
         b"" if outcome.replies is None else pack_reply(outcome.replies),
+        0 if outcome.signal is NO_SIGNAL else outcome.signal.value,
+        outcome.missing_bytes,
     )
 
 
@@ -124,7 +129,9 @@ def decode_outcome(reply: UpdateOutcome, request: UpdateRequest, decoded: Reply 
         return None
     failure = _FAILURES[reply.failure]
     outcome = Outcome(failure, reply.detail, record, reply.version, reply.existed, reply.answered, reply.asked)
-    outcome.hinted = reply.hinted
+    outcome.hinted, outcome.missing_bytes = reply.hinted, reply.missing_bytes
+    if reply.signal:
+        outcome.signal = _SIGNALS.get(reply.signal, NO_SIGNAL)
     if request.kind == "commands" and failure is None:
         try:
             replies = outcome.replies = unpack_reply(reply.replies) if decoded is None else decoded

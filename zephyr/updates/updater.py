@@ -182,7 +182,7 @@ class Decision:
             self._updater.note_slow(request)
         if has_ended:
             outcome = Outcome()
-            outcome.replies = run.replies()
+            outcome.replies, outcome.missing_bytes = run.replies(), run.missing_bytes
             self._end(draft, request, run.entry, outcome)
         return has_ended
 
@@ -272,6 +272,7 @@ class Updater:
     def block_run(self, draft: Draft, request: UpdateRequest) -> BlockRun:
         """Return the run of an update's commands. Before cluster version 3, peers may read only short frames."""
         run = BlockRun(draft, request.commands, self._scripts)
+        run.room_bytes = request.room_bytes
         run.single_bytes_max = self._reply_bytes_max if draft.cluster_version >= features.LONG_FRAMES else 0
         return run
 

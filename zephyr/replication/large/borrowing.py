@@ -11,17 +11,18 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from zephyr.compat.wire._update_texts import STATE_PASSED
 from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
 from zephyr.protocol.operations import Message, PullSnapshot, Refusal, SnapshotPage
+from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import Context, Job, refused
 from zephyr.ring.slots import key_slot
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import body_bytes, is_ranked, state_of
 from zephyr.store.large.loans import Loan
 from zephyr.store.store import VALUE_SHARE_MAX
-from zephyr.updates.codec import STATE_PASSED
 
 PAGE_TIMEOUT_S: Final = 0.5
 ROOM_WAIT_S: Final = 0.005
@@ -86,7 +87,7 @@ class Borrowing(Job[ReadRequest]):
             self.ask_alone(self._sources[0], PullSnapshot(self.request.key, snapshot.state, snapshot.start), now)
             self.wake_at(now.monotonic_s + PAGE_TIMEOUT_S)
         else:
-            self.end(refused(STATE_PASSED), now)
+            self.end(refused(STATE_PASSED, signal=Signal.STATE_PASSED), now)
 
     def wake(self, now: Instant) -> None:
         """Look for room again, or pass over a silent owner."""

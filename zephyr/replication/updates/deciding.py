@@ -7,8 +7,8 @@ After that, it is *long*:
 - It reads the key again before it writes, under a new version. If it finds another value, it decides again;
   or it passes its updates on, if a round of the key's first owner has written that value.
 
-A coordinator waits only until the deadline that it has sent. So the owner returns its update as `TAKES_LONG`, without
-any effect, and the coordinator offers it again with `EXTRA_S`.
+A coordinator waits only until the deadline that it has sent. So the owner returns its update with
+`Signal.TAKES_LONG`, without any effect, and the coordinator offers it again with `EXTRA_S`.
 """
 
 from __future__ import annotations
@@ -25,8 +25,6 @@ EXTRA_S: Final = 30.0
 """The most by which long rounds move the deadline of an update."""
 WRITE_FACTOR: Final = 3
 """The write gets this many times as long as the slices took, because each replica needs as many for the step."""
-TAKES_LONG: Final = "a long command on this key needs more time"
-"""The detail of `Failure.OVERLOADED`."""
 
 
 class Deciding(Task):

@@ -26,10 +26,13 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from zephyr.compat.wire._update_texts import OWNER_IS_BUSY, read_signal
+from zephyr.protocol import features
 from zephyr.protocol.events import Effect, LoopWorked, Note, PeerAnswered
 from zephyr.protocol.keys import Key, key_name
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
 from zephyr.protocol.operations import Refusal, UpdateOutcome, reply_of
+from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import Context
 from zephyr.ring.slots import key_slot
 from zephyr.updates.codec import encode_update
@@ -110,7 +113,10 @@ class Fitness:
         [outcome] = outcomes
         is_probe = key_name(key).startswith(_KEY_PREFIX)
         if is_probe and outcome.failure in _PASSED and (self._is_busy or self._has_long_work()):
-            outcome.mark_owner_busy()
+            if self._context.calls.has(features.SIGNALS):
+                outcome.signal = Signal.OWNER_IS_BUSY.value
+            else:
+                outcome.detail = OWNER_IS_BUSY
         return outcome
 
     def doubt(self, node_id: NodeId, now: Instant) -> None:
@@ -168,7 +174,9 @@ class Fitness:
             return
         took_s, late = now.monotonic_s - probe.sent_s, self._late.pop(node_id, 0)
         distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
-        if took_s > max(distant_s, self._loaded_s(node_id)) and not reply.is_owner_busy():
+        if not self._context.calls.has(features.SIGNALS):
+            read_signal(reply)
+        if took_s > max(distant_s, self._loaded_s(node_id)) and reply.signal != Signal.OWNER_IS_BUSY.value:
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
                 self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
