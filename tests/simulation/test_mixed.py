@@ -7,6 +7,7 @@ from zephyr.chaos.sim import mixed_scenarios
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.protocol.model import UpdateRequest
+from zephyr.redis import moves
 from zephyr.redis.moves import Move
 from zephyr.redis.requests import watch_condition
 from zephyr.replication import write_states
@@ -15,6 +16,7 @@ from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
 from zephyr.replication.updates.rounds import UpdateQueue
 from zephyr.replication.write_states import OwnerState, Step, owners_in
+from zephyr.store.endings import DELETED
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.head import NO_STATE, base_of, changes_in, is_head, state_of
 from zephyr.store.memory import Memory
@@ -123,6 +125,13 @@ def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, s
     """About ten RENAMEs of each run meet an update of their old key."""
     monkeypatch.setattr(Move, "_remove_old", leaves_an_old_key_that_has_changed)
     assert any(": take " in text for text in violations(MixedRun(seed)))
+
+
+@pytest.mark.thorough
+def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch):
+    monkeypatch.setattr(moves, "ending_cause", lambda _ending: DELETED)
+    monkeypatch.setattr(Move, "_was_evicted_unchanged", lambda *_: False)
+    assert any("outlives" in text for seed in (5, 1, 9, 17) for text in violations(MixedRun(seed)))
 
 
 @pytest.mark.thorough

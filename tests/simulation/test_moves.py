@@ -12,7 +12,9 @@ from zephyr.redis.moves import ATTEMPTS_MAX, NO_SUCH_KEY, Move, MoveError, advan
 from zephyr.redis.replies import CommandError
 from zephyr.redis.requests import replies_for, request_for
 from zephyr.replication.jobs import refused
+from zephyr.ring.slots import key_slot
 from zephyr.store.large import states
+from zephyr.store.large.steps import LOG_MS
 
 UNKNOWN = Failure.UNKNOWN
 KINDS = {  # The command that adds an item, and the one that counts the items.
@@ -208,7 +210,8 @@ def test_what_happens_to_the_old_key_meanwhile_counts_before_or_after_the_rename
         }
 
     assert results("set", "x") == {("OK", "OK", "none", "string", False), ("OK", "OK", "string", "hash", False)}
-    assert results("del") == {(NO_SUCH_KEY, 1, "none", "none", False), ("OK", 0, "none", "hash", False)}
+    unsure = [(UNKNOWN, 1, "none", "hash", False)] * (version < 4)  # Its tombstones do not tell their cause.
+    assert results("del") == {(NO_SUCH_KEY, 1, "none", "none", False), ("OK", 0, "none", "hash", False), *unsure}
     assert results("expire", "99") == {("OK", 1, "none", "hash", True), ("OK", 0, "none", "hash", False)}
 
 
@@ -270,4 +273,52 @@ def test_two_renames_in_any_order_end_as_in_redis_or_say_that_they_do_not_know(v
     for replies, names in in_each_order(start):
         left = tuple(map(keys.count, names))
         assert any(left)
-        assert left in possible or (UNKNOWN in replies and name != "two collectors"), replies
+        assert left in possible or (UNKNOWN in replies and (name != "two collectors" or version < 4)), replies
+
+
+def evict(keys, key):
+    keys.wait(0.01)
+    for simulated in keys.simulation.nodes.values():
+        simulated.node.store.lose(key_slot(key), key)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("version", "form"), VERSIONS_AND_FORMS[:2])
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_an_eviction_of_the_old_key_at_any_step_never_empties_a_new_key_that_was_written(version, form, is_changed):
+    keys = Keys(version, form)
+
+    def start():
+        old, new = keys.fresh(2), keys.fresh()
+        return [Command(keys, old, new), Other(lambda: (is_changed and keys.add(old), evict(keys, old)))], old, new
+
+    found = {(reply, keys.count(old), keys.count(new)) for (reply, _), old, new in in_each_order(start)}
+    assert found == {(NO_SUCH_KEY, 0, 0), ("OK", 0, 2), *[(UNKNOWN, 0, 2)] * is_changed}
+
+
+@pytest.mark.parametrize("is_copy", [False, True], ids=["rename", "copy"])
+def test_two_keys_with_one_body_count_it_once_at_each_owner_until_one_changes(is_copy):
+    keys = Keys(5, memory=4 << 20, replicas=len(IDS))
+    stores = [simulated.node.store for simulated in keys.simulation.nodes.values()]
+    old, new, others = keys.fresh(), keys.fresh(), [keys.fresh() for _ in range(15)]
+    for number in range(10):
+        keys.run(old, "hset", str(number), "x" * 100_000)
+    keys.wait(LOG_MS / 1000 + 2)
+    for key in others:
+        keys.run(key, "set", "x" * 100_000)
+    keys.wait(0.1)
+    before = [store.bytes_used for store in stores]
+    assert min(before) + 1_000_000 > stores[0].bytes_max
+    command = Command(keys, old, new, may_replace=True if is_copy else None)
+    while command.request is not None:
+        command.step()
+        keys.wait(0.05)
+        assert max(store.bytes_used - used for store, used in zip(stores, before, strict=True)) < 10_000
+    assert (keys.count(old), keys.count(new), sum(store.evictions for store in stores)) == (10 * is_copy, 10, 0)
+    for key in others:
+        keys.run(key, "del")
+    keys.add(new)
+    keys.wait(4)
+    for store in stores:
+        store.check_invariants()
+        assert store.bytes_used // 1_000_000 == 1 + is_copy

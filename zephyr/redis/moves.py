@@ -6,14 +6,19 @@ RENAME writes the new key before it removes the old one, so that no failure empt
 if that is unchanged. Otherwise it *takes* it: one update removes the key and returns what it held. Each other update
 of the old key is therefore either in what was taken, or starts a new value.
 
-    the take finds   and the new key                so RENAME
-    a value          still has one                  writes the new key again, and replies OK
-    a value          was removed meanwhile          does the same, but whoever removed it may have the content too *
-    nothing          has expired with its content   replies OK
-    nothing          has only this RENAME's write   deletes it, and replies that there is no such key
-    nothing          has or had any other           leaves it, because another RENAME may have moved the content there *
+    the take finds          and the new key                so RENAME
+    a value                 still has one                  writes the new key again, and replies OK
+    a value                 was removed meanwhile          does the same, but its remover may have the content too *
+    nothing                 has expired with its content   replies OK
+    the copied state lost   has that state                 replies OK
+    a removal               has only this RENAME's write   deletes it, and replies that there is no such key
+    a removal               has or had any other           leaves it: another RENAME may have moved the content there *
+    nothing else            has an earlier state           leaves it: it may be the only copy *
 
 * The outcome is unknown. So it is after any failure that follows the first write.
+
+A *removal* is a deletion, a flush or an expiry that the owners vouch for. A key that is merely absent may have been
+evicted. The take therefore deletes only a key that exists, so that its tombstone does not hide the cause.
 
 Before cluster version 4, an owner keeps no body of a deleted key, and only DUMP can take a value. For a collection that
 is too large for that, RENAME starts again, until it finds the old key unchanged.
@@ -35,14 +40,16 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, dump, reference_to
 from zephyr.redis.replies import OK, CommandError, Error, Reply
 from zephyr.redis.requests import update_for, watch_condition
+from zephyr.store.endings import DELETED, EXPIRED, FLUSHED, ending_cause
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.head import body_bytes, is_head
-from zephyr.store.record import record_is_tombstone, record_is_valid
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone, record_is_valid
 from zephyr.store.slices import at_once
 
 ATTEMPTS_MAX: Final = 8
 """How often a command reads the old key, while that changes too fast to be copied or deleted."""
 NO_SUCH_KEY: Final = "ERR no such key"
+_IF_PRESENT: Final = (Condition(is_match=True, versions=()),)
 
 Steps: TypeAlias = Generator[Request, Outcome, None]
 """They set `Move.reply`, or raise `CommandError` or `MoveError`."""
@@ -91,6 +98,10 @@ class Move:
         self._now_unix_ms = now_unix_ms
         self._record = b""
         """That of the old key, if `_content` is from a plain read."""
+        self._version = b""
+        """That of the old key at the last plain read."""
+        self._taken = Outcome()
+        """The outcome of the last attempt to delete the old key."""
         self._content: Content | None = None
         """What the old key held when it was last read or taken."""
         self._written = Outcome()
@@ -128,7 +139,7 @@ class Move:
         for attempts_left in range(ATTEMPTS_MAX - 1, -1, -1):
             yield from self._read()
             if is_head(self._record) and self._cluster_version >= features.LENDING:
-                yield from self._borrow([])
+                self._take_lent((yield update_for(self._old, [[LEND]], self._settings.value_max)))
             if self._content is None:
                 return
             try:
@@ -142,11 +153,11 @@ class Move:
     def _read(self) -> Steps:
         outcome = yield ReadRequest(self._old)
         self._record = _succeeded(outcome).record or b""
+        self._version = self._record[:VERSION_BYTES]
         self._content = self._content_of(self._record) if self._record else None
 
-    def _borrow(self, then: list[list[bytes]]) -> Steps:
-        """Read the old key in an update, whose owner keeps the body for a while, whatever becomes of the key."""
-        outcome = yield update_for(self._old, [[LEND], *then], self._settings.value_max)
+    def _take_lent(self, outcome: Outcome) -> None:
+        """Read the reply to LEND, whose owner keeps the body for a while, whatever becomes of the key."""
         record, self._record = _replies(outcome)[0], b""
         if record is None:
             self._content = None
@@ -185,28 +196,38 @@ class Move:
     # --- removing the old key -------------------------------------------------------------------------
 
     def _remove_old(self) -> Steps:
-        """Leave the content under the new name only. If the old key is gone, try to take the write back."""
+        """Leave the content under the new name only. If the old key was removed, try to take the write back."""
         for _ in range(ATTEMPTS_MAX):
             copied, written = self._content, self._written
             assert copied is not None
-            if self._record:
-                deleted = yield UpdateRequest(self._old, "delete", (watch_condition(self._record),))
-                if deleted.failure is not Failure.PRECONDITION:
-                    _succeeded(deleted)
-                    return
+            if self._record and (yield from self._deletes_unchanged()):
+                return
             may_take = self._cluster_version >= features.LENDING or self._may_dump(copied)
             if may_take:
                 yield from self._take(copied)
             else:
                 yield from self._copy(may_replace=True)
             if self._content is None:
-                yield from self._withdraw(copied)
-                return
-            if self._written is not written and not self._written.existed and not self._has_expired(copied):
+                if (yield from self._settles_absence(copied)):
+                    return
+                self._content, self._record = copied, b""
+            elif self._written is not written and not self._written.existed and not self._has_expired(copied):
                 raise CommandError("another client has removed the new key meanwhile, and may have its content too")
-            if may_take:
+            elif may_take:
                 return
+        if self._cluster_version >= features.LENDING:
+            raise CommandError("other clients keep removing the old key and writing it again")
         raise CommandError(needs_version(features.LENDING, "renaming a key of this size while it keeps changing"))
+
+    def _deletes_unchanged(self) -> Generator[Request, Outcome, bool]:
+        self._taken = yield UpdateRequest(self._old, "delete", (watch_condition(self._record),))
+        if self._taken.failure is Failure.PRECONDITION:
+            return self._was_evicted_unchanged()
+        _succeeded(self._taken)
+        return True
+
+    def _was_evicted_unchanged(self) -> bool:
+        return self._taken.failure is Failure.PRECONDITION and self._taken.version == self._version != b""
 
     def _may_dump(self, content: Content) -> bool:
         """Return whether DUMP will succeed, with room for the key to grow meanwhile."""
@@ -214,34 +235,38 @@ class Move:
 
     def _take(self, copied: Content) -> Steps:
         """Delete the old key and learn what it held, in one update. Write that, unless it is the copied state."""
-        if self._cluster_version >= features.LENDING:
-            yield from self._borrow([[b"del", key_name(self._old)]])
+        name, is_lent = key_name(self._old), self._cluster_version >= features.LENDING
+        reads = [[LEND]] if is_lent else [[b"dump", name], [b"pexpiretime", name]]
+        self._taken = yield update_for(self._old, [*reads, [b"del", name]], self._settings.value_max, _IF_PRESENT)
+        if self._taken.failure is Failure.PRECONDITION:
+            self._content = None
+        elif is_lent:
+            self._take_lent(self._taken)
         else:
-            yield from self._dump_and_delete()
+            self._take_dumped(self._taken)
         if self._content is not None and not self._content.is_same_state(copied):
             yield from self._write(self._content, may_replace=True)
 
-    def _dump_and_delete(self) -> Steps:
-        name = key_name(self._old)
-        block = [[b"dump", name], [b"pexpiretime", name], [b"del", name]]
-        outcome = yield update_for(self._old, block, self._settings.value_max)
+    def _take_dumped(self, outcome: Outcome) -> None:
         payload, expires_unix_ms, _ = _replies(outcome)
-        if payload is None:
-            self._content = None
-        elif isinstance(payload, bytes) and isinstance(expires_unix_ms, int):
-            self._content = Content(payload, max(0, expires_unix_ms))
-        else:
+        if not isinstance(payload, bytes) or not isinstance(expires_unix_ms, int):
             raise CommandError("the old key has got a value that DUMP cannot move")
+        self._content = Content(payload, max(0, expires_unix_ms))
 
-    def _withdraw(self, copied: Content) -> Steps:
-        """Take the write back, because the old key has gone since: by another command, or with its expiry."""
-        if self._has_expired(copied):
-            return
+    def _settles_absence(self, copied: Content) -> Generator[Request, Outcome, bool]:
+        """Find out why the old key was absent, and act on that. Return False if it has a value again."""
+        if self._has_expired(copied) or self._was_evicted_unchanged():
+            return True
+        outcome = yield ReadRequest(self._old)
+        if _succeeded(outcome).record is not None:
+            return False
+        if ending_cause(outcome.ending) not in (DELETED, FLUSHED, EXPIRED):
+            raise CommandError("the old key has gone meanwhile, and may have been evicted with later updates")
         if self._written.version and not self._written.existed:
             outcome = yield UpdateRequest(self._new, "delete", (Condition(True, (self._written.version,)),))
             if outcome.failure is None:
                 self.has_written = False
-                return
+                return True
         raise CommandError("another client has removed the old key meanwhile")
 
     def _has_expired(self, content: Content) -> bool:

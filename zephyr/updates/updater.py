@@ -155,7 +155,8 @@ class Decision:
                 return True
             if not _are_met(request.conditions, None if entry is None else etag):
                 found = "the key has no value" if entry is None else "the key has another value"
-                self.outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}"))
+                lost = base.origin if base.is_ghost and not self.outcomes else b""
+                self.outcomes.append(Outcome(Failure.PRECONDITION, f"the condition is not met: {found}", None, lost))
                 return True
         draft = self._updater.draft(entry, request, self._version, self._now_unix_ms)
         if request.kind == "commands":

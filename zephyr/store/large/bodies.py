@@ -66,7 +66,7 @@ class Bodies:
         self.awaited: dict[Key, bytes] = {}
         """The keys that lacked their bodies at `await_lacking`, until they have that state or a later one."""
         self.kept_bytes = 0
-        """Memory beside what the heads count."""
+        """Memory beside what the heads count. It is negative if they count a body twice."""
         self.owed_bytes = 0
         """Memory for which the store may make room in slices: it is not in use yet, or only for a short time."""
         self.offered: dict[bytes, Body] = {}
@@ -89,11 +89,11 @@ class Bodies:
         self._offered_bytes: dict[bytes, int] = {}
 
     def find(self, key: Key, state: bytes) -> Body | None:
-        """Return the body of a key in a state. It is the same at each node that has it, owner or not."""
+        """Return the body of a key in a state. It is the same at each node that has it, under whichever key."""
         holding = self.holdings.get(key)
         link = None if holding is None else holding.latest
         if link is None or link.state != state:
-            link = self._states.kept.get(state)
+            link = self._states.kept.get(state) or self._states.latest.get(state)
         return self.offered.get(state) if link is None else link.body
 
     def pin(self, state: bytes) -> None:
@@ -403,7 +403,7 @@ class Bodies:
 
     def _count(self) -> None:
         passing_bytes = self._states.pinned_bytes + self._backlogs.bytes_used + self._new_bytes + self.loans.bytes_used
-        self.kept_bytes = self._states.recent_bytes + self._log.bytes_used + passing_bytes
+        self.kept_bytes = self._states.recent_bytes + self._log.bytes_used + passing_bytes - self._states.shared_bytes
         self.owed_bytes = self._unused_bytes + passing_bytes
 
     def check_invariants(self, heads: dict[Key, bytes]) -> None:

@@ -7,6 +7,9 @@
 
 The states of one key form a chain that ends with its latest body. Each is charged for the leaves and nodes that the
 next one does not share, so the charges add up to what the chain keeps alive.
+
+After a RENAME or COPY, two chains end with the same map. Each is charged for all of it, and `shared_bytes` makes up for
+that until one of them changes.
 """
 
 from __future__ import annotations
@@ -45,6 +48,8 @@ class Link:
         """Its charge. The latest body has none, because the store counts it for the head."""
         self.doubtful_bytes = 0
         self.is_recent = False
+        self.is_end = False
+        """Whether it has been the end of its chain ever since it was made."""
 
 
 class States:
@@ -52,6 +57,12 @@ class States:
 
     def __init__(self, memory_bytes: int, unfreed: Unfreed) -> None:
         self.kept: dict[bytes, Link] = {}
+        self.latest: dict[bytes, Link] = {}
+        """The states that heads count."""
+        self.shared_bytes = 0
+        """What is charged more than once."""
+        self._ends: dict[Ordered, int] = {}
+        """Map -> the number of chains that end with it."""
         self.recent_bytes = 0
         self.pinned_bytes = 0
         """Memory of the kept states that are not recent."""
@@ -68,8 +79,11 @@ class States:
 
     def succeed(self, latest: Link | None, state: bytes, body: Body) -> Link:
         """Return the new end of a chain. The earlier one becomes a recent state."""
-        link = Link(state, body)
+        link = self.latest[state] = Link(state, body)
+        self._count_end(link, is_end=True)
         if latest is not None:
+            self._supersede(latest)
+            self._count_end(latest, is_end=False)
             link.older, latest.newer, latest.is_recent = latest, link, True
             self._recent.append((latest.state, self._now_ms))
             self._keep(latest)
@@ -78,6 +92,8 @@ class States:
 
     def end(self, latest: Link) -> None:
         """Give up a chain, except for its pinned and lent states."""
+        self._supersede(latest)
+        self._count_end(latest, is_end=True)
         link = latest
         while link.older is not None:
             link = link.older
@@ -87,6 +103,19 @@ class States:
             self._age(link)
             link = following
         self._keep(latest)
+
+    def _supersede(self, link: Link) -> None:
+        if self.latest.get(link.state) is link:
+            del self.latest[link.state]
+
+    def _count_end(self, link: Link, *, is_end: bool) -> None:
+        if link.is_end != is_end:
+            link.is_end, entries = is_end, link.body.entries
+            before = self._ends.pop(entries, 0)
+            if count := before + (1 if is_end else -1):
+                self._ends[entries] = count
+            if before and count:
+                self.shared_bytes += (count - before) * entries.size_bytes
 
     def _keep(self, link: Link) -> None:
         if (twin := self.kept.get(link.state)) is not None:  # An undone step has made this state the latest again.
@@ -131,6 +160,7 @@ class States:
         """Take a state out of its chain. Return the one before it."""
         older, newer, size_bytes = link.older, link.newer, link.size_bytes
         del self.kept[link.state]
+        self._count_end(link, is_end=False)
         self._charge(link, 0)
         self._unfreed.add(link.body.entries, size_bytes)
         link.older = link.newer = None
@@ -205,4 +235,6 @@ class States:
         links = self.kept.values()
         assert self.recent_bytes == sum(link.size_bytes for link in links if link.is_recent)
         assert self.pinned_bytes == sum(link.size_bytes for link in links if not link.is_recent)
+        assert self.shared_bytes == sum((count - 1) * entries.size_bytes for entries, count in self._ends.items())
+        assert sum(self._ends.values()) == len(self.latest) + sum(link.is_end for link in links)
         assert all(link.is_recent or self.is_pinned(link.state) for link in links)
