@@ -166,7 +166,7 @@ class MessagesRun(RandomFaults):
             self.simulation.record(sent.connection, f"published {sent.name} {sent.outcome} {outcome.detail}")
 
     def _run_script(self, simulated: SimulatedNode, sent: Sent, go_on: Callable[[], None]) -> None:
-        """Do what `zephyr.api.resp.run.execution.run_alone` does."""
+        """Do what `zephyr.api.resp.run._gathering.run_alone` does."""
         simulation, key = self.simulation, sent.name.encode()
         if simulated.node.hub.owe():
             sent.outcome = "fail"

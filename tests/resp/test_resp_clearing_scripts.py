@@ -124,7 +124,7 @@ async def test_it_reads_any_keys_and_a_read_only_one_does_nothing_else(redis):
         (after_listing("redis.call('flushall')"), "not 'FLUSHALL'"),
         (after_listing("pcall(redis.call, 'expire', 'other', 0) return 1"), "not 'EXPIRE'"),
         (after_listing("pcall(redis.call, 'flushall') return 1"), "not 'FLUSHALL'"),
-        (after_listing("redis.call('del', 'other', '')"), "at least one byte"),
+        (after_listing("redis.call('mget', 'other', '')"), "at least one byte"),
         (after_listing("redis.call('del')"), "Wrong number of args"),
         (after_listing("redis.call('keys')"), "Wrong number of args"),
         (after_listing("redis.call('scan', '99999999999999999999')"), "invalid cursor script: "),

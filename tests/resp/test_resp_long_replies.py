@@ -77,7 +77,7 @@ async def test_older_objects_are_not_collected_while_long_work_holds_them(served
 
 
 async def test_a_command_on_many_keys_runs_in_parts_with_the_same_replies(served, redis, monkeypatch):
-    monkeypatch.setattr("zephyr.api.resp.run.many_keys.KEYS_AT_ONCE_MAX", 7)
+    monkeypatch.setattr("zephyr.api.resp.run._gathering.KEYS_AT_ONCE_MAX", 7)
     names = [b"%d" % number for number in range(50)]
     served.holding = {names[0]}
     redis.send(["MSET", *(word for name in names for word in (name, name))])

@@ -26,7 +26,7 @@ TOO_LARGE: Final = RefusedError(
     errors.ANSWER_TOO_LARGE, f"the values of one response exceed {VALUES_BYTES_MAX} bytes; read this key by itself"
 )
 """The result of each read from the one that takes the values of a batch beyond `VALUES_BYTES_MAX`."""
-_TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
+TOO_LATE: Final = RefusedError(errors.FAILURES[Failure.UNAVAILABLE], "the time of the batch was over")
 
 Result: TypeAlias = Outcome | RefusedError
 
@@ -56,7 +56,7 @@ class Batch:
         """Append an operation."""
         self._order.add(request.key, len(self.requests))
         self.requests.append(request)
-        self.results.append(_TOO_LATE)
+        self.results.append(TOO_LATE)
 
     @property
     def is_complete(self) -> bool:
@@ -88,7 +88,7 @@ class Batch:
         assert not self.running
         left_s = self.left_s(elapsed_s)
         if left_s <= 0:
-            self.refuse_rest(_TOO_LATE)
+            self.refuse_rest(TOO_LATE)
         timeout_s = None if self._client_timeout_s is None and left_s >= self.timeout_s else left_s
         self._wave = []
         while self._order.ready and len(self._wave) < AT_ONCE_MAX:

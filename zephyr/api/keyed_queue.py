@@ -1,7 +1,6 @@
 """The order of work on keys: one item at a time for each key, and different keys at the same time.
 
-It orders pipelines (`zephyr.api.resp.run.window`), and batches with the commands and transactions that use them
-(`zephyr.api.batch`). They differ only in how many ready items they start.
+It orders the blocks of Redis clients (`zephyr.api.resp.run.window`), and the batches of HTTP (`zephyr.api.batch`).
 """
 
 from __future__ import annotations

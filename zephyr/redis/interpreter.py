@@ -52,6 +52,12 @@ _TOO_SLOW: Final = (
     f"ERR the script exceeded {INSTRUCTIONS_MAX} instructions or {CPU_MAX_S} s of CPU time; nothing was changed"
 )
 _TOO_MANY: Final = "ERR the script passed too many values at once; nothing was changed"
+_OWN_TEXT: Final = b"--[[the client's text]] "
+WITH_OWN_KEYS: Final = (
+    b"local KEYS, ARGV = (function(count) local keys, others = {}, {} for at, word in ipairs(ARGV) do "
+    b"if at > count then others[at - count] = word else keys[at] = word end end return keys, others end)(%b); "
+) + _OWN_TEXT
+"""Lets a script find its declared keys among its arguments. It has no line break, so errors name the right line."""
 _HOST: Final = files(__package__).joinpath("scripts.lua").read_bytes()
 _LIBRARIES: Final = [
     files(__package__).joinpath(f"script_{name}.lua").read_bytes() for name in ("standard", "patterns", "bit", "cjson")
@@ -183,7 +189,8 @@ class Interpreter:
     def _failure(self, problem: str, line: int) -> Error:
         if hint := advice(problem, self._cluster_version):
             problem += f" ({hint})"
-        return Error(f"{problem} script: {script_sha(self._text).decode()}, on @user_script:{line}.")
+        sha = script_sha(self._text.split(_OWN_TEXT, 1)[-1])
+        return Error(f"{problem} script: {sha.decode()}, on @user_script:{line}.")
 
     def _resume(self) -> Any:
         if self._lua.get_memory_used() + SCRIPT_BYTES_MAX > self._memory_max:  # Entering Lua must not be what fails.

@@ -33,10 +33,6 @@ from zephyr.store.slices import Sliced, Work, is_work
 NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""
 LISTINGS: Final = (b"scan", b"keys")
-LISTS_KEYS: Final = Error("ERR the script lists keys, and cannot run in one step")
-"""Ends a script without a key at its first listing. It has changed nothing.
-
-`zephyr.api.resp.run.clearing` runs it."""
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
@@ -57,7 +53,7 @@ def declared_keys(words: Words) -> Words:
     return words[3 : 3 + count]
 
 
-def script_key(words: Words) -> bytes | None:
+def script_key(words: Words, _cluster_version: int) -> bytes | None:
     """Return the key of a script that runs in one step, or None if it has none. Raises `CommandError`."""
     names = declared_keys(words)
     if len(set(names)) > 1:
@@ -110,7 +106,7 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
     key.allow(key.script_work)
     key.script_work = 0
     try:
-        name = script_key(words)
+        name = script_key(words, key.cluster_version)
         interpreter.start(words, allowance, key.cluster_version)
     except CommandError as error:
         return error_of(error)
@@ -163,7 +159,7 @@ def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> A
     command = COMMANDS.get(words[0].lower())
     if command is None:
         reply = call_without_key(words, key.now_unix_ms)
-        return _refuse(name, words) if reply is None else reply
+        return _refuse(words) if reply is None else reply
     if not command.accepts(words):
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
@@ -195,13 +191,11 @@ def on_other_key(words: Words) -> Error:
     return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS, is_refusal=True)
 
 
-def _refuse(name: bytes | None, words: Words) -> Error:
+def _refuse(words: Words) -> Error:
     if words[0].lower() not in LISTINGS:
         called = words[0][:NAME_BYTES_MAX].lower()
         text = f"ERR Unknown Redis command called from script: {command_name(words)} {why_not_in_script(called)}"
         return Error(text.rstrip(), is_refusal=bool(why_missing(called)) or called in _BEYOND_ONE_KEY)
-    if name is None:
-        raise LimitError(LISTS_KEYS.text)
     return Error(f"ERR a script can call {command_name(words)} only as its first command", is_refusal=True)
 
 

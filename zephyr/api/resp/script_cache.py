@@ -15,7 +15,8 @@ from zephyr.node import Node
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
-from zephyr.redis.interpreter import script_sha
+from zephyr.redis._script_kinds import is_plainly_atomic
+from zephyr.redis.interpreter import Interpreter, script_sha
 from zephyr.redis.publishing import may_publish
 from zephyr.redis.scripts import Scripts
 
@@ -26,10 +27,12 @@ CLEARING_MAX: Final = 4
 
 
 class ClearingLimits:
-    """The limits of scripts that clear or remove (`zephyr.api.resp.run.stepping`)."""
+    """The limits of scripts that clear or remove (`zephyr.api.resp.run._split_scripts`)."""
 
     def __init__(self) -> None:
         self.places = asyncio.Semaphore(CLEARING_MAX)
+        self.spare: Interpreter | None = None
+        """One of their interpreters, while it is idle."""
         self.duration_max_s = 60.0
         """Includes the wait for a place."""
         self.cpu_max_s = 10.0
@@ -45,6 +48,8 @@ class ScriptCache:
 
     def __init__(self) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
+        self.plain: set[bytes] = set()
+        """Those of the texts that need no trial to be known as atomic."""
         self._size_bytes = 0
         self._interpreter: Scripts | None = None
         self.share: Callable[[bytes | None], None] = lambda _text: None
@@ -84,8 +89,12 @@ class ScriptCache:
     def _keep(self, sha: bytes, text: bytes) -> None:
         self.texts[sha] = text
         self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
+        if is_plainly_atomic(text):
+            self.plain.add(text)
         while self._size_bytes > CACHE_BYTES_MAX:
-            self._size_bytes -= len(self.texts.popitem(last=False)[1]) + SCRIPT_OVERHEAD_BYTES
+            oldest = self.texts.popitem(last=False)[1]
+            self._size_bytes -= len(oldest) + SCRIPT_OVERHEAD_BYTES
+            self.plain.discard(oldest)
 
     def get(self, sha: bytes) -> bytes | None:
         """Return the text of a script."""
@@ -106,4 +115,5 @@ class ScriptCache:
     def clear(self) -> None:
         """Forget all scripts."""
         self.texts.clear()
+        self.plain.clear()
         self._size_bytes = 0

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 from zephyr.api import errors
 from zephyr.api.admission import Caller
-from zephyr.api.batch import Batch
 from zephyr.api.errors import RefusedError
 from zephyr.api.listener import Listener
 from zephyr.api.queues import Stage
@@ -18,6 +17,7 @@ from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import Pace
 from zephyr.api.resp.queued import Transaction, Watch
+from zephyr.api.resp.run.window import SlidingWindow
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.statistics import Statistics
@@ -107,6 +107,7 @@ class Session:
         self.caller = caller
         self.id = client_id
         self.pace = Pace(api.long_work)
+        self.window = SlidingWindow(api.commands, caller)
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
         self.last_command = "NULL"
@@ -244,20 +245,15 @@ class Session:
 
     async def pass_heavy_gate(self, stage: Stage) -> None:
         """Wait for a turn among batches and scans. Raises `RefusedError`."""
-        gate = self.caller.gate = self.commands.admission.heavy
+        self.caller.gate = self.commands.admission.heavy
+        await self.pass_gate(stage)
+
+    async def pass_gate(self, stage: Stage) -> None:
+        """Wait for another turn at the gate of the current command. Raises `RefusedError`."""
+        gate = self.caller.gate
         if not gate.is_open(stage, monotonic_s()):
             verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
             timeout_s = self.commands.admission.patience_s(stage, None)
             gate.wait(stage, self.caller.waiter(lambda: verdicts.put_nowait(None), verdicts.put_nowait, timeout_s))
             if refused := await verdicts.get():
                 raise refused
-
-    async def complete(self, batch: Batch) -> None:
-        """Run a batch until each operation has its result. Raises `RefusedError` if none of it can begin."""
-        ends: asyncio.Queue[Batch | Exception] = asyncio.Queue(1)
-        end: Batch | Exception | None = self.commands.run_batch(self.caller, batch, ends.put_nowait)
-        if end is None:
-            end = await ends.get()
-            self.pace.begin(monotonic_s())
-        if isinstance(end, Exception):
-            raise end

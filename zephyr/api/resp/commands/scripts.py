@@ -5,10 +5,12 @@ from __future__ import annotations
 from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
+from zephyr.protocol import features
+from zephyr.redis._script_kinds import Atomic, atomic, evident
 from zephyr.redis.blocks import SCRIPTS_OFF
+from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
 from zephyr.redis.requests import run_without_key
-from zephyr.redis.script_ways import Way, may_be_split, way_of
 from zephyr.redis.scripts import declared_keys
 
 
@@ -41,16 +43,23 @@ def evalsha(name: bytes, session: Session, sha: bytes, *arguments: bytes) -> lis
     return [name, text, *arguments]
 
 
-def way(session: Session, words: list[bytes]) -> Way:
-    """Return how an EVAL runs. Raises `CommandError`."""
-    if not may_be_split(words):
-        return Way.WHOLE
+def evident_kind(session: Session, words: list[bytes]) -> Atomic | None:
+    """Return how an EVAL runs, if it is atomic by its first commands. Raises `CommandError`."""
+    cache = _cache(session)
+    if words[2] in (b"0", b"1") and words[1] in cache.plain:
+        return atomic(words, session.commands.served_node().calls.cluster_version())
+    return evident(cache.interpreter, words, local_draft(session))
+
+
+def local_draft(session: Session) -> Draft:
+    """Return the absent key of a script that runs at this node alone. That needs nothing of older owners."""
     commands = session.commands
-    return way_of(_cache(session).interpreter, words, commands.now().unix_ms, commands.settings.value_max)
+    version = max(features.SCRIPT_PATTERNS, commands.served_node().calls.cluster_version())
+    return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 
 def run_here(session: Session, words: list[bytes]) -> object:
-    """Run an EVAL that has no key. Return its reply, `LISTS_KEYS`, or `NoRoom` if the reply has to wait."""
+    """Run an EVAL that has no key. Return its reply, or `NoRoom` if the reply has to wait."""
     reply = _run(session, words)
     size_bytes = reply_bytes(reply)
     is_kept = size_bytes <= TINY_BYTES or session.caller.room.take(size_bytes)
@@ -64,8 +73,8 @@ async def run_with_room(session: Session, words: list[bytes], dropped: NoRoom) -
 
 
 def _run(session: Session, words: list[bytes]) -> Reply:
-    commands = session.commands
-    return run_without_key(words, _cache(session).interpreter, commands.now().unix_ms, commands.settings.value_max)
+    key = local_draft(session)
+    return run_without_key(words, _cache(session).interpreter, key.now_unix_ms, key.value_max)
 
 
 def load(session: Session, text: bytes) -> object:

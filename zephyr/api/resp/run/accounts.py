@@ -10,7 +10,7 @@ from typing import Final
 from zephyr.api.access import Role
 from zephyr.api.resp.reasons import UNREADABLE, unknown_name
 from zephyr.api.resp.run.table import TABLE
-from zephyr.api.resp.run.window import Call, room_bytes, sent_bytes
+from zephyr.api.resp.run.window import Block, sent_bytes
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
@@ -49,7 +49,9 @@ class Accounts:
         """Count the error of a command that is otherwise counted by `count_calls` or `count_barrier`."""
         self._statistics.count_error(self._session.sender(), spec, error)
 
-    def count_calls(self, first: Call, count: int, status: int, reply_bytes: int, encoding_s: float) -> None:
+    def count_calls(  # noqa: PLR0917
+        self, first: Block, count: int, status: int, request_bytes: int, reply_bytes: int, encoding_s: float
+    ) -> None:
         """Count calls of one command that began together. Only the first can enter the slow log.
 
         `encoding_s` is the moment at which the encoding began, or 0 if the replies are too small for that to matter.
@@ -57,17 +59,13 @@ class Accounts:
         now_s = monotonic_s()
         took_s = now_s - first.began.monotonic_s
         self._count(first.spec, status, took_s, count)
-        if self._slow_log.admits(took_s + first.queued_s, reply_bytes + sent_bytes(first.words), now_s):
+        if self._slow_log.admits(took_s + first.queued_s, request_bytes + reply_bytes, now_s):
             self._log_call(first, status, reply_bytes, encoding_s or now_s, now_s)
 
-    def _log_call(self, call: Call, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
-        words, group = call.words, call.group
-        if group is not None:
-            words = [words[0], *[item.words[1] for item in group]]
-            call = max(group, key=_room_bytes)
-        entry = self._entry(call.spec, words, call.request.key, now_s)
+    def _log_call(self, call: Block, status: int, reply_bytes: int, encoding_s: float, now_s: float) -> None:
+        entry = self._entry(call.spec, call.words, call.request.key, now_s)
         started_s = (call.started or call.began).monotonic_s
-        ended_s = encoding_s if call.ended is None or group is not None else call.ended.monotonic_s
+        ended_s = encoding_s if call.ended is None else call.ended.monotonic_s
         entry.wait_s = call.queued_s + started_s - call.began.monotonic_s
         entry.run_s, entry.reply_s, entry.reply_bytes = ended_s - started_s, now_s - ended_s, reply_bytes
         self._slow_log.add(entry, status)
@@ -135,10 +133,6 @@ def _first_words(words: Parsed) -> list[bytes]:
     if isinstance(words, Error):
         return list(words.skipped)
     return [words.name] if isinstance(words, PackedKeys) else [word[:WORD_BYTES_MAX] for word in words[:2]]
-
-
-def _room_bytes(call: Call) -> int:
-    return room_bytes([call])
 
 
 def _size_bytes(words: Parsed) -> int:

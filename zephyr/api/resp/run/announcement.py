@@ -12,56 +12,49 @@ As in Redis, a command that gets an error of its own, such as WRONGTYPE, has run
 from __future__ import annotations
 
 import asyncio
-from typing import Final, Literal, TypeAlias
+from typing import Final
 
-from zephyr.api.commands import Commands
-from zephyr.api.errors import RefusedError
-from zephyr.api.resp.failures import UNKNOWN_STATUS, error_reply, refusal_of, status_of
-from zephyr.api.resp.run.many_keys import Pending
+from zephyr.api.resp.failures import error_reply, refusal_of
+from zephyr.api.resp.run._results import Fate, Pending
 from zephyr.api.resp.run.work import RECEIVERS
+from zephyr.api.resp.session import Session
 from zephyr.protocol.posts import UNKNOWN_POSTS, Post
-from zephyr.redis.replies import CommandError, Error, Publishing
+from zephyr.redis.replies import Error, Publishing
 
-Fate: TypeAlias = Literal["ran", "failed", "unknown"]
 _NOT_SENT: Final = Error("ERR the message was not sent, because a write of its transaction failed")
 
 
 class Announcement:
-    """Sends the messages of one `Execution`."""
+    """Ends a transaction, one of its parts, or a command that has run alone."""
 
-    def __init__(self, commands: Commands) -> None:
-        self.is_expected = False
-        """Whether a command has published, or is a script that may."""
+    def __init__(self, session: Session) -> None:
         self.fates: set[Fate] = set()
         """What has become of the writes."""
-        self._commands = commands
         self.may_have_more = False
         """Whether there may be messages beyond those in the replies."""
+        self._commands = session.commands
+        self._pace = session.pace
 
-    def note_failure(self, error: Exception) -> None:
-        """Note a write that has failed."""
-        is_known = isinstance(error, CommandError | RefusedError) and status_of(error) != UNKNOWN_STATUS
-        self.fates.add("failed" if is_known else "unknown")
+    async def finish(self, replies: list[object]) -> None:
+        """Put the final reply or failure in the place of each that is `Pending` or `Publishing`."""
+        has_posts = False
+        for place, reply in enumerate(replies):
+            if type(reply) is Pending:
+                replies[place] = await self._pace.run(reply.replying())
+                if reply.command.spec.may_write:
+                    self.fates |= reply.fates
+                    self.may_have_more |= reply.command.may_publish and reply.lacks_reply
+                if self._pace.is_over():
+                    await self._pace.turn()
+            has_posts |= type(replies[place]) is Publishing
+        if has_posts or self.may_have_more:
+            await self._send(replies)
 
-    def note_blocks(self, command: Pending) -> None:
-        """Note what has become of a command that may write on keys."""
-        for share in command.shares:
-            has_reply = isinstance(share.result, list) and not (share.is_discarded or share.has_lost_replies)
-            self.may_have_more |= command.may_publish and not has_reply
-            if isinstance(share.result, Exception):
-                self.note_failure(share.result)
-            elif share.is_discarded:
-                self.fates.add("failed")
-            else:
-                self.fates.add("unknown" if share.has_lost_replies and command.may_publish else "ran")
-
-    async def send(self, replies: list[object]) -> None:
-        """Send the messages of the replies that are `Publishing`, and put the final replies in their place."""
+    async def _send(self, replies: list[object]) -> None:
         posts: list[Post] = [post for reply in replies if isinstance(reply, Publishing) for post in reply.posts]
         results: list[object] = [_NOT_SENT] * len(posts)
         if "unknown" in self.fates or len(self.fates) > 1:
-            if posts or self.may_have_more:
-                await asyncio.shield(self._commands.announce([UNKNOWN_POSTS]))
+            await asyncio.shield(self._commands.announce([UNKNOWN_POSTS]))
         elif posts and "failed" not in self.fates:
             outcome = await asyncio.shield(self._commands.announce(posts))
             results = outcome.replies if outcome.failure is None else [error_reply(refusal_of(outcome))] * len(posts)

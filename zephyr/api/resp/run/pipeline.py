@@ -12,33 +12,30 @@ from collections.abc import Callable, Coroutine
 from functools import partial
 from typing import Any, Final
 
-from zephyr.api.access import Role
 from zephyr.api.admission import HEAVY_TURN
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands import monitor, subscriptions
-from zephyr.api.resp.run import mass_deletion, publishing, transactions
-from zephyr.api.resp.run.execution import run_alone
-from zephyr.api.resp.run.plan import is_plain, plan, slides, sliding_plan
+from zephyr.api.resp.run import publishing, transactions
+from zephyr.api.resp.run._gathering import Gathering, run_alone
+from zephyr.api.resp.run.plan import is_plain, plan, plan_deletion, slides
 from zephyr.api.resp.run.replies import Replies
-from zephyr.api.resp.run.table import TABLE, find
-from zephyr.api.resp.run.window import Call, SlidingWindow, room_bytes
+from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
+from zephyr.api.resp.run.window import Block
 from zephyr.api.resp.run.work import OnKeys, Partial, Task, Unfinished
 from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.parser import Parsed, unpacked
 from zephyr.api.resp.wire.pushes import Pushes
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import Instant, ReadRequest
-from zephyr.redis.commands import lower_case
 from zephyr.redis.replies import CommandError, Error, Publishing
 from zephyr.redis.requests import command_request
 from zephyr.system.clock import monotonic_s
 
 TAKEN_AT_ONCE_MAX: Final = 32
 """Limit of the commands that pass the gate together."""
-_UNKNOWN: Final = Spec("unknown", 0, Kind.LOCAL, None, Role.ADMIN)
 
 
 class Pipeline:
@@ -53,18 +50,18 @@ class Pipeline:
         has_input: Callable[[], bool],
     ) -> None:
         """`notify` is called when something ends that had to wait. `has_input` tells of data beyond the queue."""
-        self.window = SlidingWindow(session.commands, session.caller, notify)
-        self.replies = Replies(session, notify, self._is_lone)
+        self.window = session.window
+        self.window.notify = notify
+        self.replies = Replies(session, self._is_lone)
         """They come before those of the window."""
         self.taken = 0
         """The number of commands since the connection last had nothing to do."""
-        self._freed_bytes = 0
         self._pushes = pushes
         self._session = session
         self._commands = session.commands
         self._queue = queue
-        self._prepared: list[Call] = []
-        """The calls for the first commands of the queue, the first one last."""
+        self._prepared: list[Block] = []
+        """The blocks for the first commands of the queue, the first one last."""
         self._notify: Callable[[], None] | None = notify
         self._has_input: Callable[[], bool] = has_input
         self._value_max = session.commands.settings.value_max
@@ -89,10 +86,10 @@ class Pipeline:
 
     def is_busy(self) -> bool:
         """Return whether a command has been taken, and its reply has not."""
-        return len(self.window.calls) > 0 or self._is_occupied()
-
-    def _is_occupied(self) -> bool:
-        return self._task is not None or self.replies.task is not None or len(self.replies.ready) > 0
+        replies = self.replies
+        return (
+            len(self.window.calls) > 0 or self._task is not None or replies.task is not None or len(replies.ready) > 0
+        )
 
     def is_in_reply(self) -> bool:
         """Return whether the next command continues an EXEC whose reply has begun."""
@@ -103,19 +100,21 @@ class Pipeline:
 
     def can_take(self) -> bool:
         """Return whether the next command may start, as far as that is known."""
-        if self._is_occupied():
-            return False
-        return not self.window.calls or (not self._is_at_barrier and self.window.has_room())
+        if not self.window.calls:
+            return not self.is_busy()
+        return self.replies.task is None and not (self.replies.ready or self._is_at_barrier) and self.window.has_room()
 
     def prepare(self) -> None:
         """Build the requests for the plain commands at the head of the queue. `take` starts them."""
         session, prepared, queue = self._session, self._prepared, self._queue
-        if prepared or session.transaction is not None or session.is_only_subscriber or self._unfinished is not None:
+        if prepared or session.transaction is not None or self._unfinished is not None:
+            return
+        if session.subscription_count and session.is_only_subscriber:
             return
         for words in queue:
             if type(words) is not list:
                 break
-            spec = TABLE.get(lower_case(words[0]), _UNKNOWN)
+            spec = BY_SPELLING.get(words[0]) or TABLE.get(words[0].lower(), UNKNOWN)
             if not is_plain(spec, words):
                 break
             prepared.append(self._call_for(spec, words[1], words, is_checked=False))
@@ -125,8 +124,11 @@ class Pipeline:
         while session.has_quit and len(queue) > len(prepared):
             queue.pop()
 
-    def take(self, now: Instant, refusal: RefusedError | None, queued_s: float) -> None:
-        """Start the next commands, which have waited `queued_s` at the gate. With a `refusal`, those on data fail."""
+    def take(self, now: Instant, refusal: RefusedError | None, queued_s: float) -> bool:
+        """Start the next commands, which have waited `queued_s` at the gate. Return whether a reply is due.
+
+        With a `refusal`, those on data fail.
+        """
         queue, prepared, window = self._queue, self._prepared, self.window
         session, watchers = self._session, self._commands.monitors.watchers
         self._began, self._is_at_barrier, session.active_s = now, False, now.monotonic_s
@@ -148,30 +150,9 @@ class Pipeline:
                 break
             if not queue or not window.has_room():
                 break
-        if window.is_busy():
+        if window.order.lines:
             window.advance()
-
-    def has_replies(self) -> bool:
-        """Return whether `take_replies` may have some."""
-        calls = self.window.calls
-        return len(self.replies.ready) > 0 or (len(calls) > 0 and calls[0].outcome is not None)
-
-    def take_replies(self) -> list[bytes]:
-        """Return the encoded replies that are due."""
-        replies = self.replies
-        if replies.task is None:
-            ended = self.window.take_ended()
-            self._freed_bytes = self._freed_bytes + room_bytes(ended) if self.window.calls else 0
-            replies.add_calls(ended)
-        ready, replies.ready = replies.ready, []
-        return ready
-
-    def take_freed_bytes(self) -> int:
-        """Return the room of the replies that have left the window while it was busy, once all of them are taken."""
-        if self.replies.task is not None:
-            return 0
-        freed_bytes, self._freed_bytes = self._freed_bytes, 0
-        return freed_bytes
+        return len(self.replies.ready) > 0 or (len(window.calls) > 0 and window.calls[0].outcome is not None)
 
     def is_between_replies(self) -> bool:
         """Return whether a message may be written now. The reply to SUBSCRIBE must come before its first message."""
@@ -180,12 +161,12 @@ class Pipeline:
     def _take_other(self, words: Parsed, refusal: RefusedError | None) -> bool:
         """Take a command that is not prepared, or put it back. Return whether the next one may follow at once."""
         session, window, replies = self._session, self.window, self.replies
-        spec = TABLE.get(words[0].lower(), _UNKNOWN) if isinstance(words, list) else _UNKNOWN
+        spec = TABLE.get(words[0].lower(), UNKNOWN) if isinstance(words, list) else UNKNOWN
         if isinstance(words, list) and not session.transaction and slides(session, spec, words, window.open_ended_max):
             self._slide(spec, words, refusal)
         else:
-            if not window.is_busy() and replies.task is None:
-                replies.add_calls(window.take_ended())
+            if window.calls and not window.order.lines:
+                replies.collect()
             if window.calls or replies.task is not None:
                 self._queue.appendleft(words)
                 self._is_at_barrier = True
@@ -218,16 +199,17 @@ class Pipeline:
 
     # --- the window ---------------------------------------------------------------------------------
 
-    def _call_for(self, spec: Spec, name: bytes, words: list[bytes], *, is_checked: bool) -> Call:
+    def _call_for(self, spec: Spec, name: bytes, words: list[bytes], *, is_checked: bool) -> Block:
         session = self._session
-        key = in_database(session.database, name)
+        key = in_database(session.database, name) if session.database else name
         try:
             if session.redirect is not None and not is_checked:
                 session.redirect(session, spec, words)
             seed = session.api.next_seed() if spec.is_random else 0
-            return Call(self.window, spec, words, command_request(key, words, self._value_max, seed, session.protocol))
+            request = command_request(key, words, self._value_max, seed, session.protocol, spec.word)
+            return Block(self.window, spec, words, request)
         except CommandError as error:
-            return Call(self.window, spec, words, ReadRequest(key), error.with_traceback(None))
+            return Block(self.window, spec, words, ReadRequest(key), error.with_traceback(None))
 
     def _slide(self, spec: Spec, words: list[bytes], refusal: RefusedError | None) -> None:
         session, window = self._session, self.window
@@ -235,23 +217,22 @@ class Pipeline:
             self._checked(words)
             if refusal is not None:
                 raise refusal
-            planned = sliding_plan(session, spec, words)
+            if spec.kind is Kind.SCRIPT:  # It is atomic, on its first key.
+                script = spec.call(session, words)
+                call = self._call_for(spec, script[3], script, is_checked=True)
+                call.script = script[1]
+                window.add(call, self._began)
+            else:
+                planned = plan(session, spec, words)
+                assert type(planned) is OnKeys
+                Gathering(session, alone=planned).slide(planned, self._began)
         except (CommandError, RefusedError) as error:
-            window.add(Call(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
-            return
-        assert type(planned) is OnKeys
-        if planned.name is not None:
-            window.add_script(self._call_for(spec, planned.name, planned.words, is_checked=True), self._began)
-        else:
-            calls: list[Call] = []
-            for name, share in planned.shares():
-                calls.append(Call(window, spec, share, command_request(session.key(name), share, 0)))
-            window.add_group(calls, self._began)
+            window.add(Block(window, spec, words, ReadRequest(b""), error.with_traceback(None)), self._began)
 
     # --- barriers -----------------------------------------------------------------------------------
 
     def _run_barrier(self, command: Parsed, refusal: RefusedError | None) -> None:
-        session, replies, spec = self._session, self.replies, _UNKNOWN
+        session, replies, spec = self._session, self.replies, UNKNOWN
         replies.accounts.begin_barrier(command, self._began.monotonic_s, self.window.queued_s)
         session.pace.begin(self._began.monotonic_s)
         if self._unfinished is not None:
@@ -271,8 +252,10 @@ class Pipeline:
                 replies.ready.append(encode(queued, session.protocol))
                 replies.accounts.end_barrier()
                 return
-            if refusal is not None and spec.kind is not Kind.LOCAL and not spec.name.endswith("subscribe"):
-                raise refusal
+            if spec.kind is not Kind.LOCAL and not spec.name.endswith("subscribe"):
+                self._commands.begin(session.caller, self._began)
+                if refusal is not None:
+                    raise refusal
             if spec.may_write or (spec.name == "exec" and session.transaction and session.transaction.may_write):
                 self._commands.begin_write(session.caller, self.window.read_s, self._began)
         except (CommandError, RefusedError) as error:
@@ -281,10 +264,8 @@ class Pipeline:
             replies.add_rejection(spec, Partial(reply, failure.status))
             return
         try:
-            if isinstance(command, PackedKeys):
-                self._spawn(spec, mass_deletion.run(session, command))
-            else:
-                self._start(spec, words, plan(session, spec, words))
+            planned = plan_deletion(spec, command) if isinstance(command, PackedKeys) else plan(session, spec, words)
+            self._start(spec, words, planned)
         except Exception as fault:  # noqa: BLE001  # every command gets a reply
             replies.add(spec, replies.failure(fault))
 
@@ -296,8 +277,8 @@ class Pipeline:
             if self._commands.monitors.watchers:
                 monitor.show_posts(session, spec, words[0], posts[1:])
             self._spawn(spec, publishing.publish(session, spec, posts))
-        elif type(planned) is OnKeys or type(planned) is Task or type(planned) is Publishing:
-            self._spawn(spec, run_alone(session, spec, planned))
+        elif isinstance(planned, OnKeys | Task | Publishing):
+            self._spawn(spec, run_alone(session, planned))
         else:
             self.replies.add(spec, planned)
 

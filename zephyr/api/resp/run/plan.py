@@ -1,33 +1,34 @@
 """How a command runs. Pipelines and transactions both ask here, when the command's turn has come.
 
-    command                              plan
-    on keys, or a script with a key      `OnKeys`
-    of several steps, or a split script  `Task`
-    PUBLISH                              `Publishing`, with `RECEIVERS` as its reply
-    any other                            its reply. That of a script without a key may be `Publishing`
+    command                                 plan
+    on keys, or an atomic script on a key   `OnKeys`
+    of several steps, or a split script     `Task`
+    PUBLISH                                 `Publishing`, with `RECEIVERS` as its reply
+    any other                               its reply. That of a script without a key may be `Publishing`
 
-A plan either *slides* through the window of a pipeline (`zephyr.api.resp.run.window`), or is part of an `Execution`.
+A plan either *slides* through the window with other commands, or is a *barrier* of its pipeline.
 """
 
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
+from zephyr.api.errors import RefusedError
 from zephyr.api.limits import check_value_length, checked_key
 from zephyr.api.resp.commands import scripts
-from zephyr.api.resp.run.clearing import ClearingScript
-from zephyr.api.resp.run.removing import RemovingScript
-from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Task
+from zephyr.api.resp.run._split_scripts import SplitScript, atomic_plan
+from zephyr.api.resp.run.work import RECEIVERS, MassDeletion, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.wire.packed_keys import PackedKeys
+from zephyr.redis._script_kinds import Atomic
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
-from zephyr.redis.publishing import may_publish, post_of
-from zephyr.redis.replies import ArityError, CommandError, Publishing
-from zephyr.redis.script_ways import Way
-from zephyr.redis.scripts import LISTS_KEYS, script_key
+from zephyr.redis.publishing import post_of
+from zephyr.redis.replies import AcrossKeysError, ArityError, CommandError, Publishing
 
+NOT_ACROSS_KEYS: Final = "nothing is atomic across keys in ZephyrCache"
 _HMGET: Final = "hmget"
 
 
@@ -42,9 +43,21 @@ def plan(session: Session, spec: Spec, words: list[bytes]) -> object:
         case Kind.PUBLISH:
             return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
         case Kind.TASK:
-            return Task(partial(spec.call, session, words))
+            return Task(partial(spec.call, session, words), splits=True if spec.is_queued else spec.splits)
         case Kind.LOCAL:
             return spec.call(session, words)
+
+
+def plan_deletion(spec: Spec, keys: PackedKeys) -> MassDeletion:
+    """Like `plan`, for a DEL or UNLINK whose keys are packed. An invalid key stops it before the first."""
+    for name in keys.extremes:
+        checked_key(name)
+    return MassDeletion(spec, keys.parts(), keys.count)
+
+
+def refuse(_session: Session | None = None, *_arguments: bytes) -> NoReturn:
+    """RENAMENX, and MSETNX of several keys."""
+    raise AcrossKeysError(f"ERR this command lets one key decide about another, and {NOT_ACROSS_KEYS}")
 
 
 def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
@@ -61,34 +74,15 @@ def _on_several(session: Session, spec: Spec, words: list[bytes]) -> OnKeys:
     return OnKeys(spec, words, None)
 
 
-def sliding_plan(session: Session, spec: Spec, words: list[bytes]) -> object:
-    """Like `plan`, for a permitted command that `slides`. The way of a script is known then."""
-    if spec.kind is Kind.SCRIPT:
-        return _whole_script(session, spec, spec.call(session, words))
-    return plan(session, spec, words)
-
-
 def _script(session: Session, spec: Spec, words: list[bytes]) -> object:
-    way = scripts.way(session, words)
-    if way is Way.WHOLE:
-        return _whole_script(session, spec, words)
-    return Task(ClearingScript(session, words).run if way is Way.CLEARS else RemovingScript(session, spec, words).run)
-
-
-def _whole_script(session: Session, spec: Spec, words: list[bytes]) -> object:
-    name = script_key(words)
-    if name is not None:
-        return OnKeys(spec, words, name, may_publish=may_publish(words[1], words))
-    reply = scripts.run_here(session, words)
-    if type(reply) is scripts.NoRoom:
-        return Task(partial(scripts.run_with_room, session, words, reply), uses_keys=False)
-    return Task(ClearingScript(session, words).run) if reply == LISTS_KEYS else reply
+    kind = scripts.evident_kind(session, words)
+    return Task(SplitScript(session, spec, words).classify) if kind is None else atomic_plan(session, spec, kind)
 
 
 def is_plain(spec: Spec, words: list[bytes]) -> bool:
     """Return whether a command is its own plan, as most are: it is valid, has one key, and slides.
 
-    One whose reply can far exceed the record does not, because only an `Execution` waits for room for that.
+    One whose reply can far exceed the record does not, because only a barrier waits for room for that.
     """
     fewest, most = spec.one_key
     if not fewest <= len(words) <= most:
@@ -103,18 +97,21 @@ def slides(session: Session, spec: Spec, words: list[bytes], keys_max: int) -> b
     if spec.kind is Kind.SCRIPT:
         has_key = len(words) > 3 and words[2] != b"0"
         return (
-            has_key and not session.api.scripts.may_publish(words, if_unknown=False) and _is_whole(session, spec, words)
+            has_key
+            and not session.api.scripts.may_publish(words, if_unknown=False)
+            and _is_atomic(session, spec, words)
         )
     is_read = spec.kind is Kind.KEYS and spec.keys[1] < 0 and "readonly" in spec.flags
     return is_read and 1 < len(words) - 1 <= keys_max
 
 
-def _is_whole(session: Session, spec: Spec, words: list[bytes]) -> bool:
-    """A script that gets an error counts as whole. No Lua runs for a client that lacks the role."""
+def _is_atomic(session: Session, spec: Spec, words: list[bytes]) -> bool:
+    """A script that is unknown gets its error in the window. No Lua runs for a client that lacks the role."""
     text = session.api.scripts.text_of(words)
     if text is None or session.caller.token.role < spec.role:
         return True
     try:
-        return scripts.way(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *words[2:]]) is Way.WHOLE
-    except CommandError:
-        return True
+        kind = scripts.evident_kind(session, [EVAL_RO if "readonly" in spec.flags else EVAL, text, *words[2:]])
+    except (CommandError, RefusedError):
+        return False
+    return type(kind) is Atomic and kind.name is not None

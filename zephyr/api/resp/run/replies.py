@@ -12,9 +12,8 @@ from typing import Any
 from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
-from zephyr.api.resp.run import many_keys
 from zephyr.api.resp.run.accounts import Accounts
-from zephyr.api.resp.run.window import Call, sent_bytes
+from zephyr.api.resp.run.window import Block, sent_bytes
 from zephyr.api.resp.run.work import Partial
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
@@ -28,25 +27,24 @@ from zephyr.system.clock import monotonic_s
 class Replies:
     """Add replies only while `task` is None."""
 
-    def __init__(self, session: Session, notify: Callable[[], None], is_lone: Callable[[], bool]) -> None:
-        """`notify` is called when a task has ended. `is_lone` tells whether a client may repeat what has failed."""
+    def __init__(self, session: Session, is_lone: Callable[[], bool]) -> None:
+        """`is_lone` tells whether a client may repeat what has failed."""
         self.ready: list[bytes] = []
+        self.freed_bytes = 0
+        """The room of the replies that have left the window while it was busy. The connection resets it."""
         self.task: asyncio.Task[None] | None = None
         """Encodes what one slice could not."""
         self.has_unserved = False
         """Whether a command has failed for lack of owners. The connection resets it."""
         self.accounts = Accounts(session)
         self._session = session
+        self._window = session.window
         self._value_max = session.commands.settings.value_max
-        self._notify: Callable[[], object] = notify
         self._is_lone = is_lone
-        self._behind: list[Call] = []
-        """The calls that wait for the task."""
 
     def close(self) -> None:
         """Drop the replies that are not encoded yet."""
-        self._notify = self._is_lone = bool
-        self._behind = []
+        self._is_lone = bool
         if self.task is not None:
             self.task.cancel()
 
@@ -56,58 +54,54 @@ class Replies:
 
     # --- commands of the window ---------------------------------------------------------------------
 
-    def add_calls(self, calls: list[Call]) -> None:
-        """Add the replies to calls. Short successes of the same command in a row are counted in one step."""
-        accounts, session = self.accounts, self._session
+    def collect(self) -> None:
+        """Take the commands at the front of the window that have ended. Short successes in a row are counted as one."""
+        accounts, session, calls = self.accounts, self._session, self._window.calls
         encoding_s = 0.0
         if session.caller.room.size_bytes > SMALL_BYTES:
             encoding_s = monotonic_s()
             session.pace.begin(encoding_s)
-        first: Call | None = None
-        count = first_bytes = 0
-        for place, call in enumerate(calls):
-            if call.group is not None and call is not call.group[-1]:
-                call.group = None
+        first: Block | None = None
+        done = count = first_bytes = sent = 0
+        while self.task is None and done < len(calls) and calls[done].outcome is not None:
+            call, done = calls[done], done + 1
+            reply = self._result(call)
+            if _is_unusual(reply) or (encoding_s and session.pace.is_over()):
+                self._finishes(self._encode_call(call, reply, encoding_s), encoding_s)
                 continue
-            reply = self._result(call) if call.group is None else None
-            if call.group is not None or _is_unusual(reply) or (encoding_s and session.pace.is_over()):
-                if not self._finishes(self._encode_call(call, reply, encoding_s), encoding_s):
-                    self._behind = calls[place + 1 :]
-                    break
-                continue
-            data = encode(reply, session.protocol)
+            data, size_bytes = encode(reply, session.protocol), sent_bytes(call.words)
             self.ready.append(data)
-            if len(data) + sent_bytes(call.words) >= accounts.large_bytes:
-                accounts.count_calls(call, 1, 200, len(data), encoding_s)
+            if len(data) + size_bytes >= accounts.large_bytes:
+                accounts.count_calls(call, 1, 200, size_bytes, len(data), encoding_s)
             elif first is not None and call.spec is first.spec and call.began is first.began:
                 count += 1
             else:
                 if first is not None:
-                    accounts.count_calls(first, count, 200, first_bytes, encoding_s)
-                first, count, first_bytes = call, 1, len(data)
+                    accounts.count_calls(first, count, 200, sent, first_bytes, encoding_s)
+                first, count, sent, first_bytes = call, 1, size_bytes, len(data)
         if first is not None:
-            accounts.count_calls(first, count, 200, first_bytes, encoding_s)
+            accounts.count_calls(first, count, 200, sent, first_bytes, encoding_s)
+        if done == len(calls):
+            self._window.calls, self.freed_bytes = [], 0
+        elif done:
+            self.freed_bytes += sum([_room_bytes(call) for call in calls[:done]])
+            del calls[:done]
 
-    def _result(self, call: Call) -> object:
-        """Return the reply of one call, or its failure."""
+    def _result(self, call: Block) -> object:
+        """Return the reply of a command, or its failure. That of a group is yet to be made."""
         outcome = call.outcome
-        if type(outcome) is not Outcome:
+        if type(outcome) is not Outcome or call.group is not None:
             return outcome
         if outcome.failure is not None:
             return refusal_of(outcome)
         return command_reply(call.request, call.words, outcome, (call.ended or call.began).unix_ms, self._value_max)
 
-    def _encode_call(self, call: Call, reply: object, encoding_s: float) -> Generator[None, None, None]:
-        """Encode any reply. That of a group comes with its last call."""
+    def _encode_call(self, call: Block, reply: object, encoding_s: float) -> Generator[None, None, None]:
+        """Encode any reply."""
         if call.group is not None:
-            results: list[Any] = []
-            for item in call.group:
-                results.append(self._result(item))
-                yield
-            reply = yield from many_keys.combine(call.spec, results, self._value_max)
+            reply = yield from call.group.replying()
         status, size_bytes = yield from self._encode(call.spec, reply)
-        self.accounts.count_calls(call, 1, status, size_bytes, encoding_s)
-        call.group = None
+        self.accounts.count_calls(call, 1, status, sent_bytes(call.words), size_bytes, encoding_s)
 
     # --- commands that run alone --------------------------------------------------------------------
 
@@ -157,28 +151,29 @@ class Replies:
         self._session.leave("ask-another-node")
         return True
 
-    def _finishes(self, steps: Generator[None, None, None], began_s: float) -> bool:
-        """Take steps until the slice is over, and leave the rest to a task. Return whether none is left."""
+    def _finishes(self, steps: Generator[None, None, None], began_s: float) -> None:
+        """Take steps until the slice is over, and leave the rest to a task."""
         session = self._session
         if not began_s:
             session.pace.begin(monotonic_s())
-        if session.pace.finishes(steps):
-            return True
-        self.task = session.spawn(self._continue(steps), self._on_task_done)
-        return False
+        if not session.pace.finishes(steps):
+            self.task = session.spawn(self._continue(steps), self._on_task_done)
 
     async def _continue(self, steps: Generator[None, None, None]) -> None:
         await self._session.pace.turn()
         await self._session.pace.run(steps)
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
-        behind, self._behind, self.task = self._behind, [], None
+        self.task = None
         task.result()
-        self.add_calls(behind)
-        self._notify()
+        self._window.notify()
+
+
+def _room_bytes(call: Block) -> int:
+    return call.room_bytes() if call.group is None else call.group.room_bytes
 
 
 def _is_unusual(reply: object) -> bool:
     if reply is None or type(reply) is bytes or type(reply) is str or type(reply) is int:
         return False
-    return type(reply) is Error or isinstance(reply, Exception) or is_long(reply)
+    return type(reply) is Error or isinstance(reply, Exception | Outcome) or is_long(reply)

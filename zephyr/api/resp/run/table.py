@@ -22,7 +22,7 @@ from zephyr.api.resp.commands import (
     slowlog,
     subscriptions,
 )
-from zephyr.api.resp.run import many_keys, transactions
+from zephyr.api.resp.run import plan, transactions
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.parser import WORDS_MAX
@@ -65,7 +65,7 @@ def find(words: list[bytes]) -> Spec:
     if not spec.accepts(len(words)):
         raise ArityError(wrong_arity(spec.name))
     if spec.kind is Kind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
-        many_keys.refuse()
+        plan.refuse()
     return spec
 
 
@@ -159,6 +159,7 @@ def _on_keys(command: Command) -> Spec:
         (fewest, most),
         command.is_random,
         command.combine,
+        word=command.name.encode(),
     )
 
 
@@ -194,9 +195,9 @@ def _asking(name: str, arity: int, handler: Callable[..., Any]) -> Spec:
 
 _ROWS: Final = (
     *map(_on_keys, COMMANDS.values()),
-    _row("rename", 3, copying.rename, "write", keys=(1, 2, 1), operation=BATCH),
-    _row("copy", -3, copying.copy, "write denyoom", keys=(1, 2, 1), operation=BATCH),
-    _row("renamenx", 3, many_keys.refuse, "write", keys=(1, 2, 1)),
+    _row("rename", 3, copying.rename, "write", keys=(1, 2, 1), operation=BATCH, splits=True),
+    _row("copy", -3, copying.copy, "write denyoom", keys=(1, 2, 1), operation=BATCH, splits=True),
+    _row("renamenx", 3, plan.refuse, "write", keys=(1, 2, 1)),
     _group("memory", _row("memory|usage", -3, objects.memory_usage, "readonly", keys=(2, 2, 1), operation=GET)),
     _group(
         "object",
@@ -221,12 +222,12 @@ _ROWS: Final = (
     ),
     # Databases
     _row("select", 2, databases.select, "fast"),
-    _row("scan", -2, databases.scan, "readonly", operation=SCAN),
-    _row("keys", 2, databases.keys, "readonly", operation=SCAN),
-    _row("randomkey", 1, databases.randomkey, "readonly", operation=SCAN),
-    _row("dbsize", 1, databases.dbsize, "readonly", operation=SCAN),
-    _row("flushdb", -1, databases.flushdb, "write", operation=DELETE),
-    _row("flushall", -1, databases.flushall, "write", operation=DELETE),
+    _row("scan", -2, databases.scan, "readonly", operation=SCAN, splits=True),
+    _row("keys", 2, databases.keys, "readonly", operation=SCAN, splits=True),
+    _row("randomkey", 1, databases.randomkey, "readonly", operation=SCAN, splits=True),
+    _row("dbsize", 1, databases.dbsize, "readonly", operation=SCAN, splits=True),
+    _row("flushdb", -1, databases.flushdb, "write", operation=DELETE, splits=True),
+    _row("flushall", -1, databases.flushall, "write", operation=DELETE, splits=True),
     # The connection
     _row("auth", -2, handshake.auth, "fast no_auth"),
     _row("hello", -1, handshake.hello, "fast no_auth"),
@@ -312,6 +313,8 @@ _ROWS: Final = (
 )
 TABLE: Final[dict[bytes, Spec]] = {spec.name.encode(): spec for spec in _ROWS}
 """By lower-case name."""
+BY_SPELLING: Final[dict[bytes, Spec]] = TABLE | {name.upper(): spec for name, spec in TABLE.items()}
+"""By the names as clients usually send them."""
 _BY_FULL_NAME: Final[dict[bytes, Spec]] = {
     row.name.encode(): row for top in _ROWS for row in (top, *top.subcommands.values())
 }

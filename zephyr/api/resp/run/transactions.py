@@ -1,8 +1,8 @@
 """MULTI, EXEC and WATCH.
 
-EXEC runs the queued commands as one `Execution`, which makes those of each key one atomic block. WATCH is a condition
-on the version of one key, so it can guard only that key's block. A long transaction runs and replies in
-`zephyr.api.resp.run.parts`, unless it both writes and publishes.
+EXEC gathers the queued commands of each key into one atomic block. Only a command that `Spec.splits` ends the blocks
+before it. WATCH is a condition on the version of one key, so it can guard only that key's block. A long transaction
+runs and replies in `zephyr.api.resp.run.parts`, unless it both writes and publishes.
 """
 
 from __future__ import annotations
@@ -17,13 +17,14 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
-from zephyr.api.resp.run.execution import Execution
-from zephyr.api.resp.run.many_keys import ACROSS_KEYS, Pending, Share, refuse
+from zephyr.api.resp.run._gathering import Gathering
+from zephyr.api.resp.run._results import Pending, Share, fate_of, too_large
+from zephyr.api.resp.run.announcement import Announcement
 from zephyr.api.resp.run.parts import part_bytes, split
-from zephyr.api.resp.run.plan import plan
-from zephyr.api.resp.run.work import RECEIVERS, Partial, Task, Unfinished
+from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
+from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Partial, Task, Unfinished, settled
 from zephyr.api.resp.session import Session
-from zephyr.api.resp.spec import Kind, Spec
+from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
 from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
 from zephyr.api.resp.wire.parser import words_bytes
 from zephyr.protocol.keys import key_name
@@ -34,7 +35,7 @@ from zephyr.redis.requests import watch_condition
 TRANSACTION_BYTES_MAX: Final = 32 << 20
 """Limit of the queued commands, unless that of one command is higher."""
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
-_NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {ACROSS_KEYS}")
+_NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
 
 def enqueue(session: Session, transaction: Transaction, spec: Spec, words: list[bytes]) -> str:
@@ -125,7 +126,7 @@ async def exec_(session: Session) -> object:
     elif not await run.passes(watched):
         return NULL_ARRAY
     replies = await run.replies()
-    session.api.splits["exec"] += run.execution.steps > 1
+    session.api.splits["exec"] += run.gathering.steps > 1
     return Partial(replies, run.status)
 
 
@@ -163,7 +164,8 @@ class _Run:
     """One EXEC, or one part of it."""
 
     def __init__(self, session: Session, commands: list[Queued], stage: Stage) -> None:
-        self.execution = Execution(session, stage)
+        self.gathering = Gathering(session, stage)
+        self._announcement = Announcement(session)
         self.status = 200
         self._session = session
         self._commands = commands
@@ -172,38 +174,52 @@ class _Run:
 
     async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""
-        session, execution = self._session, self.execution
+        session = self._session
         for place, (spec, words, _) in enumerate(self._commands):
             if not is_due(spec):
                 continue
             session.api.statistics.of(spec.name).replies += 1
             try:
-                planned = plan(session, spec, words)
-                if self._is_watched and type(planned) is Task and planned.uses_keys:
-                    self._is_unwatchable = True
-                    continue
-                reply = await execution.add(spec, planned)
+                reply = plan(session, spec, words)
+                if type(reply) is Task:
+                    reply = await self._run_task(spec, reply)
+                if type(reply) is OnKeys:
+                    reply = await self.gathering.add(reply)
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
                 if spec.may_write and isinstance(error, RefusedError):
-                    execution.announcement.note_failure(error)
+                    self._announcement.fates.add(fate_of(error))
             self._replies[place] = reply if type(reply) is Pending else await self._kept(reply)
             if session.pace.is_over():
                 await session.pace.turn()
 
+    async def _run_task(self, spec: Spec, task: Task) -> object:
+        planned = await settled(task)
+        if type(planned) is not Task:
+            return planned
+        if self._is_watched:
+            self._is_unwatchable = True
+            return None
+        await self.gathering.run()
+        self.gathering.steps += 1
+        reply = await planned.start()
+        if spec.may_write:
+            self._announcement.fates.add("ran")
+        return reply
+
     async def _kept(self, reply: object) -> object:
         """Return what to keep of a reply, within the limit of all replies. An error stays one, to be counted."""
-        blocks = self.execution.blocks
+        gathering = self.gathering
         if type(reply) is Publishing:
-            if reply.reply is RECEIVERS or blocks.keeps(reply_bytes(reply)):
+            if reply.reply is RECEIVERS or gathering.keeps(reply_bytes(reply)):
                 return reply
-            self.execution.announcement.fates.add("unknown")
-            self.execution.announcement.may_have_more = True
-            return blocks.too_large()
+            self._announcement.fates.add("unknown")
+            self._announcement.may_have_more = True
+            return too_large(gathering.bytes_max)
         pieces: list[bytes] = []
         await self._session.pace.run(encode_into(pieces, reply, self._session.protocol))
-        if not blocks.keeps(sum([len(piece) for piece in pieces])):
-            return blocks.too_large()
+        if not gathering.keeps(sum([len(piece) for piece in pieces])):
+            return too_large(gathering.bytes_max)
         return reply if type(reply) is Error else Pieces(pieces)
 
     async def passes(self, watched: Watch) -> bool:
@@ -212,18 +228,18 @@ class _Run:
             return False
         if watched.has_other_keys or any(command.spec.kind is Kind.TASK for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
-        session, shares = self._session, self.execution.blocks.shares
-        share = Share(watched.key, [[b"exists", key_name(watched.key)]], watched.condition)  # No block is empty.
-        shares[share.key], database = share, session.database
+        session, shares = self._session, self.gathering.shares
+        share = Share(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.
+        shares[share.key], share.watched, database = share, watched.condition, session.database
         self._is_watched = True
         await self.add_all(_shapes_blocks)
         selected, session.database = session.database, database  # A SELECT counts only if the block runs.
         if len(shares) > 1 or self._is_unwatchable:
             raise CommandError(_NOT_WATCHABLE)
-        await self.execution.run_blocks()
+        await self.gathering.run()
         if isinstance(share.result, RefusedError) and share.result.problem is errors.PRECONDITION_FAILED:
             return False
-        if isinstance(share.result, Exception) and len(share.block) == 1:  # No command's reply would show it.
+        if isinstance(share.result, Exception) and len(share.commands) == 1:  # No command's reply would show it.
             raise CommandError(aborted(error_reply(share.result).text))
         session.database = selected
         await self.add_all(lambda spec: not _shapes_blocks(spec))
@@ -231,7 +247,8 @@ class _Run:
 
     async def replies(self) -> list[object]:
         """Run the blocks that are left, and return the reply to each command."""
-        await self.execution.finish(self._replies)
+        await self.gathering.run()
+        await self._announcement.finish(self._replies)
         replies = [self.failed(reply) if isinstance(reply, Exception) else reply for reply in self._replies]
         return _counted(self._session, self._commands, replies)
 

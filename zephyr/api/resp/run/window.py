@@ -1,17 +1,18 @@
-"""The sliding window of a connection: its commands on keys, from their arrival to their replies.
+"""The sliding window of a connection. It runs all of its *blocks*: commands on one key that take effect together.
 
-    a command on one key   waits for earlier commands on that key only; so does each key of a read of several
-    a script               also waits for all earlier commands, so that an unlock cannot pass the write that it guards,
-                           except for calls of the same script. It holds up only its own key
+A single command is a block of one. A `Group` makes the blocks of anything wider.
 
-Commands that have waited for a key in a row share one request if they can: reads share a read, and brief updates a
-round. A limit that the request meets is nobody's outcome: nothing has changed, so they run again, one by one.
-Replies leave from the front, as soon as they are known.
+    a block    waits for earlier blocks on its key only
+    a script   also waits for all earlier commands, so that an unlock cannot pass the write that it guards, except for
+               calls of the same script. It holds up only its own key
+
+Blocks that have waited for a key in a row share one request if they can: reads share a read, and brief updates a round.
+A limit that the request meets is nobody's outcome: nothing has changed, so they run again, one by one.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
 from typing import Final
 
 from zephyr.api.admission import Caller
@@ -21,25 +22,40 @@ from zephyr.api.keyed_queue import KeyedQueue
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Request, UpdateRequest
 from zephyr.redis.blocks import has_brief_replies
-from zephyr.redis.replies import Error, Reply, TooLargeError, reply_bytes
+from zephyr.redis.replies import Error, Reply, reply_bytes
 from zephyr.redis.requests import read_bytes
 from zephyr.store.large.head import is_head
 
 CALLS_MAX: Final = 256
 """Size of the window."""
 SHARING_MAX: Final = 32
-"""Limit of the calls that share a request."""
+"""Limit of the blocks that share a request."""
 SHARING_BYTES_MAX: Final = 4 << 10
 """A larger command shares no request, so that `SHARING_MAX` of them stay far below the limit of a block."""
 REPLIES_BYTES_USUAL: Final = 256 << 10
 """Once the unwritten replies have this size, or are expected to, only the first command may start."""
 REPLIES_BYTES_MAX: Final = 32 << 20
-"""Limit of the replies that are on their way, if all values turn out to have the largest size. It is also that of
-the sets that one command combines."""
+"""Limit of the replies that are on their way, if all values turn out to have the largest size."""
 
 
-class Call:
-    """A command on one key, or one key of a read of several."""
+class Group:
+    """Blocks whose outcomes make one reply."""
+
+    def __init__(self) -> None:
+        self.room_bytes = 0
+        """The part of `Caller.room` that their replies hold."""
+
+    def take(self, block: Block) -> None:
+        """Take a block that has ended."""
+        raise NotImplementedError
+
+    def replying(self) -> Generator[None, None, object]:
+        """Return the reply or the failure of its command, once all blocks have ended."""
+        raise NotImplementedError
+
+
+class Block:
+    """A command of the pipeline, or a part of a `Group`. A command that has a group only holds its place."""
 
     def __init__(
         self,
@@ -52,6 +68,7 @@ class Call:
         self.window = window
         self.spec = spec
         self.words = words
+        """Its first command."""
         self.request = request
         self.outcome = outcome
         self.is_brief_update = type(request) is UpdateRequest and has_brief_replies(request.commands)
@@ -65,12 +82,11 @@ class Call:
         """None unless it is a read that had to wait."""
         self.input_at = window.input_at
         self.read_s = window.read_s
-        self.group: list[Call] | None = None
-        """All calls of its command, if that has several keys."""
-        self.listed_bytes = 0
-        """Within a group, the size of the members that it has read."""
-        self.sharing: list[Call] | None = None
-        """The later calls that its request serves too."""
+        self.group: Group | None = None
+        self.place = 0
+        """Its number within its group."""
+        self.sharing: list[Block] | None = None
+        """The later blocks that its request serves too."""
         self.is_alone = False
         """Whether it has shared a request that met a limit."""
         self.script: bytes | None = None
@@ -94,50 +110,50 @@ class Call:
         request = self.request
         return type(request) is ReadRequest or (type(request) is UpdateRequest and not self.is_brief_update)
 
+    def room_bytes(self) -> int:
+        """Return the part of `Caller.room` that it took with its outcome."""
+        outcome = self.outcome
+        if type(outcome) is not Outcome or not self.is_open_ended():
+            return 0
+        return read_bytes(outcome) if type(self.request) is ReadRequest else reply_bytes(outcome.replies)
+
 
 class SlidingWindow:
-    """The calls of one connection that have no written reply."""
+    """The blocks of one connection that have not ended, and its commands that have no encoded reply."""
 
-    def __init__(self, commands: Commands, caller: Caller, notify: Callable[[], None]) -> None:
-        """`notify` is called when a call ends that had to wait. It must lead to `take_ended` and `advance`."""
-        self.calls: list[Call] = []
+    def __init__(self, commands: Commands, caller: Caller) -> None:
+        self.calls: list[Block] = []
+        """The commands of the pipeline, in its order. A barrier is not among them, and has the window to itself."""
+        self.order: KeyedQueue[Block] = KeyedQueue()
+        self.notify: Callable[[], object] = bool
+        """Called when a block ends that had to wait. It must lead to the replies, and to `advance`."""
         self.open_ended_max = max(1, min(SHARING_MAX, REPLIES_BYTES_MAX // commands.settings.value_max))
         """Limit of the requests in flight whose replies can be large."""
-        self.input_at = 0
-        """Position in the client's data from which the commands that are parsed now can stem."""
+        self.input_at = self.input_end = 0
+        """Positions in the client's data between which the commands lie that are parsed now."""
         self.read_s = 0.0
         """Monotonic second at which their last data was read."""
         self.queued_s = 0.0
         """The wait at the gate of the commands that enter now."""
-        self._input_end = 0
         self._commands = commands
         self._caller = caller
-        self._notify: Callable[[], None] | None = notify
-        self._order: KeyedQueue[Call] = KeyedQueue()
+        self._has_dropped = False
         self._open_ended = 0
         self._uncleared = 0
 
     def close(self) -> None:
-        """Drop the calls that have not begun."""
-        self._notify = None
-        self._order.clear()
-        for call in self.calls:
-            call.group = None
-        self.calls.clear()
-
-    def note_input(self, size_bytes: int, unfinished_bytes: int, read_s: float) -> None:
-        """Count data for the parser, which holds a part of a command from before."""
-        self.input_at = self._input_end - unfinished_bytes
-        self._input_end += size_bytes
-        self.read_s = read_s
+        """Drop the commands of the pipeline. A barrier may go on."""
+        self.notify = bool
+        if self.calls:
+            self._has_dropped = True
+            self.order.clear()
+            for call in self.calls:
+                call.group = None
+            self.calls.clear()
 
     def input_bytes(self) -> int:
         """Return at least the size of the commands in the window."""
-        return self._input_end - self.calls[0].input_at if self.calls else 0
-
-    def is_busy(self) -> bool:
-        """Return whether a call has yet to end."""
-        return len(self._order.lines) > 0
+        return self.input_end - self.calls[0].input_at if self.calls else 0
 
     def has_room(self) -> bool:
         """Return whether a further command may enter."""
@@ -154,54 +170,47 @@ class SlidingWindow:
 
     # --- starting -----------------------------------------------------------------------------------
 
-    def add(self, call: Call, now: Instant) -> None:
-        """Append a call, and start it unless its key is in use."""
+    def add(self, call: Block, now: Instant) -> None:
+        """Append a command, and start it unless it has to wait. `advance` starts it then."""
         call.began, call.queued_s = now, self.queued_s
         self.calls.append(call)
-        if call.outcome is not None:
+        if call.outcome is not None or call.group is not None:
             return
-        key = call.request.key
-        if key in self._order.lines:
-            self._order.add(key, call)
+        order, key = self.order, call.request.key
+        if call.script is not None and order.lines:
+            call.is_cleared = False
+            self._uncleared += 1
+            order.add(key, call)
+        elif key in order.lines:
+            order.add(key, call)
         else:
             call.outcome = self._submit(call, call.request, now)
             if call.outcome is None:
-                self._order.hold(key)
+                order.hold(key)
 
-    def add_script(self, call: Call, now: Instant) -> None:
-        """Append the call of a script. If it has to wait, `advance` starts it."""
-        call.script = call.words[1]
-        if call.outcome is not None or not self.is_busy():
-            self.add(call, now)
+    def add_part(self, block: Block, now: Instant) -> None:
+        """Add a block of the last command, or of a barrier. Those of the first command need no room."""
+        block.began, key = now, block.request.key
+        if key in self.order.lines or (len(self.calls) > 1 and not self._may_start()):
+            self.order.add(key, block)
             return
-        call.began, call.queued_s, call.is_cleared = now, self.queued_s, False
-        self._uncleared += 1
-        self.calls.append(call)
-        self._order.add(call.request.key, call)
-
-    def add_group(self, calls: list[Call], now: Instant) -> None:
-        """Append the calls of one command. Those without room wait for `advance`."""
-        is_first = not self.calls
-        for call in calls:
-            call.group = calls
-            if is_first or self._may_start():
-                self.add(call, now)
-            else:
-                call.began, call.queued_s = now, self.queued_s
-                self.calls.append(call)
-                self._order.add(call.request.key, call)
+        block.outcome = self._submit(block, block.request, now)
+        if block.outcome is None:
+            self.order.hold(key)
+        elif block.group is not None:
+            block.group.take(block)
 
     def advance(self) -> None:
-        """Start the calls whose turn has come. The client must have read the replies that were written."""
-        while self._notify is not None:
+        """Start the blocks whose turn has come. The client must have read the replies that were written."""
+        while not self._has_dropped:
             if self._uncleared:
                 self._clear_scripts()
-            if not self._order.ready or (call := self._take_ready()) is None:
+            if not self.order.ready or (block := self._take_ready()) is None:
                 return
-            if call.is_cleared:
-                self._start(call)
+            if block.is_cleared:
+                self._start(block)
             else:
-                call.has_key = True
+                block.has_key = True
 
     def _clear_scripts(self) -> None:
         """Let scripts start that have nothing unfinished before them but calls of the same script."""
@@ -215,126 +224,106 @@ class SlidingWindow:
                     call.is_cleared = True
                     self._uncleared -= 1
                     if call.has_key:
-                        self._order.ready.append(call)
+                        self.order.ready.append(call)
 
-    def _take_ready(self) -> Call | None:
+    def _take_ready(self) -> Block | None:
         """Without room, only the first command starts. Nothing else could make room, since its reply goes first."""
-        ready, first = self._order.ready, self.calls[0]
+        ready, first = self.order.ready, self.calls[0]
         if self._may_start():
             return ready.popleft()
-        for call in ready:
-            if call is first or (call.group is not None and call.group is first.group):
-                ready.remove(call)
-                return call
+        for block in ready:
+            if block is first or (block.group is not None and block.group is first.group):
+                ready.remove(block)
+                return block
         return None
 
-    def _start(self, call: Call) -> None:
-        request = call.request
-        line, is_read = self._order.lines[request.key], type(request) is ReadRequest
+    def _start(self, block: Block) -> None:
+        request = block.request
+        line, is_read = self.order.lines[request.key], type(request) is ReadRequest
         count = 0
-        if line and call.can_share(is_read=is_read):
+        if line and block.can_share(is_read=is_read):
             while count < min(len(line), SHARING_MAX - 1) and line[count].can_share(is_read=is_read):
                 count += 1
         if count:
-            sharing = call.sharing = line[:count]
+            sharing = block.sharing = line[:count]
             del line[:count]
-            if type(request) is ReadRequest:
-                if request.protocol:
-                    block = [item.words for item in [call, *sharing]]
-                    seed = max([item.request.seed for item in [call, *sharing] if type(item.request) is ReadRequest])
-                    request = ReadRequest(request.key, None, None, None, seed, block, request.protocol)
-            else:
-                request = UpdateRequest(request.key, "commands", commands=[item.words for item in [call, *sharing]])
-        now = call.started = self._commands.now()
-        outcome = self._submit(call, request, now)
-        if outcome is not None:
-            self._end(call, outcome)
-
-    def _submit(self, call: Call, request: Request, now: Instant) -> Outcome | Exception | None:
-        try:
+            commands = [item.words for item in [block, *sharing]]
             if type(request) is not ReadRequest:
-                self._commands.begin_write(self._caller, call.read_s, now)
-            outcome = self._commands.submit(self._caller, request, now, call.end)
+                request = UpdateRequest(request.key, "commands", commands=commands)
+            elif request.protocol:
+                seed = max([item.request.seed for item in [block, *sharing] if type(item.request) is ReadRequest])
+                request = ReadRequest(request.key, None, None, None, seed, commands, request.protocol)
+        now = block.started = self._commands.now()
+        outcome = self._submit(block, request, now)
+        if outcome is not None:
+            self._end(block, outcome)
+
+    def _submit(self, block: Block, request: Request, now: Instant) -> Outcome | Exception | None:
+        try:
+            if type(request) is not ReadRequest and block.group is None:  # A barrier that has begun goes on.
+                self._commands.begin_write(self._caller, block.read_s, now)
+            outcome = self._commands.submit(self._caller, request, now, block.end)
         except RefusedError as refused:
             return refused.with_traceback(None)
-        if outcome is None and call.is_open_ended():
+        if outcome is None and block.is_open_ended():
             self._open_ended += 1
         return outcome
 
     # --- ending -------------------------------------------------------------------------------------
 
-    def on_outcome(self, call: Call, outcome: Outcome) -> None:
-        """End a call whose request was in flight."""
-        if call.is_open_ended():
+    def on_outcome(self, block: Block, outcome: Outcome) -> None:
+        """End a block whose request was in flight."""
+        if block.is_open_ended():
             self._open_ended -= 1
-        self._end(call, outcome)
+        self._end(block, outcome)
 
-    def _end(self, call: Call, outcome: Outcome | Exception) -> None:
-        if self._notify is None:
+    def _end(self, block: Block, outcome: Outcome | Exception) -> None:
+        if self._has_dropped:
             return
-        call.outcome = outcome
-        if type(call.request) is ReadRequest:
-            call.ended = self._commands.now()
-        if call.sharing is not None:
-            self._share(call, call.sharing, outcome)
-        if call.group is not None and type(outcome) is Outcome and type(outcome.replies) is list:
-            self._limit_group(call, outcome)
-        self._order.release(call.request.key)
-        self._notify()
+        block.outcome = outcome
+        if type(block.request) is ReadRequest:
+            block.ended = self._commands.now()
+        if (sharing := block.sharing) is not None:
+            self._share(block, sharing, outcome)
+            for other in sharing:
+                if other.group is not None and other.outcome is not None:
+                    other.group.take(other)
+        self.order.release(block.request.key)
+        if block.group is not None:
+            block.group.take(block)
+        if self.calls:
+            self.notify()
 
-    def _share(self, first: Call, others: list[Call], outcome: Outcome | Exception) -> None:
+    def _share(self, first: Block, others: list[Block], outcome: Outcome | Exception) -> None:
         replies: object = outcome.replies if isinstance(outcome, Outcome) and outcome.failure is None else None
         if type(first.request) is ReadRequest and isinstance(outcome, Outcome) and is_head(outcome.record):
             self._share_replies(first, others, replies if type(replies) is list else [])
             return
         if type(first.request) is UpdateRequest and isinstance(outcome, Outcome) and _has_met_limit(outcome):
             first.outcome = first.sharing = None
-            for call in [first, *others]:
-                call.is_alone = True
-            self._order.lines[first.request.key][:0] = [first, *others]
+            for block in [first, *others]:
+                block.is_alone = True
+            self.order.lines[first.request.key][:0] = [first, *others]
             return
         if type(replies) is list:
             first.outcome = Outcome(replies=replies[:1])
-        for index, call in enumerate(others):
+        for index, block in enumerate(others):
             if type(first.request) is ReadRequest and isinstance(outcome, Outcome):
                 is_kept = self._caller.room.size_bytes < REPLIES_BYTES_USUAL
                 if not is_kept or not self._commands.share_read(self._caller, outcome):
-                    self._order.lines[first.request.key][:0] = others[index:]  # They read again.
+                    self.order.lines[first.request.key][:0] = others[index:]  # They read again.
                     return
-            call.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
-            call.started, call.ended = first.started, first.ended
+            block.outcome = Outcome(replies=replies[index + 1 : index + 2]) if type(replies) is list else outcome
+            block.started, block.ended = first.started, first.ended
 
-    def _share_replies(self, first: Call, others: list[Call], replies: list[Reply]) -> None:
-        """Hand out the replies that an owner of a large collection has made. The calls that have none read again."""
+    def _share_replies(self, first: Block, others: list[Block], replies: list[Reply]) -> None:
+        """Hand out the replies that an owner of a large collection has made. The blocks that have none read again."""
         assert isinstance(first.outcome, Outcome)
         record, answered = first.outcome.record, [first, *others][: len(replies)]
-        for call, reply in zip(answered, replies, strict=True):
-            call.outcome, call.ended = Outcome(record=record, replies=[reply]), first.ended
+        for block, reply in zip(answered, replies, strict=True):
+            block.outcome, block.ended = Outcome(record=record, replies=[reply]), first.ended
         self._commands.counts.hits += len(answered[1:])
-        self._order.lines[first.request.key][:0] = others[len(answered[1:]) :]
-
-    def _limit_group(self, call: Call, outcome: Outcome) -> None:
-        """Drop the members of a large set, if those that its command holds already leave no room for them."""
-        call.listed_bytes = read_bytes(outcome)
-        if sum([item.listed_bytes for item in call.group or ()]) > REPLIES_BYTES_MAX:
-            self._caller.room.give_back(call.listed_bytes)
-            call.listed_bytes = 0
-            call.outcome = TooLargeError(f"ERR the sets of one command exceed {REPLIES_BYTES_MAX} bytes")
-
-    def take_ended(self) -> list[Call]:
-        """Remove the whole commands at the front that have ended, and return their calls."""
-        calls, count = self.calls, 0
-        if not self.is_busy():
-            self.calls = []
-            return calls
-        while calls[count].outcome is not None:
-            count += 1
-        group = calls[count].group
-        while group is not None and count and calls[count - 1].group is group:
-            count -= 1
-        ended = calls[:count]
-        del calls[:count]
-        return ended
+        self.order.lines[first.request.key][:0] = others[len(answered[1:]) :]
 
 
 def _has_met_limit(outcome: Outcome) -> bool:
@@ -346,15 +335,4 @@ def sent_bytes(words: list[bytes]) -> int:
     size_bytes = 0
     for word in words:
         size_bytes += len(word)
-    return size_bytes
-
-
-def room_bytes(calls: list[Call]) -> int:
-    """Return the part of `Caller.room` that calls took with their outcomes."""
-    size_bytes = 0
-    for call in calls:
-        outcome = call.outcome
-        if type(outcome) is Outcome and call.is_open_ended():
-            is_read = type(call.request) is ReadRequest
-            size_bytes += read_bytes(outcome) if is_read else reply_bytes(outcome.replies)
     return size_bytes

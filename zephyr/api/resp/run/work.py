@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
 from zephyr.api.resp.spec import Spec
@@ -20,6 +20,7 @@ class OnKeys:
         self.name = name
         """Its key. None if it may have several, which `Spec.keys` describes."""
         self.may_publish = may_publish
+        self.count = 1 if name is not None else (len(words) - 1) // spec.keys[2]
 
     def shares(self) -> Iterator[tuple[bytes, list[bytes]]]:
         """Yield each key with the command that runs on it."""
@@ -31,13 +32,38 @@ class OnKeys:
             yield words[at], [words[0], *words[at : at + step]]
 
 
-class Task:
-    """A command of several steps."""
+class MassDeletion(OnKeys):
+    """A DEL of very many keys. Spring and Flask-Caching clear a cache with KEYS and one DEL.
 
-    def __init__(self, start: Callable[[], Coroutine[Any, Any, object]], *, uses_keys: bool = True) -> None:
+    Its keys are deleted by plain writes, as in an HTTP batch, which cost a quarter of the updates of a shorter DEL. In
+    return, two clients that delete a key at the same moment may both count it.
+    """
+
+    def __init__(self, spec: Spec, parts: Iterable[list[bytes]], count: int) -> None:
+        super().__init__(spec, [b"del"], None)
+        self._parts, self.count = parts, count
+
+    def shares(self) -> Iterator[tuple[bytes, list[bytes]]]:
+        """Yield each key. A plain write needs no command."""
+        for part in self._parts:
+            for name in part:
+                yield name, self.words
+
+
+class Task:
+    """A command of several steps. Its result is a reply, or a further plan."""
+
+    def __init__(self, start: Callable[[], Coroutine[Any, Any, object]], *, splits: bool = False) -> None:
         self.start = start
-        self.uses_keys = uses_keys
-        """Whether it must run after the earlier commands of a transaction, and before the later ones."""
+        self.splits = splits
+        """See `Spec.splits`."""
+
+
+async def settled(planned: object) -> object:
+    """Take the steps of a plan that touch no key, and return what is left."""
+    while type(planned) is Task and not planned.splits:
+        planned = await planned.start()
+    return planned
 
 
 class Partial(NamedTuple):

@@ -1,0 +1,107 @@
+"""From the outcomes of blocks to the reply of a command. A command on several keys is not atomic as a whole."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, Final, Literal, TypeAlias
+
+from zephyr.api import errors
+from zephyr.api.errors import RefusedError
+from zephyr.api.resp.failures import UNKNOWN_STATUS, status_of
+from zephyr.api.resp.run.work import MassDeletion, OnKeys
+from zephyr.api.resp.spec import Spec
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Condition, Failure
+from zephyr.redis.replies import TOO_LARGE, CommandError, Error, Reply, reply_bytes
+
+Fate: TypeAlias = Literal["ran", "failed", "unknown"]
+"""What has become of a write."""
+_UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
+
+
+class Share:
+    """The commands on one key, and what has become of them."""
+
+    def __init__(self, key: Key, spec: Spec, commands: list[list[bytes]]) -> None:
+        self.key = key
+        self.spec = spec
+        """That of its first command."""
+        self.commands = commands
+        self.watched: Condition | None = None
+        self.has_script = False
+        self.result: list[Reply] | Exception | None = None
+        self.more_bytes = 0
+        """A read has room for its record. Replies that repeat the value take this much more, once they are encoded."""
+        self.is_discarded = False
+        """Whether the block has exceeded a limit, and so has changed nothing."""
+        self.has_lost_replies = False
+        """Whether the block has run, but its replies have found no room."""
+
+
+class Pending:
+    """A command whose reply is spread over shares."""
+
+    def __init__(self, command: OnKeys, bytes_max: int) -> None:
+        self.command = command
+        self.shares: list[Share] = []
+        self.places: list[int] = []
+        """The position of the command in each of the shares."""
+        self.replies: list[Any] = []
+        """Those of the shares that are gone."""
+        self.served = 0
+        """The number of keys that have a reply."""
+        self.failure: Exception | None = None
+        """The gravest of the others."""
+        self.fates: set[Fate] = set()
+        self.is_discarded = self.lacks_reply = False
+        self._bytes_max = bytes_max
+
+    def collect(self) -> None:
+        """Take the results of the shares, which must have run, and let go of them."""
+        for index, share in enumerate(self.shares):
+            result = share.result
+            if isinstance(result, list):
+                self.replies.append(result[self.places[index]])
+                self.served += 1
+                is_unsure = share.has_lost_replies and self.command.may_publish
+                self.fates.add("failed" if share.is_discarded else "unknown" if is_unsure else "ran")
+            elif result is not None:
+                self.fates.add(fate_of(result))
+                self.failure = result if self.failure is None else max(self.failure, result, key=_gravity)
+            self.is_discarded |= share.is_discarded
+            self.lacks_reply |= share.is_discarded or share.has_lost_replies or not isinstance(result, list)
+        self.shares.clear()
+        self.places.clear()
+        if type(self.command) is MassDeletion:
+            self.replies = [sum(self.replies)]
+
+    def replying(self) -> Generator[None, None, object]:
+        """Return the reply to the command, or its failure."""
+        self.collect()
+        spec, count, replies, failure = self.command.spec, self.command.count, self.replies, self.failure
+        if failure is not None:
+            if self.served and "write" in spec.flags and isinstance(failure, CommandError | RefusedError):
+                return RefusedError(_UNKNOWN, f"{count - self.served} of {count} keys failed: {failure}")
+            return failure
+        for reply in replies:
+            if type(reply) is Error or spec.combine is None or len(replies) == 1:
+                return reply
+        assert spec.combine is not None
+        combined = yield from spec.combine(replies)
+        yield
+        return combined if reply_bytes(combined) <= self._bytes_max else too_large(self._bytes_max)
+
+
+def fate_of(error: Exception) -> Fate:
+    """Return what has become of a write that has failed."""
+    return "unknown" if _gravity(error) else "failed"
+
+
+def _gravity(error: Exception) -> int:
+    """A bug must reach the log, and an unknown outcome the client."""
+    return int(status_of(error) == UNKNOWN_STATUS) if isinstance(error, CommandError | RefusedError) else 2
+
+
+def too_large(bytes_max: int) -> Error:
+    """Return what replaces a reply beyond the limit of one command or transaction."""
+    return Error(f"ERR the command ran, but the replies exceed {bytes_max} bytes", TOO_LARGE)
