@@ -118,7 +118,8 @@ class Connections:
         self.read_view = memoryview(self.read_buffer)
         self.unflushed: list[ClientSocket] = []
         self._deferred: list[tuple[ClientSocket, Callable[[Any, Any], None], Any]] = []
-        self._is_due = False
+        self.is_due = False
+        """Whether this turn of the event loop ends with the deferred work, and then writes the responses."""
         self._at_end: Callable[[], None] = self._end_turn
         """Bound once, and not for each turn."""
         self._stage_began: Instant | None = None
@@ -145,8 +146,9 @@ class Connections:
         faster than a long one, which saves a third of the time spent in Python. `action` is a method of the
         connection's class, because binding it would cost each part an object.
         """
-        if not self._is_due:
-            self.schedule()
+        if not self.is_due:
+            self.is_due = True
+            self.commands.turn.at_end(CLIENTS, self._at_end)
         self._deferred.append((connection, action, argument))
 
     def stage_time(self) -> Instant:
@@ -154,12 +156,6 @@ class Connections:
         if self._stage_began is None:
             self._stage_began = self.commands.now()
         return self._stage_began
-
-    def schedule(self) -> None:
-        """Make sure that this turn of the event loop ends with the deferred work, and then writes the responses."""
-        if not self._is_due:
-            self._is_due = True
-            self.commands.turn.at_end(CLIENTS, self._at_end)
 
     def _end_turn(self) -> None:
         while self._deferred:
@@ -170,13 +166,17 @@ class Connections:
                         action(connection, argument)
                     except Exception as error:  # noqa: BLE001  # every request gets a response
                         connection.caller.guard(connection.fail, error)
-        self._is_due = False
+        self.is_due = False
         unflushed, self.unflushed = self.unflushed, []
         for connection in unflushed:
             try:
                 connection.flush()
             except Exception as fault:  # noqa: BLE001
                 connection.end_after_fault(fault)
+
+
+def _nothing(_connection: ClientSocket, _argument: None) -> None:
+    """Stand for the deferred work of a turn that only has responses to write."""
 
 
 class ClientSocket:
@@ -359,10 +359,9 @@ class ClientSocket:
     def write(self, data: bytes) -> None:
         """Send data in this turn of the event loop, unless the client is gone."""
         if not self._output:
-            unflushed = self.all.unflushed
-            if not unflushed:
-                self.all.schedule()
-            unflushed.append(self)
+            if not self.all.is_due:
+                self.all.defer(self, _nothing, None)
+            self.all.unflushed.append(self)
         self._output.append(data)
         self._output_bytes += len(data)
         if self._output_bytes > OUTPUT_BYTES_MAX:

@@ -62,12 +62,10 @@ class PlainWrite(Write):
 
     # --- attempts -------------------------------------------------------------------------------------
 
-    def begin(self, now: Instant) -> None:
-        """Make an attempt. After a wait for the ring, the record keeps its version, and its copies still count."""
-        if self.states:
-            holders = [owner for owner in owners_in(OwnerState.STORED, self.states) if owner in self.placement.writers]
-            self.reset(dict.fromkeys(holders, OwnerState.STORED))
-        Write.begin(self, now)
+    def resume(self) -> None:
+        """Let the record keep its version. Its copies still count."""
+        holders = [owner for owner in owners_in(OwnerState.STORED, self.states) if owner in self.placement.writers]
+        self.reset(dict.fromkeys(holders, OwnerState.STORED))
 
     def reset(self, states: States) -> None:
         """Forget the answers to the last attempt, except for these."""
