@@ -8,6 +8,7 @@ import os
 import pytest
 from waiting import block_until
 
+from tools.sweep.between import SPLITTING, interleaved
 from tools.sweep.nodes import Nodes
 from tools.sweep.runner import Runner
 from tools.sweep.selection import ROUNDS, large_cases, selected
@@ -61,6 +62,11 @@ def test_commands_succeed_at_their_limits_and_change_nothing_above_them(sweep, s
         return next(part for part in PARTS if part is None or case.data.size in part)
 
     sweep([case for case in large_cases() if part_of(case) == sizes and not case.is_slow])
+
+
+@pytest.mark.thorough
+def test_only_the_commands_of_guarantee_8_let_others_between_two_increments_of_a_transaction(nodes):
+    assert {"dbsize", "flushall"} <= interleaved(nodes) <= SPLITTING
 
 
 @pytest.mark.thorough

@@ -1,6 +1,10 @@
 """MEMORY USAGE and OBJECT."""
 
 import pytest
+from waiting import until
+
+from zephyr.redis.dumps import reference_to
+from zephyr.ring.slots import key_slot
 
 MANY = [word for number in range(1000) for word in (number, number)]
 
@@ -38,3 +42,34 @@ async def test_bad_options_are_refused(redis):
 
 async def test_a_cluster_client_can_find_the_key_of_a_subcommand(redis):
     assert await redis("COMMAND GETKEYS MEMORY USAGE k SAMPLES 0") == [b"k"]
+
+
+async def test_in_a_transaction_they_see_the_key_as_it_is_at_their_place(served, redis):
+    asking = ["OBJECT ENCODING k", "MEMORY USAGE k"]
+    steps = [["SET", "k", bytes(5000)], "DEL k", "HSET k a 1", ["HSET", "k", *MANY], "HDEL k 1", "HLEN k"]
+    alone = [reply for step in steps for reply in await redis(step, *asking)]
+    await redis("DEL k")
+    served.asked.clear()
+    *_, together = await redis("MULTI", *[command for step in steps for command in (step, *asking)], "EXEC")
+    assert (together[:2], together[1::3], served.asked) == (alone[:2], alone[1::3], [b"k"])
+    assert together[2::3] == [size if size == "$-1" else pytest.approx(size, rel=0.7) for size in alone[2::3]]
+    assert (await redis("MULTI", "HLEN k", *asking, "EXEC"))[-1][:2] == [1000, b"hashtable"]
+
+
+@pytest.mark.parametrize("name", ["restore", "RESTORE"])
+async def test_no_client_can_send_what_only_rename_and_copy_may(served, redis, name):
+    await redis(["HSET", "k", *MANY])
+    reference = reference_to(b"k", served.node.store.stored(key_slot(b"k"), b"k"))
+    restore = [name, "new", 0, reference]
+    in_script = ["EVAL", "return redis.call(unpack(ARGV))", 1, "new", *restore]
+    alone, scripted, *_, (queued, count) = await redis(restore, in_script, "MULTI", restore, "INCR new", "EXEC")
+    assert all(reply.startswith("-ERR DUMP payload") for reply in (alone, scripted, queued))
+    assert count == 1
+    served.holding = {b"new"}
+    redis.send("DEL new", restore, "EXPIRE new 100")  # The last two share a request.
+    await until(served.held)
+    served.release()
+    assert (await redis.read(3))[1].startswith("-ERR DUMP payload")
+    for internal in (["lend"], ["room", 1], ["memory|usage", "k", 0], ["object|encoding", "k"]):
+        replies = await redis(internal, ["EVAL", "return redis.call(unpack(ARGV))", 1, "k", *internal])
+        assert all("unknown" in reply.lower() for reply in replies)

@@ -1,11 +1,18 @@
 """Long transactions, such as the default pipelines of redis-py."""
 
+import re
+from pathlib import Path
+
 import pytest
 from resp_wire import serving
 from waiting import until
 
+from tools.sweep.between import SPLITTING, transactions
+from tools.sweep.data import KEY
+from tools.sweep.shapes import OF_THE_CONNECTION, SHAPES
 from zephyr.api.queues import Window
 from zephyr.api.resp.run import _gathering, parts
+from zephyr.api.resp.run.table import TABLE
 
 MIB = 1 << 20
 
@@ -73,3 +80,35 @@ async def test_replies_stay_in_step_after_a_bug_in_a_later_part(served, monkeypa
     redis = await begin(served, "ECHO 1", "ECHO 2", "INCR a", "INCR b", "ECHO 3")
     failed = "-ERR outcome unknown: the node failed, and its log says more"
     assert await redis.read(6) == [b"1", b"2", failed, failed, b"3", "+PONG"]
+
+
+async def test_only_the_commands_that_the_table_and_guarantee_8_name_split_the_commands_on_a_key(served, monkeypatch):
+    monkeypatch.setattr(parts, "PART_COMMANDS_USUAL", 1)
+    redis, found = await served.connect(), set()
+    for name in {*SHAPES} - OF_THE_CONNECTION:
+        for counter, commands in transactions(name):
+            await redis("SELECT 0", ["SET", KEY, 1])
+            served.asked.clear()
+            await redis(*commands)
+            found |= {name} if served.asked.count(counter) > 1 else set()
+    assert found == SPLITTING == {spec.name for spec in TABLE.values() if spec.splits}
+    guarantee = (
+        (Path(__file__).parents[2] / "docs/guarantees.md").read_text().partition("8. **Atomic")[2].partition("9. **")[0]
+    )
+    assert {name.lower() for name in re.findall("`([A-Z]+)`", guarantee)} == SPLITTING
+
+
+@pytest.mark.parametrize("keys", [["a", "b"], []])
+@pytest.mark.parametrize(
+    "text", ["redis.call('get', 'a')", "if redis.call('del', 'a') == 1 then redis.call('del', 'b') end"]
+)
+async def test_a_script_that_is_refused_splits_nothing(served, keys, text):
+    redis = await served.connect()
+    first, refusal, second = (await redis("MULTI", "INCR n", ["EVAL", text, len(keys), *keys], "INCR n", "EXEC"))[-1]
+    assert (first, second, "only one key" in refusal, served.asked) == (1, 2, True, [b"n"])
+
+
+async def test_a_watched_transaction_may_have_any_command_that_does_not_split(served):
+    redis = await served.connect()
+    *_, replies = await redis("WATCH n", "MULTI", "INCR n", "OBJECT ENCODING n", "PUBSUB NUMPAT", "EXEC")
+    assert replies == [1, b"raw", 0]

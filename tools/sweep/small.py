@@ -89,7 +89,8 @@ _NEIGHBOURS = {
 }
 
 
-def _arguments(part: Part, rng: Random, *, is_again: bool = False) -> Words:
+def arguments(part: Part, rng: Random, *, is_again: bool = False) -> Words:
+    """Return words that fit a shape."""
     if part.kind in KEYS:
         return [rng.choice([KEY, OTHER]) if is_again else KEY]
     if part.kind:
@@ -99,12 +100,12 @@ def _arguments(part: Part, rng: Random, *, is_again: bool = False) -> Words:
         word
         for number in range(count)
         for inner in rng.choice(part.choices)
-        for word in _arguments(inner, rng, is_again=is_again or number > 0)
+        for word in arguments(inner, rng, is_again=is_again or number > 0)
     ]
 
 
 def _command(name: str, rng: Random) -> Words:
-    words = _arguments(SHAPES[name], rng)
+    words = arguments(SHAPES[name], rng)
     words = [rng.choice(ODD) if word not in (KEY, OTHER) and rng.random() < ODD_SHARE else word for word in words]
     if rng.random() < ODD_SHARE:
         words = rng.choice([words[:-1], [*words, rng.choice(ODD)]])

@@ -37,13 +37,14 @@ def plan(session: Session, spec: Spec, words: list[bytes]) -> object:
     session.commands.access.require(session.caller, spec.role)  # It may have changed since MULTI.
     match spec.kind:
         case Kind.KEYS:
+            words = words if spec.handler is None else spec.call(session, words)
             return OnKeys(spec, words, words[1]) if spec.keys[1] > 0 else _on_several(session, spec, words)
         case Kind.SCRIPT:
             return _script(session, spec, spec.call(session, words))
         case Kind.PUBLISH:
             return Publishing([post_of(words, session.commands.settings.value_max)], RECEIVERS)
         case Kind.TASK:
-            return Task(partial(spec.call, session, words), splits=True if spec.is_queued else spec.splits)
+            return Task(partial(spec.call, session, words), splits=spec.splits)
         case Kind.LOCAL:
             return spec.call(session, words)
 

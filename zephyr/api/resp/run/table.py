@@ -64,7 +64,7 @@ def find(words: list[bytes]) -> Spec:
         spec = spec.subcommands[words[1].lower()]
     if not spec.accepts(len(words)):
         raise ArityError(wrong_arity(spec.name))
-    if spec.kind is Kind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
+    if spec.keys[1] < 0 and spec.kind is Kind.KEYS and spec.combine is None and len(words) > spec.one_key[1]:
         plan.refuse()
     return spec
 
@@ -168,6 +168,10 @@ def _row(name: str, arity: int, handler: Callable[..., Any] | None, flags: str =
     return Spec(name, arity, kind, handler, fields.pop("role", _role(flags.split())), tuple(flags.split()), **fields)
 
 
+def _describing(name: str, arity: int, handler: Callable[..., Any]) -> Spec:
+    return Spec(name, arity, Kind.KEYS, handler, Role.READ, ("readonly",), (2, 2, 1), GET)
+
+
 def _script(name: str, handler: Callable[..., Any], *flags: str) -> Spec:
     """Even a script that only reads needs the role `write`, because Lua is no sandbox (docs/security.md)."""
     return Spec(name, -3, Kind.SCRIPT, handler, Role.WRITE, (*flags, "movablekeys"), operation=GET if flags else PUT)
@@ -198,11 +202,11 @@ _ROWS: Final = (
     _row("rename", 3, copying.rename, "write", keys=(1, 2, 1), operation=BATCH, splits=True),
     _row("copy", -3, copying.copy, "write denyoom", keys=(1, 2, 1), operation=BATCH, splits=True),
     _row("renamenx", 3, plan.refuse, "write", keys=(1, 2, 1)),
-    _group("memory", _row("memory|usage", -3, objects.memory_usage, "readonly", keys=(2, 2, 1), operation=GET)),
+    _group("memory", _describing("memory|usage", -3, objects.memory_usage)),
     _group(
         "object",
-        _row("object|encoding", 3, objects.encoding, "readonly", keys=(2, 2, 1), operation=GET),
-        _row("object|refcount", 3, objects.refcount, "readonly", keys=(2, 2, 1), operation=GET),
+        _describing("object|encoding", 3, objects.encoding),
+        _describing("object|refcount", 3, objects.refcount),
     ),
     # Transactions and scripts
     _row("multi", 1, transactions.multi, "fast", is_queued=False),

@@ -157,7 +157,7 @@ def _counted(session: Session, commands: list[Queued], replies: list[object]) ->
 
 
 def _shapes_blocks(spec: Spec) -> bool:
-    return spec.kind is not Kind.LOCAL or spec.name in ("select", "script|load")
+    return spec.kind not in (Kind.LOCAL, Kind.TASK) or spec.name in ("select", "script|load")
 
 
 class _Run:
@@ -226,7 +226,7 @@ class _Run:
         """Run a transaction on the watched key. Return False if that has changed."""
         if watched.condition is None:
             return False
-        if watched.has_other_keys or any(command.spec.kind is Kind.TASK for command in self._commands):
+        if watched.has_other_keys or any(command.spec.splits for command in self._commands):
             raise CommandError(_NOT_WATCHABLE)
         session, shares = self._session, self.gathering.shares
         share = Share(watched.key, UNKNOWN, [[b"exists", key_name(watched.key)]])  # No block is empty.

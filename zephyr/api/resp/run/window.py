@@ -247,12 +247,16 @@ class SlidingWindow:
         if count:
             sharing = block.sharing = line[:count]
             del line[:count]
-            commands = [item.words for item in [block, *sharing]]
             if type(request) is not ReadRequest:
+                commands = [
+                    item.request.commands[0] for item in [block, *sharing] if type(item.request) is UpdateRequest
+                ]
                 request = UpdateRequest(request.key, "commands", commands=commands)
             elif request.protocol:
                 seed = max([item.request.seed for item in [block, *sharing] if type(item.request) is ReadRequest])
-                request = ReadRequest(request.key, None, None, None, seed, commands, request.protocol)
+                request = ReadRequest(
+                    request.key, None, None, None, seed, [item.words for item in [block, *sharing]], request.protocol
+                )
         now = block.started = self._commands.now()
         outcome = self._submit(block, request, now)
         if outcome is not None:

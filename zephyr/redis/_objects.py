@@ -1,0 +1,45 @@
+"""MEMORY USAGE and OBJECT within a block. They look at how a key is stored, and so at no member of a large collection.
+
+Clients send them in another form (`zephyr.api.resp.commands.objects`). They need no cluster version: an older owner
+declines an update that has one, and those of a read run at the node that was asked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from zephyr.redis.arguments import integer
+from zephyr.redis.declaration import Words
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import Reply
+from zephyr.store.record import ValueType
+
+USAGE: Final = b"memory|usage"
+ENCODING: Final = b"object|encoding"
+REFCOUNT: Final = b"object|refcount"
+
+
+def _usage(key: Draft, words: Words) -> Reply:
+    """The last word is what the node counts for the key without its record."""
+    return integer(words[-1]) + key.stored_bytes()
+
+
+def _encoding(key: Draft, _words: Words) -> Reply:
+    """Redis's names for the nearest forms."""
+    if key.is_large():
+        return b"skiplist" if key.value_type == ValueType.ZSET else b"hashtable"
+    return b"raw" if key.value_type == ValueType.STRING else b"listpack"
+
+
+def _refcount(_key: Draft, _words: Words) -> Reply:
+    """Keys share no values."""
+    return 1
+
+
+OBJECTS: Final[dict[bytes, Callable[[Draft, Words], Reply]]] = {USAGE: _usage, ENCODING: _encoding, REFCOUNT: _refcount}
+
+
+def describe(key: Draft, words: Words) -> Reply:
+    """Run one of `OBJECTS`. Raises `CommandError`."""
+    return OBJECTS[words[0]](key, words) if key.exists else None
