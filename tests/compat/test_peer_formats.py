@@ -184,6 +184,12 @@ VERSION_5 = {
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),
     ),
+    "script with a refusal": (
+        op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"eval", b"", b"0"]]), b"", None, 0, None, 1500),
+        op.UpdateOutcome(
+            "", "", None, b"", False, 2, 3, (), b"\x91\x01", refusals=pack_reply([Error("ERR no", "unsupported")])
+        ),
+    ),
     "update that takes long": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"del", KEY]]), b"", None, 0, None, 1500),
         op.UpdateOutcome("overloaded", "in any words", None, b"", False, 0, 0, (), signal=1),

@@ -2,7 +2,9 @@
 
 from zephyr.config import Settings
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, ReadRequest, WriteRequest
-from zephyr.redis.replies import pack_reply, unpack_reply
+from zephyr.redis.blocks import run_block
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import Error, pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -60,3 +62,8 @@ class OneKey:
         if len(block) == 1:
             return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]
         return outcome.failure or replies_for(request, block, outcome, now, value_max)
+
+
+def run_without_key(words, scripts, now_unix_ms, value_max):
+    _, replies = run_block(Draft(None, now_unix_ms, value_max), [words], scripts)
+    return replies if isinstance(replies, Error) else replies[0]

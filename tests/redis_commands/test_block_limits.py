@@ -4,7 +4,7 @@ import tracemalloc
 
 import msgpack
 import pytest
-from one_key import KEY, OneKey
+from one_key import KEY, OneKey, run_without_key
 
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis.arguments import glob
@@ -12,7 +12,7 @@ from zephyr.redis.blocks import COMMAND_WORK, SCRIPTS_OFF
 from zephyr.redis.draft import EXPIRES_MAX_UNIX_MS, WORK_MAX
 from zephyr.redis.interpreter import SCRIPT_BYTES_MAX
 from zephyr.redis.replies import CommandError, Error, unpack_reply
-from zephyr.redis.requests import request_for, run_without_key, watch_condition
+from zephyr.redis.requests import request_for, watch_condition
 from zephyr.redis.scripts import Scripts
 from zephyr.store.record import pack_record, record_value, type_extension
 

@@ -56,7 +56,7 @@ def test_pcall_gives_the_results_of_redis(server, calls):
 def test_a_call_that_could_not_leave_a_comparator_protects_no_later_one():
     sort = "table.sort, {1, 2}, function() pcall(redis.pcall, 'ping') end"
     script = f"redis.call('set', KEYS[1], 'a') pcall({sort}) redis.call('incr', KEYS[1]) return 1"
-    assert OneKey()(*words_for(script)).text.startswith("ERR value is not an integer")
+    assert OneKey(cluster_version=4)(*words_for(script)).text.startswith("ERR value is not an integer")
 
 
 @pytest.mark.parametrize(

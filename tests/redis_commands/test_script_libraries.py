@@ -4,12 +4,11 @@ import json
 import random
 
 import pytest
-from one_key import KEY, OneKey
+from one_key import KEY, OneKey, run_without_key
 
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
-from zephyr.redis.requests import run_without_key
 from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 

@@ -6,9 +6,8 @@ import re
 
 import pytest
 from lupa.lua51 import LuaRuntime
-from one_key import KEY, OneKey
+from one_key import KEY, OneKey, run_without_key
 
-from zephyr.redis.requests import run_without_key
 from zephyr.redis.scripts import Scripts
 
 EVERY_USE = rb"""

@@ -313,3 +313,22 @@ async def test_slowlog_has_the_latest_entries_with_shortened_arguments():
         assert await redis("SLOWLOG LEN", "SLOWLOG RESET", "SLOWLOG LEN", "SLOWLOG GET 0") == [3, "+OK", 1, []]
         assert await redis("SLOWLOG GET -2") == "-ERR count should be greater than or equal to -1"
         assert await redis("CONFIG GET slowlog-*") == [b"slowlog-log-slower-than", b"0", b"slowlog-max-len", b"3"]
+
+
+@pytest.mark.parametrize(
+    ("keys", "text"),
+    [
+        (["tag"], "redis.pcall('smembers', KEYS[1]) redis.pcall('del', 'member') return 1"),
+        (["tag"], "redis.pcall('get', 'member') redis.call('publish', 'news', 1) return 1"),
+        ([], "redis.pcall('get', 'member') return 1"),
+        ([], "redis.call('keys', '*') redis.pcall('expire', 'member', 0) return 1"),
+    ],
+    ids=["sliding", "barrier", "without a key", "split"],
+)
+@pytest.mark.parametrize("is_queued", [False, True])
+async def test_a_refusal_that_a_script_ignores_is_among_the_troubles(served, redis, keys, text, is_queued):
+    words = ["EVAL", text, len(keys), *keys]
+    assert (await redis("MULTI", words, "EXEC"))[-1] == [1] if is_queued else await redis(words) == 1
+    [row] = served.api.commands.counts.troubles.rows()
+    assert (row.command, row.reason, row.count) == ("EVAL", "across-keys", 1)
+    assert "errorstat_" not in (await redis("INFO errorstats")).decode()

@@ -76,3 +76,5 @@ READINESS_REPORTS: Final = 4
 
 SIGNALS: Final = 5
 """What a coordinator must do about an update is in fields of its outcome, and not in the text of an error."""
+REFUSALS: Final = 5
+"""Lua's `pcall` catches exactly the errors that Redis 7.0 has too."""

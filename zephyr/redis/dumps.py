@@ -22,7 +22,7 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.kinds import KINDS
 from zephyr.redis.large import LargeMembers
 from zephyr.redis.members import packing
-from zephyr.redis.replies import OK, CommandError, Reply
+from zephyr.redis.replies import OK, CommandError, Reply, UnsupportedError
 from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill
 from zephyr.store.record import STEP_BYTES_MIN, VERSION_ZERO, ValueType, record_type
@@ -55,7 +55,7 @@ def reference_to(key: Key, head: bytes) -> bytes:
     """Return the payload that refers to the state in a head."""
     kind = KINDS.get(record_type(head))
     if kind is None:
-        raise CommandError("ERR the key holds a type of a later release")
+        raise UnsupportedError("ERR the key holds a type of a later release")
     return _sealed(_REFERENCE_TAG + kind.tag + standstill(head) + bytes([key_database(key)]) + key_name(key))
 
 
@@ -103,7 +103,7 @@ def dump(key: Draft) -> Work[bytes | None]:
         packed = yield from packing(key, collection)
         body = collection.kind.tag + packed
     else:
-        raise CommandError("ERR the key holds a type of a later release")
+        raise UnsupportedError("ERR the key holds a type of a later release")
     key.spend(len(body))
     return _sealed(body)
 

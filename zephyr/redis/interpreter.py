@@ -11,23 +11,27 @@ from hashlib import sha1
 from importlib.resources import files
 from typing import Any, Final
 
+from zephyr.compat.wire._old_pcall import escapes_pcall
 from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis.declaration import Words
 from zephyr.redis.replies import (
+    REFUSALS_MAX,
+    UNSUPPORTED,
     Array,
     CommandError,
     Error,
     LimitError,
     Reply,
     TooLargeError,
+    UnsupportedError,
     as_resp2,
     error_of,
     one_line,
     reply_bytes,
 )
-from zephyr.redis.script_advice import advice
+from zephyr.redis.script_advice import NAMES_OF_REDIS, NO_FLAGS, advice
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
@@ -80,8 +84,9 @@ class Interpreter:
     def __init__(self) -> None:
         self._lua: Any = LuaRuntime(encoding=None, register_eval=False, register_builtins=False, max_memory=0)
         libraries = self._lua.table_from(_LIBRARIES)
+        names = self._lua.table_from(NAMES_OF_REDIS)
         host = self._lua.execute(
-            _HOST, INSTRUCTIONS_MAX, CPU_MAX_S, CHECK_EVERY_INSTRUCTIONS, libraries, name="=library"
+            _HOST, INSTRUCTIONS_MAX, CPU_MAX_S, CHECK_EVERY_INSTRUCTIONS, libraries, names, name="=library"
         )
         self._host: dict[str, Any] = {name.decode(): function for name, function in host.items()}
         self._compiled: dict[bytes, object] = {}
@@ -93,12 +98,19 @@ class Interpreter:
         """That of the script, between its end and `finish`."""
         self.has_failed = False
         """Whether that reply is an error that the script has raised, and not one that it has returned."""
+        self.refusals: tuple[Error, ...] = ()
+        """The different ones that the script has got, except for that reply."""
+        self._name = b""
+        self._error: Error | None = None
+        """The last command, and the last error of any."""
 
     def compile(self, text: bytes) -> object:
         """Return a script as a Lua function. Raises `CommandError` if it is invalid."""
         if text not in self._compiled:
             if len(text) > SCRIPT_BYTES_MAX:
                 raise TooLargeError(f"ERR the script is longer than {SCRIPT_BYTES_MAX} bytes")
+            if text.startswith(b"#!"):
+                raise UnsupportedError(NO_FLAGS)
             script = self._host["compile"](text)
             if type(script) is bytes:
                 raise CommandError(f"ERR Error compiling script (new function): {one_line(script)}")
@@ -112,7 +124,9 @@ class Interpreter:
         """Prepare a valid `EVAL script numkeys [key] [argument ...]`. Raises `CommandError` or `LimitError`."""
         if self._cluster_version != cluster_version:  # A script gets the same result from owners of older releases.
             self._cluster_version = cluster_version
-            self._host["offer"](cluster_version >= features.FULL_SCRIPTS, cluster_version >= features.SCRIPT_PATTERNS)
+            offers = features.FULL_SCRIPTS, features.SCRIPT_PATTERNS, features.REFUSALS
+            self._host["offer"](*[cluster_version >= version for version in offers])
+        self.refusals, self._error = (), None
         script, keys_end = self.compile(words[1]), 3 + int(words[2])
         if len(words) > PIECE_ITEMS:
             self.renew()
@@ -126,10 +140,11 @@ class Interpreter:
             if state == b"exhausted":
                 raise LimitError(_TOO_SLOW if value else OUT_OF_MEMORY)
             if state == b"returned":
-                self.reply = copier.reply(value)
+                self._end(copier.reply(value))
                 return None
             if state == b"failed":
-                self.reply, self.has_failed = self._failure(problem_text(value), rest[0]), True
+                self._end(self._failure(problem_text(value), rest[0], rest[1]))
+                self.has_failed = True
                 return None
             if state == b"digest":
                 self.give(script_sha(copier.word(value)), copier)
@@ -137,9 +152,27 @@ class Interpreter:
                 self.give(Error("ERR Please specify at least one argument for this redis lib call"), copier)
             else:
                 try:
-                    return [copier.word(value[index]) for index in range(2, rest[0] + 1)]
+                    call = [copier.word(value[index]) for index in range(2, rest[0] + 1)]
                 except CommandError as error:
                     self.give(error_of(error), copier)
+                else:
+                    self._name = call[0]
+                    return call
+
+    def _end(self, reply: Reply) -> None:
+        """Give an error that the script passes on its reason again, because Lua keeps only the text."""
+        error = self._error
+        if error is not None and isinstance(reply, Error) and reply.text.startswith(error.text):
+            reply = Error(reply.text, error.reason)
+            self.refusals = tuple([item for item in self.refusals if item != error])
+        self.reply = reply
+
+    def _escapes_pcall(self, error: Error) -> bool:
+        """Note the error of a command, and return whether only `redis.pcall` catches it."""
+        name, self._name, self._error = self._name, b"", error
+        if error.is_refusal and error not in self.refusals and len(self.refusals) < REFUSALS_MAX:
+            self.refusals += (error,)
+        return error.is_refusal if self._cluster_version >= features.REFUSALS else escapes_pcall(name, error)
 
     def give(self, reply: Reply, copier: Copier) -> None:
         """Pass the reply to the script's last call. Raises `LimitError`."""
@@ -150,7 +183,8 @@ class Interpreter:
                 self._check_time()
                 self.give_more([*reply.items[start : start + PIECE_ITEMS]])
         else:
-            self._host["give"](to_lua(self._table, as_resp2(reply)), isinstance(reply, Error) and reply.is_refusal)
+            escapes = isinstance(reply, Error) and self._escapes_pcall(reply)
+            self._host["give"](to_lua(self._table, as_resp2(reply)), escapes)
 
     def give_more(self, items: list[Reply]) -> None:
         """Append to the list that was passed to `give`. Raises `LimitError`."""
@@ -186,11 +220,13 @@ class Interpreter:
         self.reply, self.has_failed = None, False
         return float(self._host["finish"](GARBAGE_KIB_MAX))
 
-    def _failure(self, problem: str, line: int) -> Error:
-        if hint := advice(problem, self._cluster_version):
-            problem += f" ({hint})"
+    def _failure(self, problem: str, line: int, missed: bytes | None) -> Error:
+        if missed is not None:
+            problem += f" ({advice(missed.decode())})"
         sha = script_sha(self._text.split(_OWN_TEXT, 1)[-1])
-        return Error(f"{problem} script: {sha.decode()}, on @user_script:{line}.")
+        return Error(
+            f"{problem} script: {sha.decode()}, on @user_script:{line}.", "" if missed is None else UNSUPPORTED
+        )
 
     def _resume(self) -> Any:
         if self._lua.get_memory_used() + SCRIPT_BYTES_MAX > self._memory_max:  # Entering Lua must not be what fails.

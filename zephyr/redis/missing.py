@@ -115,6 +115,16 @@ _NOT_IN_SCRIPTS: Final = frozenset(
     b"unsubscribe unwatch watch".split()
 )
 """Commands that only a connection can send."""
+IN_SCRIPTS_OF_REDIS: Final = frozenset(
+    b"bitcount bitfield bitfield_ro bitop bitpos blmpop bzmpop command copy dbsize flushall flushdb geoadd geodist "
+    b"geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch geosearchstore getbit "
+    b"info lastsave lcs lmove lmpop lolwut lpop memory migrate move object pfadd pfcount pfdebug pfmerge pfselftest "
+    b"pubsub randomkey rename renamenx restore-asking rpop rpoplpush sdiffstore select setbit sintercard sinterstore "
+    b"slowlog smove sort sort_ro substr sunionstore swapdb xack xadd xautoclaim xclaim xdel xgroup xinfo xlen "
+    b"xpending xrange xread xreadgroup xrevrange xsetid xtrim zdiff zdiffstore zinter zintercard zinterstore zmpop "
+    b"zrangestore zunion zunionstore".split()
+)
+"""The commands that a script can call in Redis 7.0, and cannot call here."""
 MISSING_WORDS: Final = frozenset([word for name in _REASONS for word in name.split(b"|")])
 """The names of all missing commands and subcommands, but for those of modules."""
 

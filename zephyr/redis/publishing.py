@@ -12,7 +12,7 @@ from zephyr.protocol import features
 from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, SHARD_CHANNEL, Post
 from zephyr.redis.declaration import Words
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import CommandError, Error, Reply, TooLargeError, error_of
+from zephyr.redis.replies import UNSUPPORTED, CommandError, Error, Reply, TooLargeError, error_of
 
 KINDS: Final = {b"publish": CHANNEL, b"spublish": SHARD_CHANNEL}
 """By the name of the command."""
@@ -50,7 +50,7 @@ def collect(key: Draft, script: Words, call: Words, posts: list[Post]) -> Reply:
     if len(call) != 3:
         return Error("ERR Wrong number of args calling Redis command from script")
     if not posts and not may_publish(script[1], script):
-        return Error("ERR a script that calls PUBLISH must have that word in its text, or as an argument")
+        return Error("ERR a script that calls PUBLISH must have that word in its text, or as an argument", UNSUPPORTED)
     try:
         key.require(features.PUBSUB, "PUBLISH")
         posts.append(post_of(call, key.value_max))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from zephyr.protocol import features
@@ -19,6 +18,8 @@ _BY_ADVICE: Final = {
     "all code must be in the script's text": "load loadstring string.dump",
     "commands reply to a script in RESP2": "redis.setresp",
     "leave the call out": "collectgarbage gcinfo table.setn redis.set_repl redis.breakpoint redis.debug",
+    "there is nothing to choose": "redis.REPL_ALL redis.REPL_AOF redis.REPL_NONE redis.REPL_REPLICA redis.REPL_SLAVE",
+    "it runs scripts like Redis 7.0": "redis.REDIS_VERSION redis.REDIS_VERSION_NUM",
     "a script that runs has the role write": "redis.acl_check_cmd",
     "cjson has decode, encode and null, with the default settings": (
         "cjson.new cjson.decode_invalid_numbers cjson.decode_max_depth cjson.encode_invalid_numbers "
@@ -31,25 +32,17 @@ _BY_ADVICE: Final = {
     "use local variables and plain functions": "_G coroutine",
 }
 _LACKING: Final = {
-    name.rpartition(".")[2]: f"ZephyrCache's Lua has no {name}; {text}"
-    for text, names in _BY_ADVICE.items()
-    for name in names.split()
-}
-"""By the last part of the name, which is all that Lua's error has."""
+    name: f"ZephyrCache's Lua has no {name}; {text}" for text, names in _BY_ADVICE.items() for name in names.split()
+} | {"yield": "a comparator or an iterator cannot call commands here"}
 _VERSIONS: Final = {
-    **dict.fromkeys(("cjson", "bit", "find", "sha1hex"), features.FULL_SCRIPTS),
-    **dict.fromkeys(("pcall", "match", "gmatch", "gsub"), features.SCRIPT_PATTERNS),
+    **dict.fromkeys(("cjson", "bit", "string.find", "redis.sha1hex"), features.FULL_SCRIPTS),
+    **dict.fromkeys(("pcall", "string.match", "string.gmatch", "string.gsub", "pattern"), features.SCRIPT_PATTERNS),
 }
-_ABSENT: Final = re.compile(r"nonexistent global variable '(\w+)'|attempt to call \w+ '(\w+)' \(a nil value\)")
-_NO_PATTERNS: Final = "string.find has no patterns here"
+NAMES_OF_REDIS: Final = [name.encode() for name in (*_LACKING, *_VERSIONS)]
+"""What a script can miss. `scripts.lua` notes when it does."""
+NO_FLAGS: Final = "ERR ZephyrCache's scripts have no #! line; leave it out, and use EVAL_RO instead of no-writes"
 
 
-def advice(problem: str, cluster_version: int) -> str:
-    """Return what to add to the error that has ended a script. It is empty unless Redis has what the script missed."""
-    if _NO_PATTERNS in problem:
-        return needs_version(features.SCRIPT_PATTERNS, "a pattern")
-    absent = _ABSENT.search(problem)
-    name = "" if absent is None else absent[1] or absent[2]
-    if _VERSIONS.get(name, 0) > cluster_version:
-        return needs_version(_VERSIONS[name], name)
-    return _LACKING.get(name, "")
+def advice(missed: str) -> str:
+    """Return what to add to the error of a script that has missed one of `NAMES_OF_REDIS`."""
+    return _LACKING.get(missed) or needs_version(_VERSIONS[missed], missed.replace("pattern", "a pattern"))

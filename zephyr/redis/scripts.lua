@@ -3,7 +3,7 @@
 -- No hook interrupts a C function. So scripts get only those whose time the memory limit bounds. All others are written
 -- in Lua, in the libraries `script_*.lua`, where they count as the script's own instructions.
 
-local instructions_max, cpu_max_s, check_every, libraries = ...
+local instructions_max, cpu_max_s, check_every, libraries, names_of_redis = ...
 
 -- Limits -----------------------------------------------------------------------------------------------
 
@@ -28,6 +28,11 @@ end
 local BYTES_PER_INSTRUCTION = 8
 local support = {check_limits = check_limits}
 support.kept = {} -- What a library keeps until the script ends.
+
+local missed -- The last name that the script has looked up in vain, although Redis has it.
+local is_missed -- Whether that has raised an error at once.
+
+function support.miss(name) missed, is_missed = name, true end
 
 -- Counts the bytes that a C function has to look at one by one.
 function support.scan(size)
@@ -137,10 +142,19 @@ local function placed(problem, line)
   return place_end and (line and "user_script:" .. line .. ": " or "") .. string.sub(problem, place_end + 1) or problem
 end
 
+-- Returns what the script has missed, if that is the cause of an error. A missing field is only nil, as scripts may
+-- test for it. So it counts for each later error of Lua about a nil.
+local function missed_in(problem)
+  if is_missed or type(problem) ~= "string" then return is_missed and missed or nil end
+  if string.find(problem, "attempt to yield across", 1, true) then return "yield" end
+  return missed and string.find(problem, "%f[%a]nil%f[%A]") and missed or nil
+end
+
 -- `redis.call` yields, which it cannot do across Lua's own `pcall`. So this one runs its function in a coroutine, and
 -- passes on what that yields.
 
 local attempts = {} -- The coroutines of the calls of `pcall` that are under way, the innermost last.
+local is_strict = true -- Whether `pcall` lets the errors of `missed_in` pass.
 local is_raising -- Whether the reply on its way to the script is an error that the innermost of them catches.
 
 local function end_attempts(depth)
@@ -167,7 +181,8 @@ function globals.pcall(...)
   if results[1] then return unpack(results, 1, results.count) end
   local problem = results[2]
   if is_exhausted or problem == NO_MEMORY then error(problem, 0) end
-  is_raising, is_protected = false, false
+  if is_strict and missed_in(problem) then error(placed(problem, script_line(attempt)), 0) end
+  is_raising, is_protected, is_missed = false, false, false
   if type(problem) == "table" and type(problem.err) == "string" then return false, problem.err end
   return false, placed(problem, script_line(attempt))
 end
@@ -176,11 +191,20 @@ end
 
 local strings = globals.string
 getmetatable("").__index = strings
-for name, value in pairs(globals) do
-  if type(value) == "table" then globals[name] = read_only(value) end
+local is_of_redis = {}
+for _, name in ipairs(names_of_redis) do is_of_redis[name] = true end
+for library, value in pairs(globals) do
+  local function note_miss(_, name)
+    local full_name = type(name) == "string" and #name < 32 and library .. "." .. name
+    if is_of_redis[full_name] then missed = full_name end
+  end
+  if type(value) == "table" then globals[library] = read_only(setmetatable(value, {__index = note_miss})) end
 end
 local environment = read_only(setmetatable(globals, {
-  __index = function(_, name) error("Script attempted to access nonexistent global variable '" .. name .. "'", 2) end,
+  __index = function(_, name)
+    if is_of_redis[name] then support.miss(name) end
+    error("Script attempted to access nonexistent global variable '" .. name .. "'", 2)
+  end,
 }))
 
 -- Running ----------------------------------------------------------------------------------------------
@@ -189,10 +213,10 @@ local host = {}
 local main, thread, input, output
 local is_refusal -- Whether `input` is an error that no `pcall` catches.
 
--- Returns an error and its line. `return f()` leaves no frame, and is usually the last line.
+-- Returns an error, its line, and what the script has missed. `return f()` leaves no frame, and is usually the last line.
 local function failure(problem)
   local line = script_line(thread) or table.maxn(debug.getinfo(main, "L").activelines)
-  return placed(type(problem) == "number" and tostring(problem) or problem, line), line
+  return placed(type(problem) == "number" and tostring(problem) or problem, line), line, missed_in(problem)
 end
 
 -- Returns a function, or the text of an error. Lua 5.1's parser is not safe from its garbage collector.
@@ -206,7 +230,8 @@ end
 local libraries_offered = {globals.cjson, globals.bit, strings.find, redis.sha1hex}
 local patterns_offered = {globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern}
 
-function host.offer(has_libraries, has_patterns)
+function host.offer(has_libraries, has_patterns, has_refusals)
+  is_strict = has_refusals
   globals.cjson, globals.bit, strings.find, redis.sha1hex = unpack(has_libraries and libraries_offered or {})
   globals.pcall, strings.match, strings.gmatch, strings.gsub, support.find_pattern =
     unpack(has_patterns and patterns_offered or {})
@@ -219,7 +244,7 @@ end
 
 function host.start(script, keys, arguments)
   globals.KEYS, globals.ARGV = keys, arguments
-  main, thread = script, coroutine.create(script)
+  main, thread, missed, is_missed = script, coroutine.create(script)
   host.renew()
   debug.sethook(thread, hook, "", check_every)
 end

@@ -12,9 +12,11 @@ from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
 from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
-from zephyr.redis.missing import why_missing, why_not_in_script
+from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS, why_not_in_script
 from zephyr.redis.replies import (
     ACROSS_KEYS,
+    REFUSALS_MAX,
+    UNSUPPORTED,
     WRONG_ARGUMENT_COUNT,
     AcrossKeysError,
     ArityError,
@@ -36,8 +38,6 @@ LISTINGS: Final = (b"scan", b"keys")
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
-_BEYOND_ONE_KEY: Final = frozenset(b"copy dbsize flushall flushdb move randomkey rename renamenx select sort".split())
-"""Commands that Redis offers to scripts, besides those that `why_missing` explains."""
 _Result = TypeVar("_Result")
 
 
@@ -112,7 +112,6 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
         return error_of(error)
     copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
     posts: list[Post] = []
-    failed: Error | None = None
     try:
         while (call := interpreter.next_call(copier)) is not None:
             key.room_bytes = copier.bytes_left
@@ -123,14 +122,13 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            failed = result if isinstance(result, Error) else failed
             interpreter.give(result, copier)
     except LimitError as limit:
         key.meter.work += _work_of(interpreter.used_s())
         raise (LimitError(OUT_OF_MEMORY) if isinstance(limit, NoRoomError) else limit) from None
     reply = interpreter.reply
-    if failed is not None and isinstance(reply, Error) and reply.text.startswith(failed.text):
-        reply = Error(reply.text, failed.reason)  # Lua keeps only the text.
+    if interpreter.refusals:
+        key.refusals = (key.refusals + interpreter.refusals)[:REFUSALS_MAX]
     key.script_work = _work_of(interpreter.finish())
     key.meter.work += key.script_work
     return Publishing(posts, reply) if posts else reply
@@ -159,7 +157,7 @@ def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> A
     command = COMMANDS.get(words[0].lower())
     if command is None:
         reply = call_without_key(words, key.now_unix_ms)
-        return _refuse(words) if reply is None else reply
+        return unknown_call(words) if reply is None else reply
     if not command.accepts(words):
         return Error(WRONG_ARITY)
     if not (may_write or command.is_read):
@@ -188,15 +186,16 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
 
 def on_other_key(words: Words) -> Error:
     """Return the reply to a command on a key that the script has not declared."""
-    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS, is_refusal=True)
+    return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
 
 
-def _refuse(words: Words) -> Error:
+def unknown_call(words: Words) -> Error:
+    """Return the reply to a command that is not in the table."""
     if words[0].lower() not in LISTINGS:
         called = words[0][:NAME_BYTES_MAX].lower()
         text = f"ERR Unknown Redis command called from script: {command_name(words)} {why_not_in_script(called)}"
-        return Error(text.rstrip(), is_refusal=bool(why_missing(called)) or called in _BEYOND_ONE_KEY)
-    return Error(f"ERR a script can call {command_name(words)} only as its first command", is_refusal=True)
+        return Error(text.rstrip(), UNSUPPORTED if called in IN_SCRIPTS_OF_REDIS else "")
+    return Error(f"ERR a script can call {command_name(words)} only as its first command", ACROSS_KEYS)
 
 
 def call_without_key(words: Words, now_unix_ms: int) -> Reply:

@@ -15,7 +15,7 @@ from zephyr.protocol.operations import CONDITIONS_MAX, VERSIONS_MAX, ForwardUpda
 from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import lends, reference_in
-from zephyr.redis.replies import Error, Reply, pack_reply, unpack_reply, unpacking_reply
+from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, unpack_reply, unpacking_reply
 from zephyr.store.record import VERSION_BYTES, record_is_valid
 from zephyr.store.slices import Meter, Work
 
@@ -109,6 +109,7 @@ def encode_outcome(outcome: Outcome) -> UpdateOutcome:
         b"" if outcome.replies is None else pack_reply(outcome.replies),
         0 if outcome.signal is NO_SIGNAL else outcome.signal.value,
         outcome.missing_bytes,
+        pack_reply([*outcome.refusals]) if outcome.refusals else b"",
     )
 
 
@@ -135,6 +136,8 @@ def decode_outcome(reply: UpdateOutcome, request: UpdateRequest, decoded: Reply 
     if request.kind == "commands" and failure is None:
         try:
             replies = outcome.replies = unpack_reply(reply.replies) if decoded is None else decoded
+            if reply.refusals and isinstance(refusals := unpack_reply(reply.refusals), list):
+                outcome.refusals = tuple([item for item in refusals[:REFUSALS_MAX] if isinstance(item, Error)])
         except ValueError:
             return None
         if not (isinstance(replies, Error) or (isinstance(replies, list) and len(replies) == len(request.commands))):

@@ -28,6 +28,7 @@ from zephyr.protocol.keys import Key, in_database
 from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares
 from zephyr.protocol.model import Address, Failure
 from zephyr.protocol.posts import CHANNEL
+from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
 from zephyr.telemetry.troubles import Sender
@@ -225,6 +226,10 @@ class Session:
     def sender(self) -> Sender:
         """Return the client as errors and the slow log name it."""
         return Sender("redis", self.caller.address, self.labels["name"])
+
+    def count_refusals(self, spec: Spec, refusals: tuple[Error, ...]) -> None:
+        """Show on `/debug` what this client's scripts have ignored."""
+        self.api.statistics.count_refusals(self.sender(), spec, refusals)
 
     def key(self, name: bytes) -> Key:
         """Return the key with this name in the selected database."""

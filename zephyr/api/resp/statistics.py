@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Iterable
 from typing import Final
 
 import structlog
@@ -85,6 +86,14 @@ class Statistics:
     def count_in_vain(self, sender: Sender, command: str, reason: str, advice: str) -> None:
         """Count a command that succeeds, but cannot have the effect that its client waits for."""
         self._troubles.count(sender, command, reason, advice, monotonic_s())
+
+    def count_refusals(self, sender: Sender, spec: Spec, refusals: Iterable[Error]) -> None:
+        """Count the refusals that the scripts of a command have got and ignored. They are no error replies."""
+        title = spec.title if spec.kind is Kind.SCRIPT else "EVAL"
+        for refusal in refusals:
+            self._troubles.count(
+                sender, title, refusal.reason, f"ignored by redis.pcall: {refusal.text}", monotonic_s()
+            )
 
     def _count_code(self, error: Error, count: int) -> str:
         code = code_of(error.text)

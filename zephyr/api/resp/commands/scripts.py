@@ -5,12 +5,12 @@ from __future__ import annotations
 from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
+from zephyr.api.resp.spec import Spec
 from zephyr.protocol import features
 from zephyr.redis._script_kinds import Atomic, atomic, evident
-from zephyr.redis.blocks import SCRIPTS_OFF
+from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import OK, CommandError, Reply, reply_bytes
-from zephyr.redis.requests import run_without_key
+from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
 from zephyr.redis.scripts import declared_keys
 
 
@@ -58,23 +58,23 @@ def local_draft(session: Session) -> Draft:
     return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 
-def run_here(session: Session, words: list[bytes]) -> object:
+def run_here(session: Session, spec: Spec, words: list[bytes], *, has_room: bool = False) -> object:
     """Run an EVAL that has no key. Return its reply, or `NoRoom` if the reply has to wait."""
-    reply = _run(session, words)
+    key = local_draft(session)
+    _, replies = run_block(key, [words], _cache(session).interpreter)
+    reply = replies if isinstance(replies, Error) else replies[0]
     size_bytes = reply_bytes(reply)
-    is_kept = size_bytes <= TINY_BYTES or session.caller.room.take(size_bytes)
-    return reply if is_kept else NoRoom(size_bytes)
+    if not (has_room or size_bytes <= TINY_BYTES or session.caller.room.take(size_bytes)):
+        return NoRoom(size_bytes)
+    if key.refusals:
+        session.count_refusals(spec, key.refusals)
+    return reply
 
 
-async def run_with_room(session: Session, words: list[bytes], dropped: NoRoom) -> object:
+async def run_with_room(session: Session, spec: Spec, words: list[bytes], dropped: NoRoom) -> object:
     """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
     await session.commands.admission.room(session.caller, dropped.size_bytes)
-    return _run(session, words)
-
-
-def _run(session: Session, words: list[bytes]) -> Reply:
-    key = local_draft(session)
-    return run_without_key(words, _cache(session).interpreter, key.now_unix_ms, key.value_max)
+    return run_here(session, spec, words, has_room=True)
 
 
 def load(session: Session, text: bytes) -> object:

@@ -242,7 +242,10 @@ class Gathering(Group):
     def _keep(self, share: Share, block: Block, replies: list[Reply]) -> None:
         """Keep replies within the limit, and let them hold no more room than they need."""
         outcome, size_bytes, held_bytes = block.outcome, reply_bytes(replies), block.room_bytes()
-        share.is_discarded = type(outcome) is Outcome and type(outcome.replies) is Error
+        assert type(outcome) is Outcome
+        share.is_discarded = type(outcome.replies) is Error
+        if outcome.refusals:
+            self._session.count_refusals(share.spec, outcome.refusals)
         if size_bytes > self._largest_bytes:
             self._largest, self._largest_bytes = share, size_bytes
         if not self.keeps(size_bytes):

@@ -35,7 +35,8 @@ from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Command
 from zephyr.redis.draft import Draft
 from zephyr.redis.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
-from zephyr.redis.publishing import may_publish
+from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
+from zephyr.redis.publishing import KINDS, may_publish
 from zephyr.redis.replies import (
     ACROSS_KEYS,
     TOO_LARGE,
@@ -50,7 +51,15 @@ from zephyr.redis.replies import (
     reply_bytes,
 )
 from zephyr.redis.script_values import Copier
-from zephyr.redis.scripts import LISTINGS, READ_ONLY, WRONG_ARITY, call_without_key, command_name, on_other_key
+from zephyr.redis.scripts import (
+    LISTINGS,
+    READ_ONLY,
+    WRONG_ARITY,
+    call_without_key,
+    command_name,
+    on_other_key,
+    unknown_call,
+)
 from zephyr.system.clock import monotonic_s
 
 _UNKNOWN: Final = errors.FAILURES[Failure.UNKNOWN]
@@ -61,9 +70,11 @@ def atomic_plan(session: Session, spec: Spec, script: kinds.Atomic) -> object:
     """Return the plan of an atomic script. One without a key runs at once."""
     if script.name is not None:
         return OnKeys(spec, script.words, script.name, may_publish=may_publish(script.words[1], script.words))
-    reply = scripts.run_here(session, script.words)
+    reply = scripts.run_here(session, spec, script.words)
     return (
-        Task(partial(scripts.run_with_room, session, script.words, reply)) if type(reply) is scripts.NoRoom else reply
+        Task(partial(scripts.run_with_room, session, spec, script.words, reply))
+        if type(reply) is scripts.NoRoom
+        else reply
     )
 
 
@@ -151,6 +162,7 @@ class SplitScript:
             await self._give(reply)
         if not interpreter.has_failed:
             self._expect(None)
+        session.count_refusals(self._spec, interpreter.refusals)
         await self._delete_doomed()
         size_bytes = reply_bytes(interpreter.reply)
         if size_bytes > TINY_BYTES and not room.take(size_bytes):
@@ -212,7 +224,9 @@ class SplitScript:
         command = COMMANDS.get(name)
         if command is None:
             reply = call_without_key(call, self._session.commands.now().unix_ms)
-            return _not_allowed(call) if reply is None else reply
+            if reply is None:
+                return _not_allowed(call) if name in IN_SCRIPTS_OF_REDIS or name in KINDS else unknown_call(call)
+            return reply
         return self._objection(command, call) or await self._send(command, call)
 
     def _objection(self, command: Command, call: list[bytes]) -> Error | None:
@@ -306,4 +320,4 @@ def _spec_of(command: Command) -> Spec:
 
 def _not_allowed(call: list[bytes]) -> Error:
     rule = "ERR a script that lists keys is not atomic, and may only read and delete them"
-    return Error(f"{rule}; not {command_name(call)}", ACROSS_KEYS, is_refusal=True)
+    return Error(f"{rule}; not {command_name(call)}", ACROSS_KEYS)

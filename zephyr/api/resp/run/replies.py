@@ -94,6 +94,8 @@ class Replies:
             return outcome
         if outcome.failure is not None:
             return refusal_of(outcome)
+        if outcome.refusals:
+            self._session.count_refusals(call.spec, outcome.refusals)
         return command_reply(call.request, call.words, outcome, (call.ended or call.began).unix_ms, self._value_max)
 
     def _encode_call(self, call: Block, reply: object, encoding_s: float) -> Generator[None, None, None]:

@@ -1,0 +1,125 @@
+"""Lua's `pcall` catches what Redis 7.0 would refuse too, and nothing else. Each refusal is reported."""
+
+import pytest
+from one_key import KEY, OneKey
+
+from zephyr.redis.draft import Draft
+from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
+from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, Error
+from zephyr.redis.scripts import Scripts
+from zephyr.store.slices import at_once
+
+VALUE_MAX = 1000
+REFUSED = {
+    "redis.call('set', KEYS[1], ('x'):rep(1001))": TOO_LARGE,
+    "redis.call('append', KEYS[1], ('x'):rep(1000))": TOO_LARGE,
+    "redis.call('del', KEYS[1]) redis.call('rpush', KEYS[1], ('x'):rep(1001))": TOO_LARGE,
+    "redis.call('del', KEYS[1]) redis.call('sadd', KEYS[1], 1) redis.call('sscan', KEYS[1], 0, 'match', ('?'):rep(9e4))": TOO_LARGE,
+    "redis.call('publish', ('c'):rep(1025), 1)": TOO_LARGE,
+    "redis.call('pub' .. 'lish', 'c', 1)": UNSUPPORTED,
+    "redis.call('get', 'other')": ACROSS_KEYS,
+    "redis.call('keys', '*')": ACROSS_KEYS,
+    "redis.call('lpop', 'none')": UNSUPPORTED,
+    "redis.call('info')": UNSUPPORTED,
+    "redis.call('memory', 'usage', KEYS[1])": UNSUPPORTED,
+    "cmsgpack.pack(1)": UNSUPPORTED,
+    "local packer = struct": UNSUPPORTED,
+    "math.random()": UNSUPPORTED,
+    "local draw = math.random; draw()": UNSUPPORTED,
+    "pcall(redis.setresp, 2)": UNSUPPORTED,
+    "pcall(pcall, function() setmetatable({}, {}) end)": UNSUPPORTED,
+    "('a'):gfind('a')": UNSUPPORTED,
+    "local new = redis.REDIS_VERSION_NUM > 0": UNSUPPORTED,
+    "table.sort({1, 2}, function() redis.call('ping') end)": UNSUPPORTED,
+}
+CAUGHT = [
+    "redis.call('incr', KEYS[1])",
+    "redis.call('hget', KEYS[1], 'a')",
+    "redis.call('get')",
+    "redis.call('mistyped')",
+    "redis.call('hexpire', KEYS[1], 5, 'fields', 1, 'a')",
+    "redis.call('delex', KEYS[1])",
+    "redis.call('json.get', KEYS[1])",
+    "redis.call('config', 'get', 'save')",
+    "redis.call('blpop', KEYS[1], 1)",
+    "redis.call('cluster', 'info')",
+    "math.rnadom()",
+    "local has = math.random cjson.decode('{')",
+    "error('mine')",
+    "os.time()",
+]
+
+
+def guarded(text):
+    return [b"eval", f"return pcall(function() {text} end) and 'ran' or 'caught'".encode(), b"1", KEY]
+
+
+def ours(words, version=5):
+    key = OneKey(VALUE_MAX, version)
+    key(b"set", KEY, b"old")
+    return key(*words)
+
+
+@pytest.mark.parametrize(("text", "reason"), REFUSED.items())
+def test_what_only_we_refuse_ends_the_script(text, reason):
+    reply = ours(guarded(text))
+    assert (type(reply), reply.reason) == (Error, reason)
+
+
+@pytest.mark.parametrize("text", CAUGHT)
+def test_what_redis_refuses_too_is_caught(text):
+    assert ours(guarded(text)) == b"caught"
+
+
+@pytest.mark.thorough
+def test_redis_runs_the_first_kind_and_refuses_the_second(server):
+    for text in [*REFUSED, *CAUGHT]:
+        server(b"set", KEY, b"old")
+        assert server(*guarded(text)) == (b"ran" if text in REFUSED else b"caught"), text
+
+
+@pytest.mark.thorough
+def test_exactly_the_commands_that_redis_offers_to_scripts_are_served_or_escape_pcall(server):
+    offered = set()
+    for name, _, flags, *_, subcommands in server(b"command"):
+        rows = [row[2] for row in subcommands if not row[0].endswith(b"|help")] or [flags]
+        offered |= {name} if any("noscript" not in row for row in rows) else set()
+    offered -= {b"cluster", b"asking", b"readonly", b"readwrite"}  # They fail without a cluster.
+    unknown = {name for name in offered if "Unknown" in str(ours([b"eval", b"redis.call(ARGV[1], 1)", b"0", name]))}
+    assert unknown - {b"time"} == IN_SCRIPTS_OF_REDIS
+
+
+@pytest.mark.parametrize(
+    ("text", "is_caught"),
+    [
+        ("redis.call('set', KEYS[1], ('x'):rep(1001))", True),
+        ("math.random()", True),
+        ("redis.call('info')", True),
+        ("redis.call('hexpire', KEYS[1])", False),
+        ("redis.call('flushdb')", False),
+        ("redis.call('get', 'other')", False),
+    ],
+)
+def test_cluster_version_4_keeps_the_rule_of_its_release(text, is_caught):
+    assert (ours(guarded(text), 4) == b"caught") == is_caught
+
+
+def test_a_script_may_look_for_what_we_lack():
+    assert ours([b"eval", b"if redis.setresp then redis.setresp(2) end return 1", b"0"]) == 1
+
+
+@pytest.mark.parametrize(
+    ("text", "count"),
+    [
+        (
+            "for i = 1, 99 do redis.pcall('del', 'other') end redis.pcall('lpop', 'a') redis.pcall('nothing') return 1",
+            2,
+        ),
+        ("redis.pcall('del', 'other') return redis.pcall('lpop', 'a')", 1),
+        ("redis.call('del', 'other')", 0),
+    ],
+)
+def test_the_refusals_that_are_not_its_reply_are_kept(text, count):
+    key = Draft(None, 0, 100)
+    at_once(Scripts().running(key, [b"eval", text.encode(), b"1", KEY]))
+    assert len(key.refusals) == count
