@@ -47,7 +47,7 @@ help:
 	@echo "make browser      test the /debug page in a headless browser, with clusters whose nodes are killed (needs Chromium)"
 	@echo "make redis-clients  test Redis client libraries against three nodes (needs redis-cli, HAProxy, Node.js 20, Go 1.21)"
 	@echo "make redis-failover take four of them through kills, cuts and restarts (also needs root for network namespaces)"
-	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; and Laravel (also needs Java 17, Maven and Debian's apt)"
+	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel and Redisson (also needs Java 17, Maven and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
 	@echo "make reference    generate docs/settings.md and docs/commands.md"
@@ -153,7 +153,7 @@ redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
 
 # The programs run too briefly to gain from the optimising compiler.
 JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
-build/java/.fetched: tests/redis_clients/java/pom.xml
+build/java/.fetched build/redisson/.fetched: build/%/.fetched: tests/redis_clients/%/pom.xml
 	rm -rf $(@D)
 	MAVEN_OPTS="$(JVM) $$MAVEN_OPTS" mvn --batch-mode --quiet --file $< -DoutputDirectory="$(CURDIR)/$(@D)" \
 		org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
@@ -162,10 +162,13 @@ build/java/.fetched: tests/redis_clients/java/pom.xml
 build/java/Application.class: tests/redis_clients/java/Application.java build/java/.fetched
 	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
 
+build/redisson/Locks.class: tests/redis_clients/redisson/Locks.java build/redisson/.fetched
+	javac $(JVM:%=-J%) --class-path '$(@D)/*' -d $(@D) $<
+
 build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
 
-redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/php/php
+redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/redisson/Locks.class build/php/php
 	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_laravel.py tests/redis_clients/test_redisson.py \
 		tests/redis_clients/test_following_java_php.py
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 
 import aiohttp
@@ -16,17 +17,28 @@ from zephyr.local.process import NodeProcess
 
 
 @contextlib.contextmanager
-def redis_nodes(logs: Path, *arguments: str, first_port: int = 0) -> Iterator[dict[int, NodeProcess]]:
-    """Run etcd and three nodes, and yield the nodes by Redis port once they share a ring."""
+def redis_nodes(
+    logs: Path, *arguments: str, first_port: int = 0, own: Iterable[str] = ()
+) -> Iterator[dict[int, NodeProcess]]:
+    """Run etcd and three nodes, and yield the nodes by Redis port once they share a ring. `own` has a flag for each."""
     ports = (first_port or free_port(), free_port(), free_port())
     nodes = {port: on_loopback(number, logs) for number, port in enumerate(ports)}
-    etcd = EmbeddedEtcd()
+    etcd, flags = EmbeddedEtcd(), iter(own)
 
     async def start() -> None:
         await etcd.start()
         for port, node in nodes.items():
             name = f"redis-{os.getpid()}"
-            node.start("--etcd", etcd.endpoint, "--cluster", name, "--redis", f"127.0.0.1:{port}", *arguments)
+            node.start(
+                "--etcd",
+                etcd.endpoint,
+                "--cluster",
+                name,
+                "--redis",
+                f"127.0.0.1:{port}",
+                *arguments,
+                *islice(flags, 1),
+            )
         async with aiohttp.ClientSession() as session:
             cluster = Cluster(session, [*nodes.values()], etcd, [])
             await cluster.wait_ready()

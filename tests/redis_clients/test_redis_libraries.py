@@ -230,8 +230,9 @@ def test_the_scripts_of_python_redis_lock_are_refused_with_nothing_applied(urls)
     assert lock.acquire(blocking=False)
     client.rpush("lock-signal:report", 1)
     for call in (lock.release, lock.reset, lambda: lock.extend(6000)):
-        with pytest.raises(redis.ResponseError, match="only one key"):
+        with pytest.raises(redis.ResponseError, match="only one key") as refusal:
             call()
+        assert "lock() of redis-py" in str(refusal.value)
     assert (client.get("lock:report"), client.llen("lock-signal:report")) == (b"holder", 1)
     assert client.ttl("lock:report") <= 600
 

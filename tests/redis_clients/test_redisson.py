@@ -1,45 +1,49 @@
-"""The scripts of Redisson's locks on several keys are refused. They are read from its jar, so all of them are tried."""
+"""A real Redisson holds, renews and releases locks and semaphores while the node of its Sentinel clients is killed."""
 
-import contextlib
-import re
-import zipfile
-from pathlib import Path
+import json
+import subprocess
+import time
+import urllib.request
 
 import pytest
 import redis
 
-pytestmark = pytest.mark.clients
-JARS = Path(__file__).resolve().parents[2] / "build/java"
-KEYS = [f"key:{number}" for number in range(6)]
+from tools.redis_nodes import redis_nodes
+from tools.releases import ROOT
+from zephyr.local.etcd import free_port
+
+pytestmark = [pytest.mark.clients, pytest.mark.timeout(600)]
+JAVA = ("java", "-XX:TieredStopAtLevel=1", "--class-path", f"{ROOT}/build/redisson:{ROOT}/build/redisson/*", "Locks")
+HELD_S = 70
+KILL_AFTER_S = 12
+"""A lock lasts 30 s, and is renewed every 10 s."""
+REFUSED = ("read lock", "fair lock", "fenced lock", "expiring permits", "map cache", "rate limiter")
 
 
-def texts_of(code):
-    """Yield the string constants of a class that call Redis. Each has the tag 1, and two bytes for its length."""
-    for found in re.finditer(rb"(?s)\x01(?=(..))", code):
-        text = code[found.end() + 2 :][: int.from_bytes(found[1])]
-        if b"redis.call" in text and re.fullmatch(rb"[ -~\s]+", text):
-            yield text
-
-
-def lock_scripts(client):
-    [path] = JARS.glob("redisson-*.jar")
-    with zipfile.ZipFile(path) as jar:
-        classes = [jar.read(name) for name in jar.namelist() if re.search(r"(Lock|Semaphore|Latch)\.class", name)]
-    for text in {text for code in classes for text in texts_of(code) if b"KEYS[2]" in text}:
-        with contextlib.suppress(redis.ResponseError):  # Some are only pieces of a script.
-            client.script_load(text)
-            yield text
-
-
-def test_each_is_refused_with_nothing_applied(urls):
-    with redis.from_url(urls[0]) as client:
-        for key in KEYS:
-            client.hset(key, "holder", 1)
-        scripts = [*lock_scripts(client)]
-        for text in scripts:
-            with pytest.raises(redis.ResponseError, match="only one key"):
-                client.eval(text, len(KEYS), *KEYS, 1, "PUBLISH", "holder", "PUBLISH", 1000, 1000)
-        left = {key.decode(): client.hgetall(key) for key in client.scan_iter()}
-        assert left == {key: {b"holder": b"1"} for key in KEYS}
-    assert len(scripts) >= 20
-    assert any(re.match(rb"if \(?redis.call\('del'", text) for text in scripts), "forceUnlock() begins with a removal"
+def test_locks_stay_held_and_exclusive_through_a_kill(tmp_path, figure):
+    sentinels = [free_port() for _ in range(3)]
+    with redis_nodes(tmp_path, own=[f"--redis-sentinel-port=127.0.0.1:{port}" for port in sentinels]) as nodes:
+        time.sleep(2)  # The sentinels hear which nodes are ready.
+        with redis.Redis(port=sentinels[0], protocol=2) as sentinel:
+            master = int(sentinel.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "mymaster")[1])
+        survivor = next(port for port in nodes if port != master)
+        command = [*JAVA, *map(str, [HELD_S, survivor, *sentinels])]
+        with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as java:
+            try:
+                assert java.stdout.readline() == "started\n"
+                time.sleep(KILL_AFTER_S)
+                nodes[master].kill()
+                results = dict(line.split("=", 1) for line in java.communicate(timeout=3 * HELD_S)[0].splitlines())
+            finally:
+                java.kill()
+        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+        with opener.open(f"http://{nodes[survivor].http}/info") as response:
+            info = json.dumps(json.load(response))
+    figure("Redisson", results, "")
+    assert (results["lock holders"], results["semaphore holders"]) == ("1", "2")
+    assert min(int(results[f"{kind} {time}"]) for kind in ("lock", "semaphore") for time in ("early", "late")) > 20
+    assert {name for name in results if name.startswith("lost ")} == {"lost {two}a", "lost {two}b"}
+    assert "lockWatchdogBatchSize" in info, "the refusal of the client without that setting names it"
+    assert {value for name, value in results.items() if name.startswith("released ")} == {"true"}
+    assert (results["free after one of two unlocks"], results["forced unlock"]) == ("false", "true")
+    assert {name: results[name] for name in REFUSED} == dict.fromkeys(REFUSED, "refused")

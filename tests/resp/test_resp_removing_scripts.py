@@ -18,7 +18,7 @@ for _, key in ipairs(KEYS) do
   for _, tag in ipairs(ARGV) do redis.call('ZREM', tag, (key:gsub('^app%-cache:', ''))) end
 end
 """
-REFUSED = "-ERR a script can use only one key"
+REFUSED = "-CROSSSLOT a script can use only one key"
 FILLING = ["MSET a 1 b 1 c 1", "SADD set x y", "ZADD sorted 1 x 2 y"]
 
 
@@ -63,6 +63,15 @@ async def test_it_removes_entries_and_their_places_in_undeclared_tags(served, re
 async def test_it_gets_the_true_replies_whichever_keys_it_declares(redis, keys, text, reply, left):
     await redis(*FILLING)
     assert await redis(script(with_calls(text), keys), "DBSIZE") == [reply, left]
+
+
+@pytest.mark.parametrize("name", ["'D' .. 'EL'", "('led'):reverse()", "cjson.decode(ARGV[1])[1]"])
+@pytest.mark.parametrize("keys", ["", "a"])
+async def test_its_text_does_not_decide_whether_it_is_split(redis, name, keys):
+    await redis(*FILLING)
+    assert await redis(script(f"local r = redis return r['call']({name}, 'a', 'b')", keys, '["del"]')) == 2
+    await redis(*FILLING)
+    assert await redis(script(f"return redis.call({name}, 'a', 'b')", keys, '["del"]')) == 2
 
 
 async def test_the_name_of_its_command_may_be_an_argument_and_it_need_not_send_any(redis):
@@ -148,7 +157,7 @@ async def test_a_decision_that_no_rehearsal_has_met_ends_it_with_an_error(redis,
     await redis(*FILLING)
     text = f"local n = del('a') for i = 1, 9 do n = n + del('no') end if n == 1 then {decided} end del('c')"
     reply = await redis(script(with_calls(text), "a b"))
-    assert reply.startswith(REFUSED)
+    assert reply.startswith("-ERR a script can use only one key")
     assert reply.endswith("a part of the script ran: 10 of its 11 commands")
     assert await redis("MGET a b c new") == ["$-1", b"1", b"1", "$-1"]
 
@@ -236,7 +245,7 @@ async def test_a_runaway_script_meets_a_limit_before_it_changes_anything(served,
 async def test_a_read_only_script_removes_nothing(redis, keys):
     await redis(*FILLING)
     reply, left = await redis(script(with_calls(" del('a') del('b')"), keys, command="EVAL_RO"), "EXISTS a b")
-    assert (reply[:4], left) == ("-ERR", 2)
+    assert (reply.split()[0], left) == ("-CROSSSLOT" if keys == "a b" else "-ERR", 2)
 
 
 @pytest.mark.parametrize("settings", [{"tokens": "file"}, {"redis_scripts": "off"}])

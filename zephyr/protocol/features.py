@@ -78,3 +78,5 @@ SIGNALS: Final = 5
 """What a coordinator must do about an update is in fields of its outcome, and not in the text of an error."""
 REFUSALS: Final = 5
 """Lua's `pcall` catches exactly the errors that Redis 7.0 has too."""
+DECLARED_KEYS: Final = 5
+"""An atomic script may declare several keys of one slot, if it touches only the first."""

@@ -4,9 +4,10 @@
     KEYS or SCAN                                  `Split`; it may go on to list, read and delete
     removals, until one leaves its own key        `Split`, if it sends the same removals whatever they reply.
                                                   `Atomic`, if those are all on one key
-    any others                                    `Atomic`, unless it declares several keys
+    any others                                    `Atomic`
 
-A script has a key of its own if it declares exactly one.
+A script has a key of its own if it declares exactly one. One that declares several and is not split is atomic on the
+first, if they all have one slot.
 
 A script in which a reply decides about a later command may be a lock, and splitting it would break that silently. So
 one that removes is *rehearsed*: it runs several times, with made-up replies. Rehearsals cannot try all replies of a
@@ -95,7 +96,12 @@ def classifying(interpreter: Interpreter, words: list[bytes], key: Draft, count_
     opening = trial.opening()
     if opening != "removes":
         return Split(None) if opening == "lists" else atomic(words, key.cluster_version)
-    yield from trial.rehearsing(count_max)
+    try:
+        yield from trial.rehearsing(count_max)
+    except AcrossKeysError as refusal:
+        if len({*declared_keys(words)}) < 2:
+            raise
+        return Atomic(words, script_key(words, key.cluster_version, str(refusal)))
     if len(trial.names) == 1 and len(trial.removals) > 1 and can_exist(name := trial.names.pop()):
         return Atomic([words[0], WITH_OWN_KEYS % words[2] + words[1], b"1", name, *words[3:]], name)
     return Split(trial.removals)

@@ -1,12 +1,15 @@
-"""Lua scripts on one key, and the commands that they may call."""
+"""Lua scripts on one key, and the commands that they may call. Such a script may declare further keys of its slot."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Any, Final, TypeVar, cast
 
+from zephyr.protocol import features
 from zephyr.protocol.posts import Post
+from zephyr.protocol.versions import needs_version
 from zephyr.redis import publishing
+from zephyr.redis._lock_libraries import advice, is_unlock_latch
 from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Command, Words
@@ -25,11 +28,13 @@ from zephyr.redis.replies import (
     LimitError,
     NoRoomError,
     Publishing,
+    RefusedScriptError,
     Reply,
     error_of,
     one_line,
 )
 from zephyr.redis.script_values import OUT_OF_MEMORY, Copier
+from zephyr.ring.slots import key_slot
 from zephyr.store.slices import Sliced, Work, is_work
 
 NAME_BYTES_MAX: Final = 64
@@ -38,6 +43,8 @@ LISTINGS: Final = (b"scan", b"keys")
 WRONG_ARITY: Final = "ERR Wrong number of args calling Redis command from script"
 READ_ONLY: Final = "ERR Write commands are not allowed from read-only scripts."
 ONE_KEY: Final = "ERR a script can use only one key, which must be passed in KEYS"
+_ONLY_REMOVES: Final = f"{ONE_KEY}, unless it only removes"
+_NO_KEYS: Final[list[bytes]] = []
 _Result = TypeVar("_Result")
 
 
@@ -53,11 +60,18 @@ def declared_keys(words: Words) -> Words:
     return words[3 : 3 + count]
 
 
-def script_key(words: Words, _cluster_version: int) -> bytes | None:
-    """Return the key of a script that runs in one step, or None if it has none. Raises `CommandError`."""
+def script_key(words: Words, cluster_version: int, rule: str = _ONLY_REMOVES) -> bytes | None:
+    """Return the key of an atomic script, or None if it has none. Raises `CommandError`, which then states the `rule`.
+
+    Redisson renews all its locks in one script, unless it gets CROSSSLOT for keys of different slots.
+    """
     names = declared_keys(words)
-    if len(set(names)) > 1:
-        raise AcrossKeysError(f"{ONE_KEY}, unless it only removes")
+    if len(names) > 1 and len(set(names)) > 1:
+        text = advice(words) + rule.removeprefix("ERR ")
+        if len(set(map(key_slot, names))) > 1:
+            raise AcrossKeysError(f"CROSSSLOT {text}")
+        if cluster_version < features.DECLARED_KEYS:
+            raise AcrossKeysError(f"ERR {text} ({needs_version(features.DECLARED_KEYS, 'declaring several')})")
     return names[0] if names else None
 
 
@@ -111,6 +125,7 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
     except CommandError as error:
         return error_of(error)
     copier, may_write = Copier(key, allowance), words[0].lower() != EVAL_RO
+    others = [other for other in declared_keys(words) if other != name] if words[2] != b"1" else _NO_KEYS
     posts: list[Post] = []
     try:
         while (call := interpreter.next_call(copier)) is not None:
@@ -118,11 +133,15 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
             result: Any
             if call[0].lower() in publishing.KINDS:
                 result = publishing.collect(key, words, call, posts) if may_write else Error(READ_ONLY)
+            elif others and len(call) > 1 and call[1] in others and is_unlock_latch(call[1]):
+                result = _call(Draft(None, key.now_unix_ms, key.value_max), call[1], call, may_write=may_write)
             else:
                 result = _call(key, name, call, may_write=may_write)
             if is_work(result):
                 result = yield from _aside(interpreter, finishing(result))
-            interpreter.give(result, copier)
+            interpreter.give(_unless_refused(result, words) if others else result, copier)
+        if others:
+            _unless_refused(interpreter.reply, words)
     except LimitError as limit:
         key.meter.work += _work_of(interpreter.used_s())
         raise (LimitError(OUT_OF_MEMORY) if isinstance(limit, NoRoomError) else limit) from None
@@ -132,6 +151,15 @@ def _running(interpreter: Interpreter, key: Draft, words: Words) -> Work[Reply]:
     key.script_work = _work_of(interpreter.finish())
     key.meter.work += key.script_work
     return Publishing(posts, reply) if posts else reply
+
+
+def _unless_refused(reply: Reply, script: Words) -> Reply:
+    """Abort a script that has declared several keys at its first refusal. It relies on changing them together."""
+    if isinstance(reply, Error) and reply.is_refusal:
+        raise RefusedScriptError(
+            f"ERR {advice(script)}{reply.text.removeprefix('ERR ')}; nothing was changed", reply.reason
+        )
+    return reply
 
 
 def _work_of(used_s: float) -> int:
@@ -185,7 +213,7 @@ def _repeating(key: Draft, command: Command, words: Words) -> Work[Reply]:
 
 
 def on_other_key(words: Words) -> Error:
-    """Return the reply to a command on a key that the script has not declared."""
+    """Return the reply to a command on a key that the script may not touch."""
     return Error(f"{ONE_KEY}; {command_name(words)} uses another", ACROSS_KEYS)
 
 

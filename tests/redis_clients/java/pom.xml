@@ -14,17 +14,5 @@
       <artifactId>jedis</artifactId>
       <version>5.2.0</version>
     </dependency>
-    <!-- Only its scripts are read. -->
-    <dependency>
-      <groupId>org.redisson</groupId>
-      <artifactId>redisson</artifactId>
-      <version>4.8.0</version>
-      <exclusions>
-        <exclusion>
-          <groupId>*</groupId>
-          <artifactId>*</artifactId>
-        </exclusion>
-      </exclusions>
-    </dependency>
   </dependencies>
 </project>

@@ -25,7 +25,7 @@ _BY_CODE: Final = {
     "EXECABORT": "transaction-aborted", "CLUSTERDOWN": "unavailable", "IDONTKNOW": "not-ready", "MOVED": "moved",
     "NOSCRIPT": "no-script",
 }  # fmt: skip
-OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO"))
+OWN_CODES: Final = frozenset((*_BY_CODE, "ERR", "TRYAGAIN", "BUSYKEY", "NOPROTO", "CROSSSLOT"))
 """A script can return others."""
 _CODE: Final = re.compile(r"[A-Z][A-Z0-9_]{1,31}(?= |$)")
 
