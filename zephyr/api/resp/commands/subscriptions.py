@@ -122,8 +122,6 @@ def _is_event(session: Session, kind: int, name: bytes) -> bool:
         return False
     if kind == CHANNEL:
         return _EVENT_CHANNEL.fullmatch(name) is not None
-    if _is_open(session, kind, name):
-        return session.caller.token.role < Role.READ
     return _EVENT_PATTERN.fullmatch(name) is not None
 
 
