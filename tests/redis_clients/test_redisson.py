@@ -1,12 +1,12 @@
 """A real Redisson holds, renews and releases locks and semaphores while the node of its Sentinel clients is killed."""
 
-import json
 import subprocess
 import time
-import urllib.request
 
 import pytest
 import redis
+from lone_process import get
+from waiting import block_until
 
 from tools.redis_nodes import redis_nodes
 from tools.releases import ROOT
@@ -33,17 +33,14 @@ def test_locks_stay_held_and_exclusive_through_a_kill(tmp_path, figure):
                 assert java.stdout.readline() == "started\n"
                 time.sleep(KILL_AFTER_S)
                 nodes[master].kill()
+                block_until(lambda: "lockWatchdogBatchSize" in get(nodes[survivor].http, "/info")[1], "/debug names it")
                 results = dict(line.split("=", 1) for line in java.communicate(timeout=3 * HELD_S)[0].splitlines())
             finally:
                 java.kill()
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        with opener.open(f"http://{nodes[survivor].http}/info") as response:
-            info = json.dumps(json.load(response))
     figure("Redisson", results, "")
     assert (results["lock holders"], results["semaphore holders"]) == ("1", "2")
     assert min(int(results[f"{kind} {time}"]) for kind in ("lock", "semaphore") for time in ("early", "late")) > 20
     assert {name for name in results if name.startswith("lost ")} == {"lost {two}a", "lost {two}b"}
-    assert "lockWatchdogBatchSize" in info, "the refusal of the client without that setting names it"
     assert {value for name, value in results.items() if name.startswith("released ")} == {"true"}
     assert (results["free after one of two unlocks"], results["forced unlock"]) == ("false", "true")
     assert {name: results[name] for name in REFUSED} == dict.fromkeys(REFUSED, "refused")

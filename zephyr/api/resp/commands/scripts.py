@@ -7,6 +7,7 @@ from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol import features
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis._script_kinds import Atomic, atomic, evident
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
@@ -47,14 +48,16 @@ def evident_kind(session: Session, words: list[bytes]) -> Atomic | None:
     """Return how an EVAL runs, if it is atomic by its first commands. Raises `CommandError`."""
     cache = _cache(session)
     if words[2] in (b"0", b"1") and words[1] in cache.plain:
-        return atomic(words, session.commands.served_node().calls.cluster_version())
+        return atomic(words, CLUSTER_VERSION_MAX)
     return evident(cache.interpreter, words, local_draft(session))
 
 
 def local_draft(session: Session) -> Draft:
     """Return the absent key of a script that runs at this node alone. That needs nothing of older owners."""
-    commands = session.commands
-    version = max(features.SCRIPT_PATTERNS, commands.served_node().calls.cluster_version())
+    commands, node = session.commands, session.commands.served_node()
+    version = (
+        CLUSTER_VERSION_MAX if node.record is None else max(features.SCRIPT_PATTERNS, node.calls.cluster_version())
+    )
     return Draft(None, commands.now().unix_ms, commands.settings.value_max, 0, version)
 
 
