@@ -184,6 +184,7 @@ VERSION_5 = {
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),
     ),
+    "maps in use": (op.ReportSlotMap("n1", bytes(range(20)), ((bytes(20), 7), (b"", 3000)), 4000), op.Done()),
     "script with a refusal": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"eval", b"", b"0"]]), b"", None, 0, None, 1500),
         op.UpdateOutcome(

@@ -9,14 +9,13 @@ import pytest
 
 from zephyr.api.access import Role
 from zephyr.api.resp.cluster.topology import HOLD_S, REPEAT_S, TRUST_S, Topology
-from zephyr.api.resp.run.redirects import PROOF_SLOTS, STICKY_S, Redirects
+from zephyr.api.resp.run.redirects import STICKY_S, Redirects
 from zephyr.api.resp.run.table import find
 from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant, Member
 from zephyr.protocol.operations import ReportSlotMap
 from zephyr.redis.replies import CommandError
-from zephyr.ring.slots import key_slot
 
 PORTS = {"a": 1, "b": 2, "c": 3}
 
@@ -30,6 +29,7 @@ class World:
                 member=self.member(name),
                 settings=Settings(redis_cluster_port="1"),
                 calls=SimpleNamespace(has=bool),
+                record=None,
                 placement_generation=0,
                 live_owners=lambda _slot: (),
                 readiness=tuple,
@@ -80,7 +80,7 @@ class World:
 
 class Connection(SimpleNamespace):
     def __init__(self, world, name):
-        super().__init__(transaction=None, watch=None, burst=0, has_quit=False, informed_s=world.now_s)
+        super().__init__(transaction=None, watch=None, burst=0, has_quit=False, redirects_from_s=0.0)
         self.api = SimpleNamespace(topology=world.topologies[name])
         self.caller = SimpleNamespace(token=SimpleNamespace(role=Role.WRITE))
         self.commands, self.redirects = world.nodes[name], Redirects()
@@ -190,17 +190,12 @@ def test_a_node_that_is_cut_off_sends_cluster_clients_away(world):
     assert world.connect("a")("GET k") is None
 
 
-def test_a_scan_covers_a_new_members_slots_until_the_client_shows_that_it_knows_them(world):
-    world.agree("bac", lost="c")
-    connection, topology = world.connect("b"), world.topologies["b"]
+def test_a_connection_that_has_listed_the_keys_of_other_nodes_may_use_them_for_a_while(world):
+    connection = world.connect("b")
+    connection.redirects_from_s = world.now_s + 1
+    assert connection("DEL k") is None
     world.wait(1)
-    world.agree("bac")
-    keys = [*{key_slot(b"%d" % number): number for number in range(2 * PROOF_SLOTS)}.values()][:PROOF_SLOTS]
-    for key in keys[1:] * 2:
-        connection(f"GET {key}")
-    assert topology.passed_over(connection.informed_s) == {"c"}
-    connection(f"GET {keys[0]}")
-    assert topology.passed_over(connection.informed_s) == set()
+    assert connection("DEL k") == "a"
 
 
 @pytest.mark.parametrize(("other", "is_moved"), [(b"{a}1", True), (b"{b}1", False)])

@@ -1,6 +1,5 @@
 """What cluster clients are told about members that are away, and the map with one range for each node."""
 
-import random
 from itertools import combinations, pairwise
 from types import SimpleNamespace
 
@@ -10,7 +9,7 @@ from three_nodes import cluster_flags, three_nodes
 from waiting import NEVER, until
 
 from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
-from zephyr.api.resp.cluster.topology import EARLIER_RANGES_MAX, Topology
+from zephyr.api.resp.cluster.topology import Topology
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings, parse_address
 from zephyr.protocol.model import Member
 from zephyr.ring.slots import key_slot
@@ -31,6 +30,8 @@ def node_with(rows):
         member=rows[0].member,
         view=SimpleNamespace(members=rows, owners=[item.member.id for item in rows if item.in_ring]),
         settings=Settings(),
+        record=None,
+        calls=SimpleNamespace(has=lambda _feature: False),
         placement_generation=0,
         live_owners=lambda _slot: (),
         readiness=tuple,
@@ -71,21 +72,7 @@ def test_the_map_is_compact_only_if_all_nodes_want_that():
         for exact in combinations("abc", count):
             topology = Topology(node_with([row(name, is_compact=name not in exact) for name in "abc"]), id, 0.0)
             topology.poll(0.0)
-            assert (topology.scanned_range(0.0) is None) == bool(exact)
-
-
-def test_a_scan_covers_each_range_that_the_client_may_take_for_this_nodes():
-    rng, node, held = random.Random(1), node_with([row("c")]), []
-    topology = Topology(node, id, 0.0)
-    for now_s in range(2 * EARLIER_RANGES_MAX):
-        node.view.members = [row(name, routable=rng.random() < 0.7, is_compact=now_s != 3) for name in "abcde"]
-        topology.poll(float(now_s))
-        held.append([slot for ends in topology.map.own.ranges for slot in ends])
-        if now_s != 3:
-            assert topology.scanned_range(float(now_s)) == ((held[-1][0], held[-1][1] + 1) if held[-1] else (0, 0))
-        for informed_s in range(now_s):
-            first, end = topology.scanned_range(float(informed_s))
-            assert all(first <= slot < end for slots in held[informed_s:] for slot in slots)
+            assert (topology.map.own_slots.bit_count() == SLOTS) == bool(exact)
 
 
 async def ask(port, *commands):
@@ -105,7 +92,7 @@ async def agreed_map(ports, count):
     return {owner[1]: range(first, last + 1) for first, last, owner in maps[0]}
 
 
-async def assert_each_answers_for_its_range(ranges):
+async def assert_each_answers_for_its_range(ranges, *, has_changed=False):
     for port, slots in ranges.items():
         own = [name for name in NAMES if key_slot(name) in slots]
 
@@ -118,7 +105,8 @@ async def assert_each_answers_for_its_range(ranges):
                 if isinstance(reply := await ask(port, ["SCAN", cursor]), str):
                     return False
                 cursor, page = reply[0], page + reply[1]
-            assert (sorted(keys), sorted(page), size, any_key in own) == (own, own, len(own), True)
+            assert (sorted(keys), size, any_key in own) == (sorted(page), len(own), True)
+            assert {*own} <= {*keys} if has_changed else sorted(keys) == own
             return True
 
         await until(has_answered)
@@ -150,7 +138,7 @@ async def test_real_nodes_follow_a_compact_map_and_list_one_that_restarts(tmp_pa
         assert (away[:3], away[7:]) == ([hex_id("n3"), f"127.0.0.1:{three}@0", "master,fail"], ["disconnected"])
         assert [shard[b"nodes"][0][b"port"] for shard in shards] == [one, two]
         assert b"cluster_known_nodes:3\r\ncluster_size:2\r\n" in info
-        await assert_each_answers_for_its_range(ranges)
+        await assert_each_answers_for_its_range(ranges, has_changed=True)
         nodes[last].start(*flags, *cluster_flags(nodes), "--redis", str(last))
         await agreed_map([first, second], 3)
         assert b"fail" not in await ask(one, "CLUSTER NODES")

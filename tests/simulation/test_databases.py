@@ -9,6 +9,7 @@ from test_flushes import ended
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
+from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
 from zephyr.protocol.limits import FLUSHES_MAX
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
@@ -165,8 +166,9 @@ async def test_the_primaries_share_the_keys_also_while_a_member_is_dead(cluster)
     cluster.etcd_fails()
     cluster.simulation.crash("n5")
     cluster.wait(1.5)
-    selection, found = Selection(1, is_primary_only=True), []
+    firsts, found = [cluster.node("n1").live_owners(slot)[0] for slot in range(SLOTS)], []
     for node_id in IDS[:4]:
+        selection = Selection(1, slots=sum(1 << slot for slot, first in enumerate(firsts) if first == node_id))
         names = await all_keys(*through(cluster, node_id), selection)
         assert {cluster.node("n1").live_owners(key_slot(name))[0] for name in names} <= {node_id}
         assert await keyspace.count_keys(*through(cluster, node_id), selection) == len(names)

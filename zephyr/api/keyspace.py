@@ -36,6 +36,8 @@ COUNT_MIN: Final = 100
 """Each page asks all members, so smaller pages would only cost more. As in Redis, the count is a hint."""
 EXACT_KEYS_MAX: Final = 1000
 """Up to this many keys are counted by listing, because the members' counts can miss a write that some still lack."""
+CURSOR_END: Final = SLOTS * (LAST_RANK + 1)
+"""All cursors of this module are lower."""
 _ALL_LISTED: Final = MEMBERS_MAX * LIST_PAGE_KEYS_MAX
 """A limit that drops nothing of the members' parts."""
 
@@ -49,13 +51,18 @@ class Selection(NamedTuple):
     value_type: int | None = None
     glob: Glob | None = None
     """A further filter on names, which this node applies."""
-    is_primary_only: bool = False
-    """Whether to cover only the slots whose first live owner this node is, because the client asks each node."""
-    passed_over: frozenset[str] = frozenset()
-    """Members that it does not ask."""
-    first_slot: int = 0
-    end_slot: int = SLOTS
-    """The slot after the last one to cover."""
+    slots: int | None = None
+    """A bit for each slot to cover, because the client asks other nodes for the rest. None for all."""
+
+    @property
+    def first_slot(self) -> int:
+        """The first one to cover."""
+        return (self.slots & -self.slots).bit_length() - 1 if self.slots else 0
+
+    @property
+    def end_slot(self) -> int:
+        """The slot after the last one to cover."""
+        return SLOTS if self.slots is None else self.slots.bit_length()
 
 
 async def scan_slots(
@@ -166,8 +173,7 @@ def _request(selection: Selection, position: ScanCursor, limit: int = _ALL_LISTE
         position,
         database=selection.database,
         value_type=selection.value_type,
-        is_primary_only=selection.is_primary_only,
-        passed_over=selection.passed_over,
+        covered=selection.slots,
         end_slot=selection.end_slot,
     )
 

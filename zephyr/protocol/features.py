@@ -80,3 +80,5 @@ REFUSALS: Final = 5
 """Lua's `pcall` catches exactly the errors that Redis 7.0 has too."""
 DECLARED_KEYS: Final = 5
 """An atomic script may declare several keys of one slot, if it touches only the first."""
+MAPS_IN_USE: Final = 5
+"""Nodes tell each other which slot maps clients have got, and a cursor tells when its scan began."""

@@ -84,8 +84,8 @@ def _page(context: Context, request: ScanRequest, question: ListKeys, replies: d
         return ScanPage(Failure.UNAVAILABLE, _shortfall(context, question.first))
     places = [place for place in _live_places(question, replies) if start < place <= end]
     counts = _counts(context, question.first, end[0], replies) if question.is_counting else {}
-    if request.is_primary_only or request.slots:
-        covered = _covered(context, request, {place[0] for place in places}.union(counts))
+    if request.covered is not None or request.slots:
+        covered = _covered(request, {place[0] for place in places}.union(counts))
         places = [place for place in places if place[0] in covered]
         counts = {slot: count for slot, count in counts.items() if slot in covered}
     places.sort()
@@ -120,19 +120,12 @@ def _live_places(question: ListKeys, replies: dict[NodeId, KeyList]) -> list[Pla
     ]
 
 
-def _covered(context: Context, request: ScanRequest, slots: set[int]) -> set[int]:
+def _covered(request: ScanRequest, slots: set[int]) -> set[int]:
     """Return those of the slots that a request is about."""
     if request.slots:
         slots = slots.intersection(request.slots)
-    if request.is_primary_only:
-        slots = {slot for slot in slots if _primary(context, request, slot) == context.id}
-    return slots
-
-
-def _primary(context: Context, request: ScanRequest, slot: int) -> NodeId:
-    return next(
-        (owner for owner in context.placements.of(slot).reachable if owner not in request.passed_over), context.id
-    )
+    bits = request.covered
+    return slots if bits is None else {slot for slot in slots if bits >> slot & 1}
 
 
 def _counts(context: Context, first_slot: int, end_slot: int, replies: dict[NodeId, KeyList]) -> dict[int, int]:

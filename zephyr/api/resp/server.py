@@ -76,7 +76,7 @@ class RedisApi(Shared):
         if node.settings.runs_scripts:
             self.scripts.connect(node, tell)
         if node.settings.cluster_listener:
-            self.topology = Topology(node, tell, monotonic_s())
+            self.topology = Topology(node, tell, monotonic_s(), self.started.unix_ms)
             node.services.add(ReportSlotMap, self.topology.receive)
         self.masters = Masters(node, self.bound_address)
         self.listener.farewell = self._say_farewell

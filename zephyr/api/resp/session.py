@@ -120,8 +120,8 @@ class Session:
         """See `owe_messages`."""
         self.is_cluster_port = False
         self.is_sentinel_port = False
-        self.informed_s = self.opened_s
-        """The client's slot map is at least this new, as far as this node can tell."""
+        self.redirects_from_s = 0.0
+        """Until this monotonic second, the keys of other nodes are served here."""
         self.redirect: Callable[[Session, Spec, list[bytes] | PackedKeys], None] | None = None
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], object] = no_connection

@@ -66,10 +66,8 @@ class SlotMap:
             end = first + len([*run])
             shard.ranges.append((first, end - 1))
             first = end
-        self.own_range: tuple[int, int] | None = None
-        """In a compact map, this node's first slot and the one after its last."""
-        if is_compact:
-            self.own_range = (self.own.ranges[0][0], self.own.ranges[0][1] + 1) if self.own.ranges else (0, 0)
+        self.own_slots = sum([(2 << last - first) - 1 << first for first, last in self.own.ranges])
+        """A bit for each."""
         self.failed = owners.count(())
         """The number of slots without a live owner."""
         self.shards = [shard for shard in (shards | {own.id: self.own}).values() if shard.ranges or shard is self.own]

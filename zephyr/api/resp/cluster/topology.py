@@ -19,6 +19,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from zephyr.api.resp.cluster._maps_in_use import MapsInUse
 from zephyr.api.resp.cluster.slot_map import (
     CLUSTER_PORT,
     Primaries,
@@ -28,7 +29,6 @@ from zephyr.api.resp.cluster.slot_map import (
     serving_members,
     want_compact_map,
 )
-from zephyr.config import SLOTS
 from zephyr.node import Node
 from zephyr.protocol import features
 from zephyr.protocol.member import is_address
@@ -40,21 +40,19 @@ HOLD_S: Final = 0.5
 REPEAT_S: Final = 1.0
 """Reports get no answer, and are lost while a link is down. So they are repeated."""
 TRUST_S: Final = 3 * REPEAT_S
-EARLIER_RANGES_MAX: Final = 16
-"""Beyond it, the oldest ranges that this node has had are kept as one."""
 
 
 class Topology:
     """Keeps the slot map current, and compares it with those of the peers."""
 
-    def __init__(self, node: Node, tell: Callable[[list[NodeId], int, Fields], None], now_s: float) -> None:
+    def __init__(
+        self, node: Node, tell: Callable[[list[NodeId], int, Fields], None], now_s: float, started_unix_ms: int = 0
+    ) -> None:
         """`tell` sends peers a request that gets no answer."""
         self._node = node
         self._tell = tell
         self._generation = -1
         self._primaries: Primaries = {}
-        self._since_s: dict[NodeId, float] = {}
-        """Primary -> when it became one."""
         self._reports: dict[NodeId, tuple[bytes, float]] = {}
         """Peer -> (the digest of its map, the end of the trust in that)."""
         self._held_until_s = inf
@@ -63,10 +61,9 @@ class Topology:
         """Since when this node has been cut off."""
         self._sent_off_s: dict[int, float] = {}
         """Slot -> when a client was last sent off with it."""
-        self.gained_s = now_s
-        """When the last member became a primary, or this node's range of a compact map changed."""
-        self._earlier_ranges: list[tuple[float, tuple[int, int]]] = []
-        """(until when, `own_range`), the oldest first. A map that is not compact counts as all slots."""
+        self.maps = MapsInUse(now_s)
+        self._started_unix_ms = started_unix_ms
+        self._reported = b""
         self.due_s = inf
         """When `poll` has work, unless the view changes before."""
 
@@ -84,42 +81,44 @@ class Topology:
             self._sent_off_s.clear()
         if (node.placement_generation, primaries) != (self._generation, self._primaries):
             self._change(primaries, now_s)
+        self.maps.is_first = node.record is not None and node.record.created_unix_ms >= self._started_unix_ms
+        self.maps.follow(self.map.digest, self.map.own_slots, now_s)
+        if node.record is not None and not node.calls.has(features.MAPS_IN_USE):
+            self.maps.hand_out(now_s)  # An older node would not say that it has handed this map out.
         if now_s >= self.due_s:
             self.due_s = now_s + REPEAT_S
-            self._report(b"" if self.is_cut_off else self.map.digest)
+            self._report(b"" if self.is_cut_off else self.map.digest, now_s)
+
+    def hand_out(self, now_s: float) -> bool:
+        """Note that a client gets the current map. Return whether the peers have yet to hear of that."""
+        if is_new := self.maps.hand_out(now_s):
+            self._report(self._reported, now_s)
+        return is_new
 
     def _change(self, primaries: Primaries, now_s: float) -> None:
         node, before = self._node, self.map
-        self._since_s = {
-            name: self._since_s[name] if life == self._primaries.get(name) else now_s
-            for name, life in primaries.items()
-        }
-        self.gained_s = max([self.gained_s, *self._since_s.values()])
         self._reports = {name: report for name, report in self._reports.items() if now_s < report[1]}
         self._generation, self._primaries = node.placement_generation, primaries
         self.map = SlotMap(node.member, primaries, node.live_owners, is_compact=want_compact_map(node, primaries))
-        if self.map.own_range != before.own_range:
-            self._retire_range(before.own_range or (0, SLOTS), now_s)
         if self.map.digest != before.digest:
             self.due_s = self._held_until_s = now_s + HOLD_S
-            self._report(b"")
+            self._report(b"", now_s)
 
-    def _retire_range(self, slots: tuple[int, int], now_s: float) -> None:
-        earlier, self.gained_s = self._earlier_ranges, now_s
-        earlier.append((now_s, slots))
-        if len(earlier) > EARLIER_RANGES_MAX:
-            earlier[:2] = [(earlier[1][0], _spanning([earlier[0][1], earlier[1][1]]))]
-
-    def _report(self, digest: bytes) -> None:
-        node = self._node
-        if node.settings.redis_cluster_port and node.calls.has(features.SLOT_MAPS):
-            peers = [row.member.id for row in node.view.members if row.member.extension(CLUSTER_PORT)]
-            self._tell(peers, *call_of(ReportSlotMap(node.member.id, digest)))
+    def _report(self, digest: bytes, now_s: float) -> None:
+        """Only a node with a cluster port takes redirected clients."""
+        node, self._reported = self._node, digest
+        report = ReportSlotMap(node.member.id, digest if node.settings.redis_cluster_port else b"")
+        if node.calls.has(features.MAPS_IN_USE):
+            report.in_use, report.known_s = self.maps.report(now_s)
+        elif not (node.settings.redis_cluster_port and node.calls.has(features.SLOT_MAPS)):
+            return
+        self._tell([row.member.id for row in node.view.members if row.member.extension(CLUSTER_PORT)], *call_of(report))
 
     def receive(self, report: ReportSlotMap, _version: RingVersion, now: Instant) -> Done:
         """Note a peer's report. It may come before this node counts that peer as a primary."""
         if any(row.member.id == report.node_id for row in self._node.view.members):
             self._reports[report.node_id] = report.digest, now.monotonic_s + TRUST_S
+            self.maps.receive(report.in_use, report.known_s, now.monotonic_s)
         return Done()
 
     def is_agreed(self, shard: Shard, now_s: float) -> bool:
@@ -139,22 +138,3 @@ class Topology:
             return None
         self._sent_off_s[slot], member = now_s, lost[slot % len(lost)]
         return Shard(member.id, member.extension(CLUSTER_PORT))
-
-    def passed_over(self, informed_s: float) -> frozenset[NodeId]:
-        """Return the other members that a client does not ask, if its map dates from `informed_s`."""
-        others = [row.member.id for row in self._node.view.members if row.member.id != self._node.member.id]
-        return frozenset([name for name in others if name not in self._since_s or self._since_s[name] > informed_s])
-
-    def scanned_range(self, informed_s: float) -> tuple[int, int] | None:
-        """Return the slots that a client may take for this node's, if its map dates from `informed_s`.
-
-        None if no map since then was compact. `passed_over` describes them then.
-        """
-        earlier = [slots for until_s, slots in self._earlier_ranges if until_s > informed_s]
-        return _spanning([*earlier, self.map.own_range or (0, SLOTS)]) if earlier else self.map.own_range
-
-
-def _spanning(ranges: list[tuple[int, int]]) -> tuple[int, int]:
-    """Return the least range that contains all of these."""
-    filled = [slots for slots in ranges if slots[0] < slots[1]]
-    return (min([slots[0] for slots in filled]), max([slots[1] for slots in filled])) if filled else (0, 0)

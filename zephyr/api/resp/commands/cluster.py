@@ -7,15 +7,16 @@ that is away has failed, and has no slots. `--redis` describes the same map, unl
 from __future__ import annotations
 
 import asyncio
-from math import inf
 from typing import Final
 
 from zephyr.api.keyspace import Selection
+from zephyr.api.resp.cluster._maps_in_use import KEPT_S, LONG_AGO, OLD_MAP_S, age_s, stamp_of
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import CUT_OFF
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import verbatim
 from zephyr.config import SLOTS
+from zephyr.protocol import features
 from zephyr.redis.replies import OK, CommandError
 from zephyr.ring.slots import key_slot
 from zephyr.system.clock import monotonic_s
@@ -23,6 +24,9 @@ from zephyr.system.clock import monotonic_s
 SETTLE_S: Final = 0.01
 """Clients ask for the map the moment a node dies, and redis-py does not ask again for a second. So the reply waits
 until this node has seen its own connection to that node break, which takes a few turns of the event loop."""
+LISTED_S: Final = 60.0
+"""For so long after it has listed keys of other nodes, a connection gets no MOVED. Programs that scan node by node send
+their DEL to the same node, and do not follow one."""
 
 
 def accept(session: Session) -> object:
@@ -51,8 +55,9 @@ def _epoch(session: Session) -> int:
 async def _settled_map(session: Session) -> SlotMap:
     accept(session)
     await asyncio.sleep(SETTLE_S)
-    slot_map = _slot_map(session)
-    session.informed_s = monotonic_s()
+    slot_map, topology = _slot_map(session), session.api.topology
+    if topology is not None and topology.hand_out(monotonic_s()):
+        await asyncio.sleep(SETTLE_S)  # The peers hear of it before the client can scan them.
     return slot_map
 
 
@@ -60,20 +65,30 @@ def _away(session: Session, slot_map: SlotMap) -> list[Shard]:
     return away_members(session.commands.served_node(), slot_map, monotonic_s())
 
 
-def own_share(session: Session, selection: Selection, *, is_exact: bool) -> Selection:
-    """Limit a scan to the slots for which a cluster client asks this node.
+def own_share(session: Session, selection: Selection, began_s: float | None) -> Selection:
+    """Limit a scan that began at this second to the slots for which a cluster client asks this node.
 
-    A client that has seen no MOVED since the map changed still uses an earlier one. It is better to list a key twice
-    than never, so a scan also covers this node's slots in those, unless it `is_exact`.
+    Without a beginning, those are the slots of the current map alone.
     """
-    topology = session.api.topology
+    topology, now_s = session.api.topology, monotonic_s()
     if topology is None or not session.is_cluster:
         return selection
-    topology.poll(monotonic_s())
-    informed_s = session.informed_s if session.is_cluster_port and not is_exact else inf
-    if (found := topology.scanned_range(informed_s)) is not None:
-        return selection._replace(first_slot=found[0], end_slot=found[1])
-    return selection._replace(is_primary_only=True, passed_over=topology.passed_over(informed_s))
+    topology.poll(now_s)
+    slots = topology.map.own_slots if began_s is None else topology.maps.covered(began_s, now_s)
+    if slots != topology.map.own_slots:
+        session.redirects_from_s = now_s + LISTED_S
+    return selection._replace(slots=slots)
+
+
+def stamped(session: Session, stamp: int) -> tuple[int, float]:
+    """Return the stamp for a scan's next cursor, given that of the last one or 0, and when the scan began."""
+    now = session.commands.now()
+    if not session.is_cluster or not session.commands.served_node().calls.has(features.MAPS_IN_USE):
+        return 0, now.monotonic_s - OLD_MAP_S  # An older node would end the scan at a stamp.
+    if not stamp:
+        return stamp_of(now.unix_ms), now.monotonic_s
+    lasted_s = age_s(stamp, now.unix_ms)
+    return LONG_AGO if lasted_s > KEPT_S else stamp, now.monotonic_s - lasted_s
 
 
 async def slots(session: Session) -> object:

@@ -9,10 +9,11 @@ from typing import Final
 
 from zephyr.api import errors
 from zephyr.api.errors import RefusedError
-from zephyr.api.keyspace import Selection, count_keys, list_keys, scan_slots
+from zephyr.api.keyspace import CURSOR_END, Selection, count_keys, list_keys, scan_slots
 from zephyr.api.limits import FLUSH_TIMEOUT_S
 from zephyr.api.queues import Stage
-from zephyr.api.resp.commands.cluster import own_share
+from zephyr.api.resp.cluster._maps_in_use import LONG_AGO
+from zephyr.api.resp.commands.cluster import own_share, stamped
 from zephyr.api.resp.failures import succeeded
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
@@ -23,6 +24,7 @@ from zephyr.redis.globs import Glob
 from zephyr.redis.kinds import KINDS
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
+from zephyr.system.clock import monotonic_s
 
 _WILDCARD: Final = re.compile(rb"[*?[\\]")
 _CURSOR: Final = re.compile(rb"[-+]?[0-9]{1,20}")
@@ -50,15 +52,18 @@ async def select_keys(
     pattern: bytes = b"*",
     value_type: int | None = None,
     *,
-    is_exact: bool = False,
+    began_s: float | None = None,
     is_script: bool = False,
 ) -> Selection:
-    """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port."""
+    """Describe the keys of a scan, and wait for its turn. That of a script covers the whole cluster at any port.
+
+    For `began_s`, see `own_share`.
+    """
     glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
     is_prefix = pattern == prefix + b"*"
     selection = Selection(session.database, prefix, value_type, None if is_prefix else glob)
-    return selection if is_script else own_share(session, selection, is_exact=is_exact)
+    return selection if is_script else own_share(session, selection, began_s)
 
 
 async def scan(session: Session, cursor: bytes, *options: bytes) -> object:
@@ -83,16 +88,21 @@ async def scan_page(session: Session, cursor: bytes, options: Sequence[bytes], *
                 raise CommandError(SYNTAX_ERROR)
     if type_name is not None and type_name not in _TYPES:
         return [b"0", []]
-    selection = await select_keys(session, pattern, _TYPES.get(type_name or b""), is_script=is_script)
-    following, names = await scan_slots(session.commands, session.caller, selection, int(cursor), count)
-    return [b"%d" % following, names]
+    stamp, place = (
+        divmod(int(cursor), CURSOR_END) if 0 <= int(cursor) < CURSOR_END * (LONG_AGO + 1) else (0, int(cursor))
+    )
+    stamp, began_s = (0, 0.0) if is_script else stamped(session, stamp)
+    selection = await select_keys(session, pattern, _TYPES.get(type_name or b""), began_s=began_s, is_script=is_script)
+    following, names = await scan_slots(session.commands, session.caller, selection, place, count)
+    return [b"%d" % (following and following + stamp * CURSOR_END), names]
 
 
 async def keys(session: Session, pattern: bytes) -> object:
     """KEYS pattern."""
     reply = _KeysReply(session)
     try:
-        await list_keys(session.commands, session.caller, await select_keys(session, pattern), reply.add)
+        selection = await select_keys(session, pattern, began_s=monotonic_s())
+        await list_keys(session.commands, session.caller, selection, reply.add)
         return Pieces([b"*%d\r\n" % reply.count, *reply.pieces])
     finally:
         reply.pieces.clear()  # The traceback of a refusal would keep them until the next collection.
@@ -139,7 +149,7 @@ async def randomkey(session: Session) -> object:
 
 async def dbsize(session: Session) -> object:
     """DBSIZE."""
-    return await count_keys(session.commands, session.caller, await select_keys(session, is_exact=True))
+    return await count_keys(session.commands, session.caller, await select_keys(session))
 
 
 async def flushdb(session: Session, *options: bytes) -> object:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Final, NoReturn
 
 from zephyr.api.resp.cluster.slot_map import Shard, SlotMap
-from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S, Topology
+from zephyr.api.resp.cluster.topology import CUT_OFF, HOLD_S
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
@@ -23,8 +23,6 @@ from zephyr.system.clock import monotonic_s
 
 STICKY_S: Final = 0.25
 """Longer than a MOVED takes to reach its client, and the commands that cross it to arrive here."""
-PROOF_SLOTS: Final = 64
-"""A client that asks for so many of this node's slots in a row, and for no other, has the current map."""
 
 assert STICKY_S < HOLD_S, "a peer sends no client back while its slot is still redirected here"
 
@@ -44,7 +42,6 @@ class Redirects:
 
     def __init__(self) -> None:
         self._moved: _Moved | None = None
-        self._proof: set[int] = set()
 
     def check(self, session: Session, spec: Spec, command: list[bytes] | PackedKeys) -> None:
         """Raise `CommandError` if the client must send a command to another node."""
@@ -59,12 +56,13 @@ class Redirects:
             session.has_quit = True
             other = topology.way_out(slot, monotonic_s())
             raise CommandError(CUT_OFF if other is None else _moved_to(other, slot))
-        if topology.map.by_slot[slot] is not topology.map.own:
-            self._proof.clear()
-            if _may_move(session, spec, slots) and topology.is_agreed(topology.map.by_slot[slot], monotonic_s()):
-                self._move(session, topology.map, slot)
-        elif session.informed_s < topology.gained_s:
-            self._note_own(session, topology, slot)
+        shard = topology.map.by_slot[slot]
+        if (
+            shard is not topology.map.own
+            and _may_move(session, spec, slots)
+            and topology.is_agreed(shard, monotonic_s())
+        ):
+            self._move(session, topology.map, slot)
         if moved is not None:
             for slot in slots:
                 if moved.slots[slot]:
@@ -76,12 +74,6 @@ class Redirects:
         moved = self._moved = self._moved or _Moved(slot_map)
         moved.slots[slot], moved.map, moved.until_s = 1, slot_map, monotonic_s() + STICKY_S
         _send(session, moved, slot)
-
-    def _note_own(self, session: Session, topology: Topology, slot: int) -> None:
-        self._proof.add(slot)
-        if len(self._proof) >= PROOF_SLOTS:
-            session.informed_s = topology.gained_s
-            self._proof.clear()
 
 
 def _send(session: Session, moved: _Moved, slot: int) -> NoReturn:
@@ -96,4 +88,4 @@ def _moved_to(shard: Shard, slot: int) -> str:
 def _may_move(session: Session, spec: Spec, slots: list[int]) -> bool:
     if session.transaction is not None or session.watch is not None or spec.name == "watch":
         return False
-    return slots.count(slots[0]) == len(slots)
+    return slots.count(slots[0]) == len(slots) and monotonic_s() >= session.redirects_from_s
