@@ -2,8 +2,8 @@
 
 - `values`: the calls of each key have an order in which the model of a key gives their replies (`search`).
 - `values-decided`: the search for that order stayed within its budget.
-- `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through the
-  node that is away, those for which too few owners are left, and the unknown outcome of writes that compete for a key.
+- `calm`: without a fault, no call fails, and no outcome is unknown. A planned restart excuses only the calls through
+  the node that is away, those that lack owners, and the unknown outcome of writes that compete for a key.
 
 This module says where docs/guarantees.md allows less than such an order:
 

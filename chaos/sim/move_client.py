@@ -157,9 +157,8 @@ class MoveClient:
             yield put._replace(outcome=write.outcome, condition="if-absent" if is_fresh else "")
             if write.may_lack_body:
                 yield put._replace(outcome="info", steps=(("drop",),))
-        for removal in removals:
-            if removal.key == self._new:
-                yield self._timed(ended.key, ("outlives",), (ended.invoked_s, removal.from_s), 0)
+        withdrawals = [removal.from_s for removal in removals if removal.key == self._new]
+        yield from (self._timed(ended.key, ("outlives",), (ended.invoked_s, at_s), 0) for at_s in withdrawals)
         if ended.outcome == "info":
             yield from map(self._removal, removals if writes and writes[0].outcome == "ok" else [])
         elif ended.replies != (1,):

@@ -14,7 +14,7 @@ REFUSED = {
     "redis.call('set', KEYS[1], ('x'):rep(1001))": TOO_LARGE,
     "redis.call('append', KEYS[1], ('x'):rep(1000))": TOO_LARGE,
     "redis.call('del', KEYS[1]) redis.call('rpush', KEYS[1], ('x'):rep(1001))": TOO_LARGE,
-    "redis.call('del', KEYS[1]) redis.call('sadd', KEYS[1], 1) redis.call('sscan', KEYS[1], 0, 'match', ('?'):rep(9e4))": TOO_LARGE,
+    "local c, k = redis.call, 'key' c('del', k) c('sadd', k, 1) c('sscan', k, 0, 'match', ('?'):rep(1025))": TOO_LARGE,
     "redis.call('publish', ('c'):rep(1025), 1)": TOO_LARGE,
     "redis.call('pub' .. 'lish', 'c', 1)": UNSUPPORTED,
     "redis.call('get', 'other')": ACROSS_KEYS,

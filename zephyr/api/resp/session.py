@@ -17,7 +17,6 @@ from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import Topology
 from zephyr.api.resp.pace import Pace
 from zephyr.api.resp.queued import Transaction, Watch
-from zephyr.api.resp.run.window import SlidingWindow
 from zephyr.api.resp.script_cache import ClearingLimits, ScriptCache
 from zephyr.api.resp.spec import Spec
 from zephyr.api.resp.statistics import Statistics
@@ -108,7 +107,8 @@ class Session:
         self.caller = caller
         self.id = client_id
         self.pace = Pace(api.long_work)
-        self.window = SlidingWindow(api.commands, caller)
+        self.window: Any = None
+        """The `SlidingWindow` of its connection, which also runs the blocks of barriers."""
         self.opened_s = monotonic_s()
         self.active_s = self.opened_s
         self.last_command = "NULL"

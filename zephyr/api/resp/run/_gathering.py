@@ -18,7 +18,7 @@ from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.failures import refusal_of
 from zephyr.api.resp.run._results import Pending, Share, too_large
 from zephyr.api.resp.run.announcement import Announcement
-from zephyr.api.resp.run.window import Block, Group
+from zephyr.api.resp.run.window import Block, Group, SlidingWindow
 from zephyr.api.resp.run.work import MassDeletion, OnKeys, Task, settled
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind
@@ -51,6 +51,7 @@ class Gathering(Group):
         self.steps = 0
         """The number of atomic steps so far."""
         self._session = session
+        self._window: SlidingWindow = session.window
         self._stage = stage
         self._alone = alone
         self._value_max = session.commands.settings.value_max
@@ -76,7 +77,7 @@ class Gathering(Group):
 
     def slide(self, command: OnKeys, now: Instant) -> None:
         """Put a read into the window. A key that it repeats is read again, so that each reply has its room."""
-        session, window = self._session, self._session.window
+        session, window = self._session, self._window
         call = self._call = Block(window, command.spec, command.words, ReadRequest(b""))
         pending = self._pending = Pending(command, self.bytes_max)
         for name, words in command.shares():
@@ -185,7 +186,7 @@ class Gathering(Group):
         return request_for(share.key, share.commands, self._value_max, share.watched, seed)
 
     def _start(self, wave: list[Share], requests: list[Request], now: Instant) -> None:
-        window = self._session.window
+        window = self._window
         self._wave, self._open = wave, len(wave)
         for place, share in enumerate(wave):
             block = Block(window, share.spec, share.commands[0], requests[place])

@@ -20,7 +20,7 @@ from zephyr.api.resp.run._gathering import Gathering, run_alone
 from zephyr.api.resp.run.plan import is_plain, plan, plan_deletion, slides
 from zephyr.api.resp.run.replies import Replies
 from zephyr.api.resp.run.table import BY_SPELLING, TABLE, find
-from zephyr.api.resp.run.window import Block
+from zephyr.api.resp.run.window import Block, SlidingWindow
 from zephyr.api.resp.run.work import OnKeys, Partial, Task, Unfinished
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
@@ -50,9 +50,8 @@ class Pipeline:
         has_input: Callable[[], bool],
     ) -> None:
         """`notify` is called when something ends that had to wait. `has_input` tells of data beyond the queue."""
-        self.window = session.window
-        self.window.notify = notify
-        self.replies = Replies(session, self._is_lone)
+        self.window = session.window = SlidingWindow(session.commands, session.caller, notify)
+        self.replies = Replies(session, self.window, self._is_lone)
         """They come before those of the window."""
         self.taken = 0
         """The number of commands since the connection last had nothing to do."""

@@ -13,7 +13,7 @@ from zephyr.api.errors import UNSERVED_STATUSES
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.api.resp.failures import error_reply, is_withheld, refusal_of, status_of
 from zephyr.api.resp.run.accounts import Accounts
-from zephyr.api.resp.run.window import Block, sent_bytes
+from zephyr.api.resp.run.window import Block, SlidingWindow, sent_bytes
 from zephyr.api.resp.run.work import Partial
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
@@ -27,7 +27,7 @@ from zephyr.system.clock import monotonic_s
 class Replies:
     """Add replies only while `task` is None."""
 
-    def __init__(self, session: Session, is_lone: Callable[[], bool]) -> None:
+    def __init__(self, session: Session, window: SlidingWindow, is_lone: Callable[[], bool]) -> None:
         """`is_lone` tells whether a client may repeat what has failed."""
         self.ready: list[bytes] = []
         self.freed_bytes = 0
@@ -38,7 +38,7 @@ class Replies:
         """Whether a command has failed for lack of owners. The connection resets it."""
         self.accounts = Accounts(session)
         self._session = session
-        self._window = session.window
+        self._window = window
         self._value_max = session.commands.settings.value_max
         self._is_lone = is_lone
 

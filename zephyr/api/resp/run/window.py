@@ -121,11 +121,11 @@ class Block:
 class SlidingWindow:
     """The blocks of one connection that have not ended, and its commands that have no encoded reply."""
 
-    def __init__(self, commands: Commands, caller: Caller) -> None:
+    def __init__(self, commands: Commands, caller: Caller, notify: Callable[[], object]) -> None:
         self.calls: list[Block] = []
         """The commands of the pipeline, in its order. A barrier is not among them, and has the window to itself."""
         self.order: KeyedQueue[Block] = KeyedQueue()
-        self.notify: Callable[[], object] = bool
+        self.notify = notify
         """Called when a block ends that had to wait. It must lead to the replies, and to `advance`."""
         self.open_ended_max = max(1, min(SHARING_MAX, REPLIES_BYTES_MAX // commands.settings.value_max))
         """Limit of the requests in flight whose replies can be large."""
