@@ -50,7 +50,7 @@ def check_history(*, history: Path, output: str) -> int:
 
 def print_report(report: Report) -> None:
     """Print a table of the verdicts, and their violations on stderr."""
-    columns = ("check", "verdict", "judged", "share", "unknown", "violations", "note")
+    columns = ("check", "verdict", "judged", "unknown", "violations", "note", "share judged")
     print_table(columns, [_row(verdict) for verdict in report.verdicts])
     for verdict in report.red:
         for text in _violations(verdict):
@@ -63,7 +63,7 @@ def _row(verdict: Verdict) -> tuple[Any, ...]:
     figures = ", ".join(f"{name} {value:g}" for name, value in verdict.figures.items())
     note = verdict.note or figures
     share = judged_share(verdict.judged, verdict.unknown)
-    return (verdict.name, verdict.colour, verdict.judged, share, verdict.unknown, verdict.violation_count, note)
+    return (verdict.name, verdict.colour, verdict.judged, verdict.unknown, verdict.violation_count, note, share)
 
 
 def _violations(verdict: Verdict) -> list[str]:

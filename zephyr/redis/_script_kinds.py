@@ -47,6 +47,7 @@ RULE: Final = f"{ONE_KEY}, unless it sends only DEL, UNLINK, ZREM and SREM, and 
 DECIDES: Final = "a reply decides what it sends"
 _USE_OF_REDIS: Final = re.compile(rb"""\bredis\b(?:\.p?call\s*\(\s*(['"])(\w+)\1\s*[,)]|(\.(?!p?call\b)\w))?""")
 """A script reaches its commands only through this name: by a call that spells out the command, or in another way."""
+_SPLITTING: Final = frozenset(REMOVALS + LISTINGS)
 _NOT_RUN: Final = Error("ERR this is a trial")
 
 
@@ -69,9 +70,7 @@ class Split:
 
 def is_plainly_atomic(text: bytes) -> bool:
     """Return whether a script spells out all its commands, and none removes or lists. That only saves its trial."""
-    return all(
-        other or (name and name.lower() not in (*REMOVALS, *LISTINGS)) for _, name, other in _USE_OF_REDIS.findall(text)
-    )
+    return all(other or (name and name.lower() not in _SPLITTING) for _, name, other in _USE_OF_REDIS.findall(text))
 
 
 def atomic(words: list[bytes], cluster_version: int) -> Atomic:

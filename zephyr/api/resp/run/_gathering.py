@@ -235,9 +235,8 @@ class Gathering(Group):
         if type(request) is ReadRequest and share.watched not in (None, watch_condition(outcome.record)):
             share.result = RefusedError(errors.PRECONDITION_FAILED, "the watched key has changed")
         else:
-            self._keep(
-                share, block, (yield from replying(request, share.commands, outcome, now_unix_ms, self._value_max))
-            )
+            replies = yield from replying(request, share.commands, outcome, now_unix_ms, self._value_max)
+            self._keep(share, block, replies)
         yield
 
     def _keep(self, share: Share, block: Block, replies: list[Reply]) -> None:
