@@ -46,8 +46,8 @@ def test_a_history_that_keeps_the_claims_is_a_table_and_exit_code_0(checked, his
     assert (code, err) == (0, "")
     head, *rows = [line.split("\t") for line in out.splitlines()]
     assert head == ["check", "verdict", "judged", "unknown", "violations", "note", "share judged"]
-    assert ["stale-reads", "green", "100", "0", "0", ""] in rows
-    assert ["hints-balance", "unknown", "0", "0", "0", "no node reports its hints"] in rows
+    assert ["stale-reads", "green", "100", "0", "0", "", "100.0%"] in rows
+    assert ["hints-balance", "unknown", "0", "0", "0", "no node reports its hints", "-"] in rows
 
 
 def test_a_broken_claim_is_exit_code_1_and_a_line_with_where_it_is(checked, history):

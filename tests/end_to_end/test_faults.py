@@ -83,6 +83,6 @@ def test_an_unexpected_exception_ends_the_process(new_node, place, etcd, provoke
 
 def test_an_exception_in_a_command_fails_only_its_block():
     """This runs on the compiled wheel too, where a name has one type in all handlers of a function."""
-    entry, reply = run_block(Draft(None, 0, 1 << 20), [[b"set", b"k", b"v"], [b"room", b"x"]], None)
+    entry, reply = run_block(Draft(None, 0, 1 << 20), [[b"set", b"k", b"v"], []], None)
     assert entry is None
-    assert reply.text.startswith("ERR internal error (ValueError")
+    assert reply.text.startswith("ERR internal error (IndexError")

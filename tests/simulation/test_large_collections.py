@@ -18,9 +18,9 @@ from zephyr.protocol.model import (
     WriteRequest,
 )
 from zephyr.protocol.peer import Operation
-from zephyr.redis.dumps import reference_to
+from zephyr.redis.dumps import reference_in, reference_to
 from zephyr.redis.replies import Error
-from zephyr.redis.requests import replies_for, request_for
+from zephyr.redis.requests import replies_for, request_for, update_for
 from zephyr.replication.large.fetcher import STALLED_MAX_S
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
@@ -39,7 +39,7 @@ def hset(fields, key=KEY):
 
 
 def block(*commands, **options):
-    request = request_for(commands[0][1], commands, VALUE_MAX)
+    request = (update_for if reference_in(commands) else request_for)(commands[0][1], commands, VALUE_MAX)
     for name, value in options.items():
         setattr(request, name, value)
     return request
