@@ -45,6 +45,8 @@ CAUGHT = [
     "redis.call('cluster', 'info')",
     "math.rnadom()",
     "local has = math.random cjson.decode('{')",
+    "if redis.set_repl then redis.set_repl(3) end return cjson.decode('{}').a.b",
+    "local has = math.random error('the value is nil')",
     "error('mine')",
     "os.time()",
 ]

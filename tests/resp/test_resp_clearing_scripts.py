@@ -87,6 +87,13 @@ async def test_the_deletions_of_listed_keys_do_not_wait_for_each_other(served, r
     assert await redis.read() == len(NAMES)
 
 
+async def test_it_counts_as_one_split_command(served, redis):
+    await fill(redis)
+    before = {**served.api.splits}
+    await redis(clearing(BY_KEYS))
+    assert served.api.splits == {**before, "eval": 1}
+
+
 async def test_it_sees_its_own_deletions_and_they_stay_after_its_error(redis):
     await fill(redis)
     calls = ["'del', 'group:0'", "'del', 'group:0'", "'del', 'group:1'", "'exists', 'group:1'"]

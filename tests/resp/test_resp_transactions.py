@@ -108,6 +108,14 @@ async def test_a_script_that_is_refused_splits_nothing(served, keys, text):
     assert (first, second, "only one key" in refusal, served.asked) == (1, 2, True, [b"n"])
 
 
+@pytest.mark.parametrize("other", ["{n}b", "b"])
+async def test_a_script_that_sends_no_command_splits_nothing(served, other):
+    redis = await served.connect()
+    script = ["EVAL", "if ARGV[1] == '0' then return 0 end return redis.call('del', KEYS[1])", 2, "n", other, 0]
+    assert ((await redis("MULTI", "INCR n", script, "INCR n", "EXEC"))[-1], served.asked) == ([1, 0, 2], [b"n"])
+    assert (await redis("WATCH n", "MULTI", "INCR n", script, "EXEC"))[-1] == [3, 0]
+
+
 async def test_a_watched_transaction_may_have_any_command_that_does_not_split(served):
     redis = await served.connect()
     *_, replies = await redis("WATCH n", "MULTI", "INCR n", "OBJECT ENCODING n", "PUBSUB NUMPAT", "EXEC")

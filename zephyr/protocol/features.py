@@ -78,6 +78,8 @@ SIGNALS: Final = 5
 """What a coordinator must do about an update is in fields of its outcome, and not in the text of an error."""
 REFUSALS: Final = 5
 """Lua's `pcall` catches exactly the errors that Redis 7.0 has too."""
+OBJECTS_IN_UPDATES: Final = 5
+"""An owner runs MEMORY USAGE and OBJECT within a transaction's update."""
 DECLARED_KEYS: Final = 5
 """An atomic script may declare several keys of one slot, if it touches only the first."""
 MAPS_IN_USE: Final = 5

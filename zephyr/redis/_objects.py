@@ -1,7 +1,7 @@
 """MEMORY USAGE and OBJECT within a block. They look at how a key is stored, and so at no member of a large collection.
 
-Clients send them in another form (`zephyr.api.resp.commands.objects`). They need no cluster version: an older owner
-declines an update that has one, and those of a read run at the node that was asked.
+Clients send them in another form (`zephyr.api.resp.commands.objects`). Those of a read run at the node that was
+asked. Those of an update run at an owner, and need `features.OBJECTS_IN_UPDATES`.
 """
 
 from __future__ import annotations

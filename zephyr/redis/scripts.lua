@@ -143,11 +143,13 @@ local function placed(problem, line)
 end
 
 -- Returns what the script has missed, if that is the cause of an error. A missing field is only nil, as scripts may
--- test for it. So it counts for each later error of Lua about a nil.
+-- test for it. So a function counts for each later call of a nil, and a constant for each error about a nil.
 local function missed_in(problem)
   if is_missed or type(problem) ~= "string" then return is_missed and missed or nil end
   if string.find(problem, "attempt to yield across", 1, true) then return "yield" end
-  return missed and string.find(problem, "%f[%a]nil%f[%A]") and missed or nil
+  if not missed then return nil end
+  local symptom = string.find(missed, "%.%u") and "%f[%a]nil%f[%A]" or "attempt to call [^(]*%(?a nil value"
+  return string.find(problem, symptom) and missed or nil
 end
 
 -- `redis.call` yields, which it cannot do across Lua's own `pcall`. So this one runs its function in a coroutine, and

@@ -260,15 +260,13 @@ class Gathering(Group):
         self.room_bytes += held_bytes
 
 
-async def run_on_keys(session: Session, command: OnKeys) -> Pending:
-    """Run one command as a barrier."""
+async def run_on_keys(session: Session, command: OnKeys) -> tuple[Pending, int]:
+    """Run one command as a barrier. Also return the number of its atomic steps."""
     gathering = Gathering(session, Stage.NEW, command)
     pending = await gathering.add(command)
     await gathering.run()
     pending.collect()
-    if gathering.steps > 1 and command.spec.may_write:
-        session.api.splits[command.spec.name] += 1
-    return pending
+    return pending, gathering.steps
 
 
 async def run_alone(session: Session, planned: object) -> object:
@@ -279,7 +277,10 @@ async def run_alone(session: Session, planned: object) -> object:
     if isinstance(planned, OnKeys):
         if planned.may_publish:
             session.owe_messages()
-        planned = await run_on_keys(session, planned)
+        spec = planned.spec
+        planned, steps = await run_on_keys(session, planned)
+        if steps > 1 and spec.may_write:
+            session.api.splits[spec.name] += 1
     replies = [planned]
     await Announcement(session).finish(replies)
     return replies.pop()

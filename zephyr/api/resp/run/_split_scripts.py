@@ -113,7 +113,7 @@ class SplitScript:
         if type(kind) is kinds.Atomic:
             return atomic_plan(self._session, self._spec, kind)
         self._removals = kind.removals
-        return Task(partial(self._in_place, self._run, Stage.RUNNING), splits=True)
+        return Task(partial(self._in_place, self._run, Stage.RUNNING), splits=kind.removals != [])
 
     async def _in_place(self, work: Callable[[], Awaitable[object]], stage: Stage) -> object:
         """Do work with one of the node's few interpreters for it. An error says what the script has done."""
@@ -254,7 +254,7 @@ class SplitScript:
         return reply
 
     async def _run_command(self, command: Command, call: list[bytes]) -> Reply:
-        pending = await run_on_keys(
+        pending, _ = await run_on_keys(
             self._session, OnKeys(_spec_of(command), call, None if command.last_key < 0 else call[1])
         )
         reply = await self._session.pace.run(pending.replying())
@@ -289,7 +289,7 @@ class SplitScript:
     async def _delete(self, names: list[bytes]) -> int:
         self._has_written = True
         self._listed.difference_update(names)
-        pending = await run_on_keys(self._session, MassDeletion(_spec_of(COMMANDS[b"del"]), [names], len(names)))
+        pending, _ = await run_on_keys(self._session, MassDeletion(_spec_of(COMMANDS[b"del"]), [names], len(names)))
         self._done += pending.replies[0]
         if pending.failure is not None:
             raise pending.failure

@@ -27,8 +27,10 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
 from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
 from zephyr.api.resp.wire.parser import words_bytes
+from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
+from zephyr.redis._objects import OBJECTS
 from zephyr.redis.replies import OK, CommandError, Error, Publishing, TooLargeError, reply_bytes
 from zephyr.redis.requests import watch_condition
 
@@ -184,7 +186,7 @@ class _Run:
                 if type(reply) is Task:
                     reply = await self._run_task(spec, reply)
                 if type(reply) is OnKeys:
-                    reply = await self.gathering.add(reply)
+                    reply = await (self._run_apart(reply) if self._stays_apart(reply) else self.gathering.add(reply))
             except (CommandError, RefusedError) as error:
                 reply = self.failed(error)
                 if spec.may_write and isinstance(error, RefusedError):
@@ -206,6 +208,21 @@ class _Run:
         if spec.may_write:
             self._announcement.fates.add("ran")
         return reply
+
+    def _stays_apart(self, command: OnKeys) -> bool:
+        """Return whether some owners could not run a command within an update."""
+        if command.words[0] not in OBJECTS:
+            return False
+        return self._session.commands.served_node().calls.cluster_version() < features.OBJECTS_IN_UPDATES
+
+    async def _run_apart(self, command: OnKeys) -> Pending | None:
+        if self._is_watched:
+            self._is_unwatchable = True
+            return None
+        await self.gathering.run()
+        pending = await self.gathering.add(command)
+        await self.gathering.run()
+        return pending
 
     async def _kept(self, reply: object) -> object:
         """Return what to keep of a reply, within the limit of all replies. An error stays one, to be counted."""
