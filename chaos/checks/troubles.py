@@ -80,7 +80,9 @@ class Troubles:
         away = [node for node, periods in self._away.items() if periods.touch(*period)]
         if call.coordinator in away or len(away) > self.run.replicas - self._facts.quorum:
             return True
-        return self._accidents.touch(*period) or (call.outcome == "info" and bool(away) and self._has_rival(call))
+        if self._accidents.touch(*period):
+            return True
+        return call.outcome == "info" and self.faults.touch(*period) and self._has_rival(call)
 
     def _has_rival(self, call: Call) -> bool:
         """Return whether another call may have changed the key meanwhile."""

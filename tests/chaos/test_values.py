@@ -225,6 +225,18 @@ def test_only_a_fault_excuses_an_error(answer):
     assert counts == [2, 1]
 
 
+@pytest.mark.parametrize("fault", ["leave", "restart"])
+@pytest.mark.parametrize("stopped", [("n1",), ("n2",), ("n2", "n3")])
+def test_a_planned_stop_excuses_only_what_guarantee_9_names(fault, stopped):
+    records = (Fault(fault, stopped, 0.0, 1.0), Recovered(1.0))
+    for at_ms, answer, has_rival in itertools.product((500, 3900, 4100), ("?", "refused"), (False, True)):
+        period = f"{at_ms}-{at_ms + 10}"
+        text = f"{period} set a -> {answer}" + f" | {period} set b -> OK" * has_rival
+        cannot_serve = at_ms < 1000 and stopped != ("n2",)
+        is_excused = cannot_serve or (at_ms < 4000 and answer == "?" and has_rival)
+        assert check_values(history_of(text, records)).verdict("calm").violation_count == (not is_excused), text
+
+
 def test_the_check_goes_on_after_a_violation_with_calls_that_overlap_the_next_write():
     text = "0-10 get -> x | 1000-1010 set a -> OK | 1005-1015 set b -> OK | 1020-1030 get -> b | 1040-1050 get -> a"
     first, second = check_values(history_of(text)).verdict("values").violations
