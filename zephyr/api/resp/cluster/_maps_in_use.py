@@ -23,7 +23,7 @@ KEPT_S: Final = 24 * 3600.0
 """A scan that looks further back lists all slots."""
 MAPS_MAX: Final = 16
 """Limit of the maps in use, and of the other maps whose slots are kept, in case a peer has handed one out."""
-ALL_SLOTS: Final = pow(2, SLOTS) - 1  # mypyc would fold an operator, and cannot write so long a number.
+ALL_SLOTS: Final[int] = pow(2, SLOTS) - 1  # mypyc would fold a shift, and cannot write so long a number.
 """A set of slots is a number with a bit for each."""
 STAMP_MS: Final = 20 * 60_000
 STAMPS: Final = 125
