@@ -14,13 +14,10 @@ from urllib.parse import unquote_to_bytes
 import pytest
 from http_served import DEADLINE_S, Client, Served, a_lonely_node, serving
 
+from zephyr.local.etcd import free_port
+
 EXAMPLES = Path(__file__).parents[2] / "deploy" / "proxies"
 SPELLINGS = ("/", "a//b", "a%2Fb", "%2F%2F", "a/../b", "a%2f..%2fb/", "%25%ff", "a+b%20c", "http://h/x")
-
-
-def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as sock:
-        return sock.getsockname()[1]
 
 
 @contextlib.asynccontextmanager
@@ -53,8 +50,9 @@ async def behind(program: str, served: Served, folder: Path, other_port: int | N
         "haproxy": ("haproxy.cfg", ["-f"]),
     }[program]
     text = (EXAMPLES / name).read_text().partition("listen redis")[0]  # tests/redis_clients covers that part
-    text = re.sub(r".*127\.0\.0\.1:8081.*\n", "", text) if other_port is None else text.replace("8081", str(other_port))
-    text = text.replace("8000", str(port)).replace("8080", str(node_port))
+    text = re.sub(r".*127\.0\.0\.1:8081.*\n", "", text) if other_port is None else text
+    ports = {"8000": port, "8080": node_port, "8081": other_port}
+    text = re.sub("|".join(ports), lambda found: str(ports[found[0]]), text)  # One pass: 48080 is a port too.
     compressing = "http { access_log off; gzip on; gzip_proxied any; gzip_types *; gzip_min_length 1;"
     (folder / name).write_text(text.replace("http {", compressing))
     process = await asyncio.create_subprocess_exec(program, *flags, str(folder / name))
