@@ -45,3 +45,18 @@ def test_the_timeouts_of_an_outage_give_way_to_what_is_slow_later():
 
 def test_a_length_of_0_turns_it_off():
     assert not offer(SlowLog(Settings(slowlog_length=0)), b"a", 9.0, 0, 1 << 20)
+
+
+def test_compaction_renews_every_object_of_an_entry_and_changes_no_field():
+    def fields(entry):
+        return {**vars(entry), "sender": None, **vars(entry.sender), **dict(enumerate(entry.arguments))}
+
+    log = SlowLog(Settings())
+    log.total = 1000
+    offer(log, b"key", 0.5, 7.0, 5000)
+    [old] = log.entries
+    old.arguments, old.request_bytes, old.sender.name, old.wait_s, old.reply_s = [b"key"], 300, "web", 0.1, 0.2
+    log.compact()
+    before, after = fields(old), fields(log.entries[0])
+    assert after == before
+    assert {name for name in before if before[name] is after[name]} == {"sender", "protocol"}

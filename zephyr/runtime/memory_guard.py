@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import structlog
@@ -79,8 +80,11 @@ def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
 class MemoryGuard:
     """The guard of a process with one node."""
 
-    def __init__(self, settings: Settings, store: Store, processes: int) -> None:
-        """`processes` is the number of nodes that share the container."""
+    def __init__(
+        self, settings: Settings, store: Store, processes: int, others: Sequence[Callable[[], None]] = ()
+    ) -> None:
+        """`processes` share the container. `others` compact or drop the lasting objects outside the store."""
+        self._others = others
         self._store = store
         self._limits = resident_limits(settings, process_limit_bytes() // processes)
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
@@ -129,5 +133,7 @@ class MemoryGuard:
                 await asyncio.sleep(SLICE_PAUSE_S)
                 self._adjust()
                 pause_at_s = monotonic_s() + min((monotonic_s() - paused_s) / 2, BURST_MAX_S)
+        for compact in self._others:
+            compact()
         gc.collect()  # This empties the interpreter's lists of reusable objects, each of which may pin an arena.
         log.info("compacted", resident_bytes_before=before_bytes, resident_bytes=heap.resident_bytes())

@@ -50,6 +50,20 @@ class SlowRequest:
         """The whole time, until the reply was ready to be sent."""
         return self.wait_s + self.run_s + self.reply_s
 
+    def moved(self) -> SlowRequest:
+        """Return an equal entry of new objects."""
+        sender = Sender(self.sender.protocol, _moved(self.sender.address), _moved(self.sender.name))
+        entry = SlowRequest(sender, _moved(self.command), self.ended_s + 0.0)
+        entry.id, entry.request_bytes, entry.reply_bytes = self.id + 0, self.request_bytes + 0, self.reply_bytes + 0
+        entry.wait_s, entry.run_s, entry.reply_s = self.wait_s + 0.0, self.run_s + 0.0, self.reply_s + 0.0
+        entry.key = bytes(memoryview(self.key)) if type(self.key) is bytes else self.key
+        entry.arguments = [bytes(memoryview(word)) for word in self.arguments]
+        return entry
+
+
+def _moved(text: str) -> str:
+    return (text + " ")[:-1]
+
 
 class Rank:
     """The entries of one command and key."""
@@ -126,6 +140,11 @@ class SlowLog:
             self.largest.add(entry, float(size_bytes))
         elif size_bytes < self.size_bytes or entry.took_s >= self.threshold_s:
             self.slowest.add(entry, entry.took_s)
+
+    def compact(self) -> None:
+        """Move the entries together. Each of those that were made while the store grew pins an arena of its own."""
+        for at in range(len(self.entries)):
+            self.entries[at] = self.entries[at].moved()
 
     def clear(self) -> None:
         """Forget all entries."""
