@@ -14,6 +14,7 @@ from zephyr.replication.repair.range_pages import RangePager
 from zephyr.replication.replica import Replica
 from zephyr.replication.updates.dispatch import Update
 from zephyr.ring.slots import key_slot
+from zephyr.store.large.bodies import Bodies
 from zephyr.store.record import VERSION_BYTES, pack_record
 
 
@@ -56,6 +57,10 @@ def test_a_write_whose_body_no_owner_gets_does_not_succeed(write, monkeypatch):
     monkeypatch.setattr(Replica, "write", write)
     for node_id in scene.simulation.nodes:
         scene.node(node_id).coordinator.routes.writer_of = lambda _version: ""  # Release 0.3 asks only owners.
+    find, writer = Bodies.find, scene.node(scene.first).store.bodies
+    monkeypatch.setattr(  # Nor does it find a body under another key.
+        Bodies, "find", lambda bodies, key, state: find(bodies, key, state) if key == KEY or bodies is writer else None
+    )
     assert copy_by_no_owner(scene, monkeypatch)[1] is Failure.UNKNOWN
 
 

@@ -139,9 +139,11 @@ def test_the_history_counts_a_node_as_lost_only_if_it_exits_before_its_hand_off_
     plan.simulation.start("n4")
     plan.wait(5)
     plan.simulation.tcp_stalled = stalled
+    if stalled:
+        plan.simulation.fault("stall", tuple(stalled), plan.simulation.now_s, plan.simulation.now_s + 1000)
     plan.simulation.leave("n1")
     plan.wait(SETTINGS.drain_timeout + 2)
     assert plan.simulation.nodes["n1"].stopped
     plan.simulation.crash("n1")
     plan.simulation.start("n1")
-    assert [item.fault for item in plan.simulation.history.faults] == [recorded]
+    assert [item.fault for item in plan.simulation.history.faults if item.nodes == ("n1",)] == [recorded]
