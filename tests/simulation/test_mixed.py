@@ -134,10 +134,23 @@ def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch
     assert any("outlives" in text for seed in (5, 1, 9, 17) for text in violations(MixedRun(seed)))
 
 
+def as_if_no_owner_held_the_old_key(monkeypatch):
+    """An owner of both keys finds the body under the old one, and so needs no other node for it."""
+    find = Bodies.find
+
+    def find_under_own_key(bodies, key, state):
+        link, holding = bodies._states.latest.get(state), bodies.holdings.get(key)
+        is_foreign = link is not None and (holding is None or holding.latest is not link)
+        return bodies.offered.get(state) if is_foreign else find(bodies, key, state)
+
+    monkeypatch.setattr(Bodies, "find", find_under_own_key)
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("seed", [4, 5])
 def test_a_rename_whose_body_reaches_no_owner_is_red_whatever_the_size_of_the_cache(monkeypatch, seed):
     """Each run with faults has a RENAME through a node that is no owner and holds all owners unfit."""
+    as_if_no_owner_held_the_old_key(monkeypatch)
     monkeypatch.setattr(Routes, "writer_of", lambda *_: "")
     monkeypatch.setattr(Replica, "lacks_body", lambda *_: False)
     monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)
@@ -162,6 +175,7 @@ def test_a_change_that_is_applied_to_the_wrong_base_is_red(monkeypatch):
 
 @pytest.mark.thorough
 def test_a_copy_whose_node_dies_before_any_owner_has_the_body_may_empty_its_target(monkeypatch):
+    as_if_no_owner_held_the_old_key(monkeypatch)
     monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)
     run, write, ended = MixedRun(4), UpdateQueue._write, []
     simulation = run.simulation
