@@ -33,16 +33,20 @@ def record_digest(record: bytes) -> i64:
     Each write computes it. Compiled, `i64` makes it plain machine arithmetic, where a call of mmh3 would take ten times
     as long. Of the version, 32 bits of the time, the counter and 40 bits of the tag count.
     """
-    time: i64 = record[3] << 16 | record[4] << 8 | record[5]
-    counter: i64 = record[2] << 16 | record[6] << 8 | record[7]
-    tag: i64 = record[8] << 16 | record[9] << 8 | record[10]
-    rest: i64 = 1 << 17 | record[14] << 9 | record[15] << 1 | record[FLAGS_AT] & FLAG_TOMBSTONE
+    time = _bits(record[3], record[4], record[5])
+    counter = _bits(record[2], record[6], record[7])
+    tag = _bits(record[8], record[9], record[10])
+    rest = _bits(1, record[14], record[15]) << 1 | record[FLAGS_AT] & FLAG_TOMBSTONE
     high = (time * 0x2545F491 + counter * 0x1B873593 + tag * 0x3C6EF372 + rest * 0x27D4EB2F) % 1073741789
     low = (time * 0x165667B1 + counter * 0x2C1B3C6D + tag * 0x0CC9E2D5 + rest * 0x35EBCA6B) % 1073741783
     # Two rounds of a Feistel network lose no bit. Without them, versions with equal sums would have equal digests.
     low ^= high * high >> 15 & _HALF_MASK
     high ^= low * low >> 15 & _HALF_MASK
     return high << 30 | low
+
+
+def _bits(high: i64, middle: i64, low: i64) -> i64:
+    return high << 16 | middle << 8 | low
 
 
 def entry_digest(key: Key, record: bytes) -> int:
