@@ -3,10 +3,10 @@
 import pytest
 from one_key import KEY, OneKey
 
+from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, Error
-from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 
 VALUE_MAX = 1000

@@ -3,11 +3,11 @@
 import pytest
 from one_key import KEY, OneKey
 
+from zephyr.redis._lua.interpreter import Interpreter
+from zephyr.redis._lua.scripts import Scripts
+from zephyr.redis._lua.values import Copier
 from zephyr.redis.draft import Draft
-from zephyr.redis.interpreter import Interpreter
 from zephyr.redis.replies import Error, LimitError
-from zephyr.redis.script_values import Copier
-from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 
 

@@ -6,10 +6,10 @@ import random
 import pytest
 from one_key import KEY, OneKey, run_without_key
 
+from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
-from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 
 

@@ -5,9 +5,9 @@ import pytest
 from one_key import KEY, OneKey
 
 from zephyr.api.resp.wire.encoding import encode
+from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import pack_reply, reply_bytes, unpack_reply
-from zephyr.redis.scripts import Scripts
 from zephyr.store.slices import at_once
 
 RESULTS = [

@@ -9,7 +9,7 @@ from waiting import until
 from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
 from zephyr.protocol.model import Failure
-from zephyr.redis import combining
+from zephyr.redis._types import combining
 from zephyr.redis.replies import Array, Error
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
 

@@ -9,7 +9,7 @@ from test_update_rounds import KEY
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation
-from zephyr.redis import pruning
+from zephyr.redis._types import pruning
 from zephyr.redis.dumps import reference_to
 from zephyr.ring.slots import key_slot
 from zephyr.store import slices

@@ -5,7 +5,7 @@ from test_update_rounds import KEY, Scene, increment
 
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
-from zephyr.redis import strings
+from zephyr.redis._types import strings
 from zephyr.redis.requests import request_for
 from zephyr.replication import writes
 from zephyr.replication.updates.rounds import RETRIES_MAX

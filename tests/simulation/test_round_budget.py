@@ -7,8 +7,8 @@ from test_update_rounds import Scene
 
 from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import UpdateRequest, WriteRequest
+from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
-from zephyr.redis.scripts import Scripts
 from zephyr.replication.updates.budget import REST_S
 
 

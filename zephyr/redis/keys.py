@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.redis.combining import total
+from zephyr.redis._types.combining import total
 from zephyr.redis.declaration import FAST_READ, FAST_WRITE, WRITE, Group
 from zephyr.redis.draft import Draft
 

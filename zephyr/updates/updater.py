@@ -18,9 +18,9 @@ from zephyr.protocol import features
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import PAYLOAD_BYTES_MAX
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Condition, Failure, Outcome, UpdateRequest, Version
+from zephyr.redis._types.large import Growth
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
-from zephyr.redis.large import Growth
 from zephyr.redis.replies import Error
 from zephyr.store.endings import DELETION, retold
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
@@ -30,7 +30,7 @@ from zephyr.store.slices import SLICE_WORK
 from zephyr.updates.http import run_http
 
 if TYPE_CHECKING:
-    from zephyr.redis.scripts import Scripts
+    from zephyr.redis._lua.scripts import Scripts
 
 ROUND_WORK_MAX: Final = SLICE_WORK
 """Bytes that a round may copy before it leaves the remaining updates to the next one. That takes a few milliseconds."""
@@ -240,7 +240,7 @@ class Updater:
         """Hashes of the scripts that have taken the work of a whole round."""
         self._scripts: Scripts | None = None
         if settings.runs_scripts:
-            from zephyr.redis import scripts  # noqa: PLC0415  # other nodes do not even load Lua
+            from zephyr.redis._lua import scripts  # noqa: PLC0415  # other nodes do not even load Lua
 
             self._scripts = scripts.Scripts()
 

@@ -15,10 +15,10 @@ from zephyr.node import Node
 from zephyr.protocol import features
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
-from zephyr.redis._script_kinds import is_plainly_atomic
-from zephyr.redis.interpreter import Interpreter, script_sha
+from zephyr.redis._lua.interpreter import Interpreter, script_sha
+from zephyr.redis._lua.kinds import is_plainly_atomic
+from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.publishing import may_publish
-from zephyr.redis.scripts import Scripts
 
 CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256

@@ -19,9 +19,9 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.wire.encoding import Pieces
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES
+from zephyr.redis._types.kinds import KINDS
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.globs import Glob
-from zephyr.redis.kinds import KINDS
 from zephyr.redis.replies import OK, CommandError
 from zephyr.store.record import ValueType
 from zephyr.system.clock import monotonic_s

@@ -8,11 +8,11 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Spec
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
-from zephyr.redis._script_kinds import Atomic, atomic, evident
+from zephyr.redis._lua.kinds import Atomic, atomic, evident
+from zephyr.redis._lua.scripts import declared_keys
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
-from zephyr.redis.scripts import declared_keys
 
 
 class NoRoom:

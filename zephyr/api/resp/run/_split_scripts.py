@@ -1,4 +1,4 @@
-"""The runner of split scripts (`zephyr.redis._script_kinds`): at the node that was asked, command by command.
+"""The runner of split scripts (`zephyr.redis._lua.kinds`): at the node that was asked, command by command.
 
 Such a script waits for the cluster between two commands, so it needs an interpreter of its own. The usual limits of a
 script apply from one command to the next. A failure of the cluster ends it even inside `pcall`. Otherwise it could
@@ -30,11 +30,21 @@ from zephyr.api.resp.run.work import MassDeletion, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.protocol.model import Failure
-from zephyr.redis import _script_kinds as kinds
+from zephyr.redis._lua import kinds
+from zephyr.redis._lua.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
+from zephyr.redis._lua.scripts import (
+    LISTINGS,
+    READ_ONLY,
+    WRONG_ARITY,
+    call_without_key,
+    command_name,
+    on_other_key,
+    unknown_call,
+)
+from zephyr.redis._lua.values import Copier
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Command
 from zephyr.redis.draft import Draft
-from zephyr.redis.interpreter import PIECE_ITEMS, Interpreter, allowance_bytes
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
 from zephyr.redis.publishing import KINDS, may_publish
 from zephyr.redis.replies import (
@@ -49,16 +59,6 @@ from zephyr.redis.replies import (
     as_resp2,
     error_of,
     reply_bytes,
-)
-from zephyr.redis.script_values import Copier
-from zephyr.redis.scripts import (
-    LISTINGS,
-    READ_ONLY,
-    WRONG_ARITY,
-    call_without_key,
-    command_name,
-    on_other_key,
-    unknown_call,
 )
 from zephyr.system.clock import monotonic_s
 

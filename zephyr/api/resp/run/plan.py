@@ -22,7 +22,7 @@ from zephyr.api.resp.run.work import RECEIVERS, MassDeletion, OnKeys, Task
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind, Spec
 from zephyr.api.resp.wire.packed_keys import PackedKeys
-from zephyr.redis._script_kinds import Atomic
+from zephyr.redis._lua.kinds import Atomic
 from zephyr.redis.arguments import wrong_arity
 from zephyr.redis.declaration import EVAL, EVAL_RO
 from zephyr.redis.publishing import post_of

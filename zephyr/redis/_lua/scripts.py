@@ -9,12 +9,13 @@ from zephyr.protocol import features
 from zephyr.protocol.posts import Post
 from zephyr.protocol.versions import needs_version
 from zephyr.redis import publishing
-from zephyr.redis._lock_libraries import advice, is_unlock_latch
+from zephyr.redis._lua.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
+from zephyr.redis._lua.lock_libraries import advice, is_unlock_latch
+from zephyr.redis._lua.values import OUT_OF_MEMORY, Copier
 from zephyr.redis.arguments import integer, wrong_arity
 from zephyr.redis.commands import COMMANDS, finishing, run_command
 from zephyr.redis.declaration import EVAL_RO, Command, Words
 from zephyr.redis.draft import WORK_MAX, Draft
-from zephyr.redis.interpreter import CPU_MAX_S, Interpreter, allowance_bytes
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS, why_not_in_script
 from zephyr.redis.replies import (
     ACROSS_KEYS,
@@ -33,7 +34,6 @@ from zephyr.redis.replies import (
     error_of,
     one_line,
 )
-from zephyr.redis.script_values import OUT_OF_MEMORY, Copier
 from zephyr.ring.slots import key_slot
 from zephyr.store.slices import Sliced, Work, is_work
 

@@ -7,15 +7,25 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
+from zephyr.redis._types.collection import Collection, Kind, Members
+from zephyr.redis._types.combining import difference, intersection, union
+from zephyr.redis._types.members import (
+    draw,
+    each,
+    joined,
+    listed,
+    open_members,
+    put_all,
+    random_options,
+    remove_all,
+    sample,
+)
+from zephyr.redis._types.packed import PackedMembers, decode_array
+from zephyr.redis._types.scans import scan_page
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of
-from zephyr.redis.collection import Collection, Kind, Members
-from zephyr.redis.combining import difference, intersection, union
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
-from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all, sample
-from zephyr.redis.packed import PackedMembers, decode_array
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes
-from zephyr.redis.scans import scan_page
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work
 

@@ -15,6 +15,8 @@ from zephyr.compat.wire._old_pcall import escapes_pcall
 from zephyr.installation import HAS_LUA
 from zephyr.protocol import features
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
+from zephyr.redis._lua.advice import NAMES_OF_REDIS, NO_FLAGS, advice
+from zephyr.redis._lua.values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 from zephyr.redis.declaration import Words
 from zephyr.redis.replies import (
     REFUSALS_MAX,
@@ -31,8 +33,6 @@ from zephyr.redis.replies import (
     one_line,
     reply_bytes,
 )
-from zephyr.redis.script_advice import NAMES_OF_REDIS, NO_FLAGS, advice
-from zephyr.redis.script_values import OUT_OF_MEMORY, Copier, problem_text, to_lua
 
 if HAS_LUA:  # Otherwise `Settings.runs_scripts` is false, and nothing creates an `Interpreter`.
     from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from zephyr.redis._types.combining import all_ok, joined
 from zephyr.redis.arguments import INTEGER_MIN, SYNTAX_ERROR, add, integer
-from zephyr.redis.combining import all_ok, joined
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, GROW, READ, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.expiry import EX, PX, SCALES

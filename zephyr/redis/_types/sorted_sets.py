@@ -1,4 +1,4 @@
-"""Sorted sets. The packed form is a msgpack array of sort keys in their order (`zephyr.redis.collection.Ranked`)."""
+"""Sorted sets. The packed form is a msgpack array of sort keys in their order (`Ranked`)."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
+from zephyr.redis._types.collection import SCORE_BYTES, Collection, Kind, Ranked
+from zephyr.redis._types.members import draw, each, joined, put_all, random_options, rank_pieces, remove_all
+from zephyr.redis._types.packed import PackedRanked, decode_array
+from zephyr.redis._types.pruning import prune
+from zephyr.redis._types.scans import scan_page
+from zephyr.redis._types.score_ranges import ByIndex, ByLex, ByScore, Range, pack_score, unpack_score
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, integer
-from zephyr.redis.collection import SCORE_BYTES, Collection, Kind, Ranked
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRITE, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
-from zephyr.redis.members import draw, each, joined, put_all, random_options, rank_pieces, remove_all
-from zephyr.redis.packed import PackedRanked, decode_array
-from zephyr.redis.pruning import prune
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
-from zephyr.redis.scans import scan_page
-from zephyr.redis.score_ranges import ByIndex, ByLex, ByScore, Range, pack_score, unpack_score
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Meter, Work
 

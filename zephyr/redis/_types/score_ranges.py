@@ -5,8 +5,8 @@ from __future__ import annotations
 from struct import Struct
 from typing import Final
 
+from zephyr.redis._types.collection import SCORE_BYTES, Ranked
 from zephyr.redis.arguments import index_span, integer
-from zephyr.redis.collection import SCORE_BYTES, Ranked
 from zephyr.redis.floats import lenient_double
 from zephyr.redis.replies import CommandError
 
@@ -45,7 +45,7 @@ class ByIndex(Range):
     def __init__(self, first: bytes, last: bytes, *, is_reverse: bool = False) -> None:
         self._first, self._last, self._is_reverse = integer(first), integer(last), is_reverse
 
-    def ranks(self, members: Ranked) -> tuple[int, int]:  # noqa: D102
+    def ranks(self, members: Ranked) -> tuple[int, int]:
         count = members.count()
         start, stop = index_span(self._first, self._last, count)
         return (count - stop, count - start) if self._is_reverse else (start, stop)
@@ -58,7 +58,7 @@ class ByScore(Range):
         self._start = _score_limit(low, is_past=low.startswith(b"("))
         self._stop = _score_limit(high, is_past=not high.startswith(b"("))
 
-    def ranks(self, members: Ranked) -> tuple[int, int]:  # noqa: D102
+    def ranks(self, members: Ranked) -> tuple[int, int]:
         start = members.rank(self._start)
         return start, max(start, members.rank(self._stop))
 
@@ -84,7 +84,7 @@ class ByLex(Range):
         self._stop = _name_limit(high, is_past=high.startswith(b"["))
         self._is_reverse = is_reverse
 
-    def ranks(self, members: Ranked) -> tuple[int, int]:  # noqa: D102
+    def ranks(self, members: Ranked) -> tuple[int, int]:
         count = members.count()
         if not count:
             return 0, 0

@@ -6,11 +6,11 @@ import re
 from collections.abc import Callable
 from typing import Final
 
+from zephyr.redis._types.collection import Kind
+from zephyr.redis._types.members import open_members
 from zephyr.redis.arguments import SYNTAX_ERROR, integer
-from zephyr.redis.collection import Kind
 from zephyr.redis.draft import Draft
 from zephyr.redis.globs import STRETCH_BYTES, Glob
-from zephyr.redis.members import open_members
 from zephyr.redis.replies import CommandError, Reply
 from zephyr.store.slices import ITEM_WORK, Work
 

@@ -6,11 +6,11 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
+from zephyr.redis._types.collection import Collection, Kind
+from zephyr.redis._types.packed import decode_array
 from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
-from zephyr.redis.collection import Collection, Kind
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, Group
 from zephyr.redis.draft import Draft
-from zephyr.redis.packed import decode_array
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Meter, Work

@@ -15,11 +15,11 @@ from typing import Final
 
 from zephyr.protocol import features
 from zephyr.protocol.versions import needs_version
-from zephyr.redis.collection import PIECE_BYTES_MAX, PIECE_MEMBERS_MAX, SCORE_BYTES, Ranked
+from zephyr.redis._types.collection import PIECE_BYTES_MAX, PIECE_MEMBERS_MAX, SCORE_BYTES, Ranked
+from zephyr.redis._types.large import LargeMembers, empty_large
+from zephyr.redis._types.members import rank_pieces
+from zephyr.redis._types.packed import PackedRanked
 from zephyr.redis.draft import Draft
-from zephyr.redis.large import LargeMembers, empty_large
-from zephyr.redis.members import rank_pieces
-from zephyr.redis.packed import PackedRanked
 from zephyr.redis.replies import ITEM_BYTES, LimitError, packed_bytes
 from zephyr.store.slices import ITEM_WORK, Work
 

@@ -1,8 +1,8 @@
 """What commands see of a collection, whatever its form.
 
 A hash, a set and a sorted set are each a map from members to values: a set's values are empty, and a sorted set's are
-its scores. Each type has a *packed* form (`zephyr.redis.packed`), and these three also a *large* one
-(`zephyr.redis.large`).
+its scores. Each type has a *packed* form (`zephyr.redis._types.packed`), and these three also a *large* one
+(`zephyr.redis._types.large`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PIECE_BYTES_MAX: Final = 256 << 10
 
 
 class Kind:
-    """A type of collection, and the codec of its packed form. Each has a module (`zephyr.redis.kinds`)."""
+    """A type of collection, and the codec of its packed form. Each has a module (`zephyr.redis._types.kinds`)."""
 
     def __init__(self, value_type: ValueType, tag: bytes, version: int) -> None:
         self.value_type = value_type

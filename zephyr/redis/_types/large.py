@@ -4,7 +4,7 @@ A collection becomes large with the change that takes it beyond `--packed-max`, 
 one command removes most of a sorted set.
 """
 
-# ruff: noqa: D102  # `zephyr.redis.collection` describes the methods
+# `zephyr.redis._types.collection` describes the methods
 from __future__ import annotations
 
 from typing import Final
@@ -13,7 +13,7 @@ from zephyr.config import Settings
 from zephyr.protocol import features
 from zephyr.protocol.limits import step_bytes_max
 from zephyr.protocol.versions import needs_version
-from zephyr.redis.collection import Collection, Kind, Members, Ranked
+from zephyr.redis._types.collection import Collection, Kind, Members, Ranked
 from zephyr.redis.replies import LimitError, StepTooLargeError, TooLargeError
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import Body, Changes, empty_body

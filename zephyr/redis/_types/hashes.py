@@ -7,15 +7,15 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder, encode
 
+from zephyr.redis._types.collection import Collection, Kind, Members
+from zephyr.redis._types.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all
+from zephyr.redis._types.packed import PackedMembers
+from zephyr.redis._types.scans import scan_page
 from zephyr.redis.arguments import add, integer, wrong_arity
-from zephyr.redis.collection import Collection, Kind, Members
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
-from zephyr.redis.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all
-from zephyr.redis.packed import PackedMembers
 from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, reply_bytes
-from zephyr.redis.scans import scan_page
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work
 

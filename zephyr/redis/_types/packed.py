@@ -1,6 +1,6 @@
 """Packed collections: one msgpack value in the key's record, which a block decodes and encodes at most once."""
 
-# ruff: noqa: D102  # `zephyr.redis.collection` describes the methods
+# `zephyr.redis._types.collection` describes the methods
 from __future__ import annotations
 
 from bisect import bisect_left, insort
@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.msgpack import Decoder, encode
 
-from zephyr.redis.collection import SCORE_BYTES, Kind, Members, Ranked
+from zephyr.redis._types.collection import SCORE_BYTES, Kind, Members, Ranked
 from zephyr.redis.replies import ITEM_BYTES
 from zephyr.store.slices import ITEM_WORK
 

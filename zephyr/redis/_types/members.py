@@ -10,11 +10,11 @@ from typing import Any, Final
 
 from msgspec.msgpack import encode
 
+from zephyr.redis._types.collection import Collection, Kind, Members, Ranked
+from zephyr.redis._types.large import LargeMembers
+from zephyr.redis._types.packed import PackedRanked
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
-from zephyr.redis.collection import Collection, Kind, Members, Ranked
 from zephyr.redis.draft import Draft
-from zephyr.redis.large import LargeMembers
-from zephyr.redis.packed import PackedRanked
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes, reply_bytes
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work

@@ -22,13 +22,8 @@ from itertools import product
 from typing import Final, Literal, NoReturn
 
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.redis.commands import COMMANDS
-from zephyr.redis.declaration import EVAL_RO, Words
-from zephyr.redis.draft import Draft
-from zephyr.redis.interpreter import WITH_OWN_KEYS, Interpreter, allowance_bytes
-from zephyr.redis.replies import AcrossKeysError, Error, LimitError
-from zephyr.redis.script_values import Copier
-from zephyr.redis.scripts import (
+from zephyr.redis._lua.interpreter import WITH_OWN_KEYS, Interpreter, allowance_bytes
+from zephyr.redis._lua.scripts import (
     LISTINGS,
     ONE_KEY,
     WRONG_ARITY,
@@ -38,6 +33,11 @@ from zephyr.redis.scripts import (
     declared_keys,
     script_key,
 )
+from zephyr.redis._lua.values import Copier
+from zephyr.redis.commands import COMMANDS
+from zephyr.redis.declaration import EVAL_RO, Words
+from zephyr.redis.draft import Draft
+from zephyr.redis.replies import AcrossKeysError, Error, LimitError
 from zephyr.store.slices import Work
 
 REMOVALS: Final = (b"del", b"unlink", b"zrem", b"srem")
