@@ -9,10 +9,10 @@ from zephyr.chaos.sim.mixed_scenarios import MixedRun
 from zephyr.protocol.model import Failure, FlushRequest, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.redis import replies
 from zephyr.redis.replies import Error
-from zephyr.replication import slicing
-from zephyr.replication.updates import budget, dispatch, fitness
+from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
-from zephyr.store import slices
+from zephyr.store import _scheduler, slices
+from zephyr.store._scheduler import Kind
 from zephyr.store.record import record_value
 from zephyr.updates.updater import Decision
 
@@ -35,10 +35,10 @@ class Slow(Large):
                 advance(decision)
 
         monkeypatch.setattr(Decision, "advance", counted)
-        monkeypatch.setattr(budget, "REST_S", slice_s / 2)
+        monkeypatch.setattr(_scheduler, "REST_S", slice_s / 2)
 
-    def slicer(self, node_id):
-        return self.updates(node_id).rounds.slicer
+    def share(self, node_id, kind=Kind.LONG_UPDATES):
+        return self.node(node_id).coordinator.scheduler.shares[kind]
 
     def version(self):
         return self.node(self.first).coordinator.replica.version
@@ -46,8 +46,8 @@ class Slow(Large):
     def begin_long(self, node_id, *commands):
         """Return when the first owner is in the middle of the commands."""
         result = self.begin(node_id, block(*commands))
-        self.until(lambda: self.slicer(self.first).slice_count >= 3 * SHORT_TURNS_MAX + 3)
-        assert self.slicer(self.first).tasks
+        self.until(lambda: self.share(self.first).slice_count >= 3 * SHORT_TURNS_MAX + 3)
+        assert self.share(self.first).tasks
         return result
 
     def end_of(self, result):
@@ -99,7 +99,7 @@ def test_the_extra_time_has_an_end_and_http_has_none(monkeypatch):
     http = scene.begin(scene.first, UpdateRequest(KEY, "delete", timeout_s=0.5))
     assert [scene.end_of(http), scene.end_of(long)] == [Failure.UNAVAILABLE] * 2
     scene.wait(1)
-    assert not scene.slicer(scene.first).tasks
+    assert not scene.share(scene.first).tasks
     scene.assert_replicated()
 
 
@@ -125,7 +125,7 @@ def test_a_flush_between_two_slices_leaves_only_the_new_members(scene):
     long = scene.begin_long(scene.outsider, hset(MORE))
     version = scene.finish(scene.second, WriteRequest(b"other", None)).version
     assert scene.finish(scene.second, FlushRequest(b"", version, 5)).failure is None
-    assert scene.slicer(scene.first).tasks
+    assert scene.share(scene.first).tasks
     assert scene.end_of(long) == [len(MORE)]
     assert scene.run(scene.outsider, [b"hgetall", KEY]) == [MORE]
 
@@ -142,7 +142,7 @@ def test_a_round_of_another_node_between_two_slices_is_not_lost(scene):
     long = scene.begin_long(scene.first, hset(MORE))
     scene.updates(scene.second).fitness.unfit.add(scene.first)
     scene.change(1, by=scene.second)
-    assert scene.slicer(scene.first).tasks
+    assert scene.share(scene.first).tasks
     assert scene.end_of(long) == [len(MORE)]
     scene.fields |= MORE
     scene.assert_replicated()
@@ -157,7 +157,7 @@ def test_a_long_command_returns_to_the_first_owner_when_that_runs_updates_again(
     scene.updates(coordinator).fitness.unfit.add(scene.first)
     monkeypatch.setattr(scene.updates(coordinator).fitness, "doubt", lambda *_: None)
     long = scene.begin(coordinator, block(hset(MORE)))
-    scene.until(lambda: scene.slicer(scene.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
+    scene.until(lambda: scene.share(scene.second).slice_count >= 3 * SHORT_TURNS_MAX + 3)
     scene.updates(coordinator).fitness.unfit.clear()
     scene.keep_sending([scene.first], block([b"hincrby", KEY, b"n", b"1"]), 0.1)
     assert scene.end_of(long) == [len(MORE)]
@@ -180,7 +180,7 @@ def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkey
     scene.simulation.crash(scene.third)
     while scene.version() == version:
         scene.wait(0.1)
-    assert scene.slicer(scene.first).tasks
+    assert scene.share(scene.first).tasks
     assert scene.end_of(long) == [1, len(MORE)]
     scene.wait(1)
     assert held(scene.node(scene.outsider)) == held(scene.node(scene.first)) == FIELDS | MORE | {b"n": b"1"}
@@ -188,11 +188,11 @@ def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkey
 
 @pytest.mark.thorough
 def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
-    monkeypatch.setattr(slicing, "UNDER_WAY_MAX", 2)
+    monkeypatch.setattr(_scheduler, "UNDER_WAY_MAX", 2)
     keys = [b"{%b}%d" % (KEY, number) for number in range(5)]
     results = [scene.begin(scene.outsider, block(hset(FIELDS, key))) for key in keys]
-    scene.until(lambda: len(scene.slicer(scene.first).tasks) == len(keys))
-    tasks = scene.slicer(scene.first).tasks
+    scene.until(lambda: len(scene.share(scene.first).tasks) == len(keys))
+    tasks = scene.share(scene.first).tasks
     assert [task.decision._paused is not None for task in tasks].count(True) == 2
     assert [scene.end_of(result) for result in results] == [[len(FIELDS)]] * len(keys)
 
@@ -204,7 +204,7 @@ def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
     names = [*FIELDS, b"n"]
     commands = [b"hmget", KEY, *names], [b"hget", KEY, b"field-1"], [b"hrandfield", KEY, b"-500"]
     every, one, drawn = (scene.begin(getattr(scene, role), block(words)) for words in commands)
-    scene.until(lambda: any(scene.slicer(node_id).tasks for node_id in scene.simulation.nodes))
+    scene.until(lambda: any(scene.share(node_id, Kind.LONG_READS).tasks for node_id in scene.simulation.nodes))
     assert scene.run(scene.first, [b"hset", KEY, b"n", b"1"]) == [1]
     assert every not in scene.simulation.outcomes
     assert scene.ended(one).replies == [FIELDS[b"field-1"]]
@@ -214,10 +214,10 @@ def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
 
 @pytest.mark.thorough
 def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
-    monkeypatch.setattr(budget, "TURN_WORK_MAX", SLICE_WORK)
+    monkeypatch.setattr(_scheduler, "TURN_WORK_MAX", SLICE_WORK)
     for node_id in scene.first, scene.outsider:
         results = [scene.begin(node_id, block([b"hget", KEY, name])) for name in [*FIELDS][:100]]
-        scene.until(lambda: any(scene.node(owner).coordinator._body_reads._stalled for owner in scene.owners(KEY)))
+        scene.until(lambda: any(scene.share(owner, Kind.READS).tasks for owner in scene.owners(KEY)))
         scene.wait(0.5)
         assert [scene.ended(result).replies[0] for result in results] == [*FIELDS.values()][:100]
 
@@ -241,7 +241,7 @@ def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     [popped] = scene.run(scene.outsider, [b"zpopmin", b"{counter}z", b"1500"])
     assert popped.items == [item for name in sorted(FIELDS)[:1500] for item in (name, 1.0)]
-    assert scene.slicer(scene.outsider).slice_count > 10
+    assert scene.share(scene.outsider).slice_count > 10
 
 
 @pytest.mark.thorough
@@ -254,7 +254,7 @@ def test_an_owner_with_a_long_command_is_not_passed_over_for_late_answers(monkey
     scene.updates(scene.outsider).fitness.doubt(scene.first, scene.simulation.instant())
     scene.begin(scene.outsider, ReadRequest(KEY))  # It ends the turn.
     scene.wait(0.5)
-    assert scene.slicer(scene.first).tasks
+    assert scene.share(scene.first).tasks
     assert scene.unfit() == []
 
 

@@ -9,7 +9,7 @@ from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
-from zephyr.replication.updates.budget import REST_S
+from zephyr.store._scheduler import REST_S
 
 
 def keys_of(scene, owner, count):
@@ -47,8 +47,8 @@ def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     for key in keys:
         assert scene.ask(scene.first, WriteRequest(key, bytes(1_000_000)), 0.05).failure is None
     release = rounds.release
-    monkeypatch.setattr(rounds, "release", lambda size: (peaks.append(rounds.budget.sent_bytes), release(size)))
+    monkeypatch.setattr(rounds, "release", lambda size: (peaks.append(rounds.sent_bytes), release(size)))
     outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 30
     assert 2_000_000 < max(peaks) < memory_shares(scene.node(scene.first).settings).peer_queue / 2
-    assert rounds.budget.sent_bytes == 0
+    assert rounds.sent_bytes == 0

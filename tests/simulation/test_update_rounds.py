@@ -146,7 +146,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     simulation.cuts[slow, rival] = simulation.cuts[rival, slow] = True
     scene.updates(rival).fitness.unfit.update((slow, restarted))
     rounds, other_bytes = scene.updates(slow).rounds, 1 << 40
-    rounds.budget.sent_bytes += other_bytes  # The round waits for the budget after its first phase.
+    rounds.sent_bytes += other_bytes  # The round waits for room after its first phase.
     late = scene.begin(slow, increment())
     scene.wait(0.2)
     counts = [scene.finish(rival, increment())]

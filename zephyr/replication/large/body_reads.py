@@ -3,14 +3,10 @@
 They run on exactly the state that the head names, so it does not matter which node has it, or what was written since.
 This node comes first, and then the owners in the order of reads. If none has the state, because all are catching up or
 have moved on, the key is read again.
-
-The first slices of all parts at one node share a budget, and wait for it in order. Further ones take turns with other
-long work (`zephyr.replication.slicing`).
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -26,8 +22,7 @@ from zephyr.replication.jobs import Context, Job, refused
 from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.reads import Read
 from zephyr.replication.requests import REQUESTS_MAX
-from zephyr.replication.slicing import Slicer, Task
-from zephyr.replication.updates.budget import TURN_WORK_MAX, Budget
+from zephyr.store._scheduler import Deferred, Kind, Scheduler, Task
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import record_is_valid
@@ -50,7 +45,8 @@ _TOO_MANY: Final = "too many long reads of large collections are waiting"
 class _PartTask(Task):
     """One part of a reading, on a body of this node."""
 
-    def __init__(self, reading: Reading, body: Body, now_unix_ms: int) -> None:
+    def __init__(self, scheduler: Scheduler, reading: Reading, body: Body, now_unix_ms: int) -> None:
+        self._scheduler = scheduler
         self.reading = reading
         self.body = body
         self.work = 0
@@ -68,6 +64,7 @@ class _PartTask(Task):
         sliced = self._sliced = self._sliced or Sliced(self.reading.next_part(self.body, self._now_unix_ms, meter))
         has_ended = sliced.advance()
         self.work = meter.work - work_before
+        self._scheduler.spend(self.work)
         return sliced.result() if has_ended else None
 
     def is_wanted(self, now: Instant) -> bool:
@@ -90,12 +87,10 @@ def _always(_now: Instant) -> bool:
 class BodyReads:
     """What the reads of one node share, and its answers to those of others."""
 
-    def __init__(self, context: Context, slicer: Slicer) -> None:
+    def __init__(self, context: Context) -> None:
         self.context = context
         self._bodies = context.replica.store.bodies
-        self._budget = Budget(context.settings)
-        self._slicer = slicer
-        self._stalled: deque[_PartTask] = deque()
+        self._scheduler = context.scheduler
         self._listing: dict[BodyRead, int] = {}
         """The reads that need further parts -> the size of their replies so far. The oldest comes first."""
         self._listed_bytes = 0
@@ -105,47 +100,32 @@ class BodyReads:
         """Register the operation that reads a body."""
         services.add(ReadBody, self._serve, partial(self._serve, is_in_batch=True))
 
-    def deadline(self) -> float:
-        """Return the monotonic second at which `end_turn` must be called."""
-        return self._budget.deadline()
-
-    def end_turn(self, now: Instant) -> None:
-        """Renew the budget, and start the parts that have waited for it."""
-        if not self._budget.work:
-            return
-        self._budget.end_turn(now.monotonic_s)
-        while self._stalled and self._budget.has_work:
-            task = self._stalled.popleft()
-            if task.is_wanted(now):
-                if not task.advance(now):
-                    self._slicer.add(task, now)
-                self._budget.spend(task.work, now.monotonic_s)
-        self.context.requests.wake_by(self._budget.deadline())
+    def _begin(self, task: _PartTask, now: Instant) -> None:
+        if task.is_wanted(now) and not task.advance(now):
+            self._scheduler.add(Kind.LONG_READS, task)
 
     def task(self, key: Key, reading: Reading, now: Instant) -> _PartTask | None:
         """Return the task that runs the next part of a reading here, or None without the body."""
         body = self._bodies.find(key, state_of(reading.head))
-        return None if body is None else _PartTask(reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+        return (
+            None
+            if body is None
+            else _PartTask(self._scheduler, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+        )
 
-    def first_slice(self, task: _PartTask, now: Instant) -> Part | None:
-        """Return the part, if the budget has room for a slice and that completes it."""
-        if not self._budget.has_work:
-            return None
-        part = task.next_slice()
-        self._budget.spend(task.work, now.monotonic_s)
-        if self._budget.work > TURN_WORK_MAX // 4:
-            self.context.requests.is_turn_open = True
-        return part
+    def first_slice(self, task: _PartTask) -> Part | None:
+        """Return the part, if the turn has time for a slice and that completes it."""
+        return task.next_slice() if self._scheduler.has_time() else None
 
-    def continues(self, task: _PartTask, now: Instant) -> bool:
+    def continues(self, task: _PartTask) -> bool:
         """Let a task have further slices. Return False if too many wait."""
-        if len(self._slicer.tasks) + len(self._stalled) >= TASKS_MAX:
+        if self._scheduler.task_count >= TASKS_MAX:
             return False
         self.pin(task.reading)
         if task.work:
-            self._slicer.add(task, now)
+            self._scheduler.add(Kind.LONG_READS, task)
         else:
-            self._stalled.append(task)
+            self._scheduler.add(Kind.READS, Deferred(partial(self._begin, task)))
         return True
 
     def pin(self, reading: Reading) -> None:
@@ -161,14 +141,14 @@ class BodyReads:
         task = self.task(message.key, reading_for(message, context.settings.value_max), now)
         if task is None:
             return NO_BODY
-        part = self.first_slice(task, now)
+        part = self.first_slice(task)
         if part is not None:
             return self._answer(task.reading, part)
         if is_in_batch:
             return Refusal(Status.ALONE)
         ticket, answer = context.calls.next_id(), partial(self._answer, task.reading)
         task.on_part = lambda last, _now: context.requests.answer_later(ticket, answer(last))
-        return Later(ticket) if self.continues(task, now) else Refusal(Status.OVERLOADED, (_TOO_MANY,))
+        return Later(ticket) if self.continues(task) else Refusal(Status.OVERLOADED, (_TOO_MANY,))
 
     def _answer(self, reading: Reading, part: Part) -> BodyReplies:
         if not reading.is_last(part):
@@ -240,10 +220,10 @@ class BodyRead(Job[ReadRequest]):
             self.wake_at(now.monotonic_s + min(PAUSE_S * (1 << min(self._attempts - 1, 8)), PAUSE_MAX_S))
 
     def _run_here(self, task: _PartTask, now: Instant) -> None:
-        part = self._reads.first_slice(task, now)
+        part = self._reads.first_slice(task)
         if part is not None:
             self._on_part(part, now)
-        elif self._reads.continues(task, now):
+        elif self._reads.continues(task):
             task.on_turn, task.on_part = self._on_turn, self._on_part
             self.state = "idle"
             self._on_turn(now)

@@ -8,7 +8,6 @@
     frozen       tells a round that has already written what to do when it starts again
     deciding     lets a round decide in slices, and keeps its updates waiting meanwhile
     lineage      finds out whether a contested plain write has been applied
-    budget       bounds the work and the bytes of all rounds together
 
 The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once. What an update
 does to its key is the subject of `zephyr.updates`.

@@ -1,6 +1,6 @@
 """A round that decides in slices (docs/decisions/0065-long-work-in-slices.md).
 
-For its first turns, it is like one that waits for the budget: it keeps its promises, and its updates their deadlines.
+For its first turns, it is like one that waits for its turn: it keeps its promises, and its updates their deadlines.
 After that, it is *long*:
 
 - Each turn moves the deadlines of the key's updates, so a node that pauses or loses its quorum still ends them in time.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.protocol.model import Instant
-from zephyr.replication.slicing import Task
+from zephyr.store._scheduler import Task
 from zephyr.updates.updater import Decision
 
 SHORT_TURNS_MAX: Final = 3

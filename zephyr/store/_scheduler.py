@@ -1,0 +1,197 @@
+"""The scheduler of the core's long work (docs/decisions/0065-long-work-in-slices.md).
+
+A turn of the event loop has one allowance of work. While `has_time`, a caller runs its first slice inline, and reports
+it with `spend`. Most requests end there. What has found no time, or needs further slices, becomes a `Task`.
+
+    a turn begins   the run queue gets about one slice; the kind that has had the least work goes first
+    it goes on      first slices get the remainder, so that short requests pass the queue
+    it ends         if the allowance is used up or tasks wait, the node rests, so that its loop can read
+
+So the kinds that have tasks get equal shares, however many tasks each has. Within a kind, the oldest tasks take turns.
+The others wait and give up their progress, which would hold memory.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable
+from enum import Enum
+from math import inf
+from typing import Any, Final
+
+from zephyr.protocol.model import Instant
+from zephyr.store.slices import SLICE_WORK, Sliced, Work
+
+TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
+"""No slice begins in a turn that has had this much work."""
+UNNOTICED_WORK_MAX: Final = SLICE_WORK // 4
+"""Less work is no reason to end a turn. A node without peers may have no other."""
+REST_S: Final = 0.001
+UNDER_WAY_MAX: Final = 2
+"""Limit of the tasks of one kind that keep their progress."""
+
+
+class Kind(Enum):
+    """The kinds of work. First slices have their own, because most of them are short."""
+
+    ROUNDS = "first slices of rounds"
+    COSTLY_ROUNDS = "the same with a large record or a slow script"
+    LONG_UPDATES = "further slices of rounds, and the decoding of their replies"
+    READS = "first slices of reads of large collections"
+    LONG_READS = "their further slices"
+
+
+class Task:
+    """Work in the run queue."""
+
+    def is_wanted(self, _now: Instant) -> bool:
+        """Hear that a turn begins. Return whether the task must go on."""
+        return True
+
+    def advance(self, now: Instant) -> bool:
+        """Run the next slice, and `spend` its work. Return whether the task has ended."""
+        raise NotImplementedError
+
+    def forget(self) -> None:
+        """Drop the progress, so that the next slice is the first again."""
+
+
+class Deferred(Task):
+    """A call that has found no time in its turn."""
+
+    def __init__(self, call: Callable[[Instant], None]) -> None:
+        self._call = call
+
+    def advance(self, now: Instant) -> bool:
+        self._call(now)
+        return True
+
+
+class WorkTask(Task):
+    """The task of one generator."""
+
+    def __init__(
+        self,
+        scheduler: Scheduler,
+        begin: Callable[[], Work[Any]],
+        on_turn: Callable[[Instant], bool],
+        done: Callable[[Any, Instant], None],
+    ) -> None:
+        """`on_turn` returns whether the work is still wanted, and `done` takes its result."""
+        self._scheduler = scheduler
+        self._begin = begin
+        self._on_turn = on_turn
+        self._done = done
+        self._sliced: Sliced[Any] | None = None
+
+    def is_wanted(self, now: Instant) -> bool:
+        return self._on_turn(now)
+
+    def advance(self, now: Instant) -> bool:
+        sliced = self._sliced = self._sliced or Sliced(self._begin())
+        self._scheduler.spend(SLICE_WORK)
+        if not sliced.advance():
+            return False
+        self._done(sliced.result(), now)
+        return True
+
+    def forget(self) -> None:
+        self._sliced = None
+
+
+class Share:
+    """The part of the run queue that belongs to one kind."""
+
+    def __init__(self) -> None:
+        self.tasks: deque[Task] = deque()
+        self.slice_count = 0
+        self.lead = 0
+        """How much more work it has had than the kind that ran last. An idle kind saves nothing up."""
+
+
+class Scheduler:
+    """The allowance and the run queue of one node."""
+
+    def __init__(self) -> None:
+        self.work = 0
+        """That of this turn."""
+        self.task_count = 0
+        self.is_turn_open = False
+        """Whether `end_turn` must be called."""
+        self.shares = {kind: Share() for kind in Kind}
+        self._due_s = -inf
+        """Monotonic second at which the rest begins or ends. -inf until the turn has ended."""
+        self._is_resting = False
+
+    def has_time(self) -> bool:
+        """Return whether a slice may begin in this turn."""
+        return self.work < TURN_WORK_MAX
+
+    def spend(self, work: int) -> None:
+        """Count the work of a slice."""
+        self.work += work
+        if self.work > UNNOTICED_WORK_MAX:
+            self.is_turn_open = True
+            if self.work - work < TURN_WORK_MAX <= self.work:
+                self._due_s, self._is_resting = -inf, False  # If this was a rest, it does not count.
+
+    def add(self, kind: Kind, task: Task) -> None:
+        """Let a task run in later turns."""
+        tasks = self.shares[kind].tasks
+        if len(tasks) >= UNDER_WAY_MAX:
+            task.forget()
+        tasks.append(task)
+        self.task_count += 1
+        self.is_turn_open = True
+
+    def is_busy(self) -> bool:
+        """Return whether the node has more work than one turn allows."""
+        return self.task_count > 0 or not self.has_time()
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `end_turn` must be called; -inf for now."""
+        return self._due_s if self.is_busy() else inf
+
+    def end_turn(self, now: Instant) -> None:
+        """Begin the next turn, unless the node must rest. Only a later clock reading shows when its work has ended."""
+        if not self.is_busy():
+            self.work = 0
+        elif now.monotonic_s >= self._due_s:
+            if self._is_resting:
+                self.work, self._is_resting = 0, False
+                self._drop_unwanted(now)
+                self._run(now)
+            else:
+                self._is_resting = self._due_s > -inf
+            self._due_s = now.monotonic_s + REST_S if self.is_busy() else -inf
+        self.is_turn_open = False
+
+    def _drop_unwanted(self, now: Instant) -> None:
+        for share in self.shares.values():
+            tasks = share.tasks
+            wanted = [task.is_wanted(now) for task in tasks.copy()]  # That may add tasks.
+            if not all(wanted):
+                share.tasks = deque([task for at, task in enumerate(tasks) if at >= len(wanted) or wanted[at]])
+                self.task_count -= len(tasks) - len(share.tasks)
+
+    def _run(self, now: Instant) -> None:
+        """Run tasks until they have had a slice together, or one pauses because it has had one alone."""
+        while self.task_count and self.work < SLICE_WORK and self.has_time():
+            share, work_before = self._next_share(), self.work
+            has_ended = share.tasks[0].advance(now)
+            task = share.tasks.popleft()
+            share.slice_count += 1
+            if not has_ended:
+                share.tasks.insert(UNDER_WAY_MAX - 1, task)
+                share.lead = SLICE_WORK
+                return
+            self.task_count -= 1
+            # A script cannot pause. The short requests of its kind must not pay for that in later turns.
+            share.lead = min(self.work - work_before, SLICE_WORK)
+
+    def _next_share(self) -> Share:
+        first = min([share for share in self.shares.values() if share.tasks], key=lambda share: share.lead)
+        if lead := first.lead:
+            for share in self.shares.values():
+                share.lead = max(0, share.lead - lead)
+        return first
