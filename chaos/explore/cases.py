@@ -2,19 +2,23 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from collections.abc import Iterable
+from typing import Any, NamedTuple
 
 from zephyr.chaos.checks.calls import Call, Step, StepReply
-from zephyr.chaos.checks.key_model import OK
+from zephyr.chaos.checks.key_model import OK, items_text
+from zephyr.chaos.explore._large import Revision
 from zephyr.chaos.explore.nodes import BEGIN_S, KEY, NOTHING, OWNERS, SETTINGS, Content, Setup, instant
 from zephyr.protocol.model import Condition, Failure, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
-from zephyr.redis.requests import request_for
+from zephyr.redis.requests import replies_for, request_for
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_value
 
 CLOCK_STEP_MS = 20
 """The difference between the clocks of two coordinators. It outlasts the first pause of a round."""
 NAMES = ("set", "delete", "incr", "cas", "get", "getdel")
 """The operations. `cas` is a write with `If-Match` for the first value, or with `If-None-Match: *` without one."""
+LARGE_NAMES = ("hincr", "hdel", "delete", "hgetall")
+"""The operations on a large hash."""
 FIRST_VALUE = "10"
 TAG_CALL = 99
 """The number of the read that has given `cas` its ETag."""
@@ -40,6 +44,27 @@ STARTS = {
     "just promised": (_VALUE, _VALUE, _VALUE),
 }
 """What the owners hold."""
+
+_OLDEST_VERSION = HybridLogicalClock("n0").stamp(instant(BEGIN_S - 6).unix_ms)
+_FIRST = Revision(_OLDEST_VERSION, ((b"sum", b"30"),))
+_SECOND = Revision(_OLD_VERSION, ((b"kept", b"1"), (b"sum", b"20")))
+_THIRD = Revision(_VERSION, ((b"kept", b"1"), (b"removed", b"1"), (b"sum", b"10")))
+_WHOLE = Content(_THIRD.head(_SECOND), VERSION_ZERO, revision=_THIRD)
+_BEHIND = Content(_SECOND.head(_FIRST), VERSION_ZERO, revision=_SECOND)
+_FAR_BEHIND = Content(_FIRST.head(_FIRST), VERSION_ZERO, revision=_FIRST)
+_ONLY_HEAD = _WHOLE._replace(revision=None)
+
+LARGE_STARTS = {
+    "large": (_WHOLE, _WHOLE, _WHOLE),
+    "large, n1 missed a delta": (_BEHIND, _WHOLE, _WHOLE),
+    "large, n1 missed two deltas": (_FAR_BEHIND, _WHOLE, _WHOLE),
+    "large, n2 missed two deltas": (_WHOLE, _FAR_BEHIND, _WHOLE),
+    "large, n1 lacks the body": (_ONLY_HEAD, _WHOLE, _WHOLE),
+    "large, n2 lacks the body": (_WHOLE, _ONLY_HEAD, _WHOLE),
+    "large, evicted at n1": (_GHOST, _WHOLE, _WHOLE),
+}
+"""The same for a large hash. A head brings one delta, so an owner that has missed two must fetch the body."""
+_ALL_STARTS = STARTS | LARGE_STARTS
 _PROLOGUES = {"just updated": "incr", "just promised": "cas"}
 """Start -> the update that has just ended at n1. The `cas` asks for an absent key, so it leaves only promises."""
 
@@ -58,7 +83,12 @@ class Operation(NamedTuple):
         """The operation for the model of a key."""
         if self.name in ("set", "cas"):
             return "set", str(100 * self.number)
-        return ("incr", str(1 << self.number - 1)) if self.name == "incr" else (self.name,)
+        addend = str(1 << self.number - 1)
+        return self.name, *{"incr": [addend], "hincr": ["sum", addend], "hdel": ["removed"]}.get(self.name, [])
+
+    def _command(self) -> list[bytes]:
+        name, *arguments = map(str.encode, self.step)
+        return [b"hincrby" if name == b"hincr" else name, b"key", *arguments]
 
     def request(self) -> Request:
         """Return the operation for a coordinator."""
@@ -73,8 +103,8 @@ class Operation(NamedTuple):
             case "cas":
                 condition = Condition(self.has_tag, (_VERSION,) if self.has_tag else ())
                 return UpdateRequest(KEY, "put", (condition,), argument.encode())
-            case "getdel":
-                return request_for(KEY, [[b"getdel", b"key"]], SETTINGS.value_max)
+            case "getdel" | "hincr" | "hdel" | "hgetall":
+                return request_for(KEY, [self._command()], SETTINGS.value_max)
             case _:
                 return ReadRequest(KEY)
 
@@ -90,10 +120,17 @@ class Operation(NamedTuple):
         return call._replace(outcome="info" if outcome.failure is Failure.UNKNOWN else "fail", detail=outcome.detail)
 
     def _reply(self, outcome: Outcome) -> StepReply:
+        if self.name in ("hincr", "hdel", "hgetall"):
+            reply: Any = replies_for(self.request(), [self._command()], outcome, 0, SETTINGS.value_max)[0]
+            return _members_text(reply.items()) if self.name == "hgetall" else int(reply)
         if self.name not in ("get", "incr", "getdel"):
             return OK
         value = outcome.replies[0] if self.name == "getdel" else outcome.record and record_value(outcome.record)
         return None if value is None else int(value) if self.name == "incr" else value.decode()
+
+
+def _members_text(members: Iterable[tuple[bytes, bytes]]) -> str:
+    return items_text(sorted((name.decode(), value.decode()) for name, value in members))
 
 
 class Case(NamedTuple):
@@ -111,11 +148,28 @@ class Case(NamedTuple):
     earlier: tuple[NodeId, ...] = ()
     """Nodes that still use cluster version 3, and so run no short rounds."""
     cluster_version: int = 4
+    healing: tuple[NodeId, ...] = ()
+    """Nodes that are copying other slots, and so pass updates on instead of waiting for a body."""
+
+    @property
+    def contents(self) -> tuple[Content, ...]:
+        """What the owners hold at first."""
+        return _ALL_STARTS[self.start]
+
+    @property
+    def is_large(self) -> bool:
+        """Whether the key is a large hash."""
+        return self.start in LARGE_STARTS
+
+    @property
+    def first_write(self) -> Step:
+        """The step that has given the key its value, if it has one."""
+        return ("put", "hash", _members_text(_THIRD.members)) if self.is_large else ("set", FIRST_VALUE)
 
     @property
     def has_value(self) -> bool:
         """Whether the key has a value at first."""
-        return _VALUE in STARTS[self.start]
+        return self.is_large or _VALUE in self.contents
 
     def numbered(self) -> list[Operation]:
         """Return the operations."""
@@ -128,7 +182,7 @@ class Case(NamedTuple):
 
     def setups(self) -> list[Setup]:
         """Return the nodes, the owners first."""
-        contents = dict(zip(OWNERS, STARTS[self.start], strict=True))
+        contents = dict(zip(OWNERS, self.contents, strict=True))
         offsets_ms = {
             node_id: (2 * at + 1 - len(self.clocks)) * CLOCK_STEP_MS // 2 for at, node_id in enumerate(self.clocks)
         }
@@ -140,6 +194,7 @@ class Case(NamedTuple):
                 unfit="n1" if node_id in self.doubters else "",
                 is_idle=node_id in self.idle,
                 cluster_version=3 if node_id in self.earlier else self.cluster_version,
+                is_healing=node_id in self.healing,
             )
             for node_id in sorted({*OWNERS, *(node_id for _, node_id in self.operations)})
         ]
@@ -151,7 +206,7 @@ class Case(NamedTuple):
         return "; ".join([*parts, f"version {self.cluster_version}"])
 
 
-_LISTS = ("clocks", "doubters", "idle", "earlier")
+_LISTS = ("clocks", "doubters", "idle", "earlier", "healing")
 
 
 def parse_case(text: str) -> Case:
@@ -159,8 +214,9 @@ def parse_case(text: str) -> Case:
     listed, start, *rest = [part.strip() for part in text.split(";")]
     operations = tuple((name, node_id) for name, _, node_id in map(str.split, listed.split(",")))
     more = {name: tuple(words) for name, *words in map(str.split, rest)}
-    if unknown := {name for name, _ in operations} - {*NAMES} | {start} - {*STARTS} | {*more} - {*_LISTS, "version"}:
+    misfits = {name for name, _ in operations} - {*(LARGE_NAMES if start in LARGE_STARTS else NAMES)}
+    if unknown := misfits | {start} - {*_ALL_STARTS} | {*more} - {*_LISTS, "version"}:
         raise ValueError(f"unknown in a case: {', '.join(sorted(unknown))}")
     [version] = more.get("version", ("4",))
-    clocks, doubters, idle, earlier = (more.get(name, ()) for name in _LISTS)
-    return Case(operations, start, clocks, doubters, idle, earlier, int(version))
+    clocks, doubters, idle, earlier, healing = (more.get(name, ()) for name in _LISTS)
+    return Case(operations, start, clocks, doubters, idle, earlier, int(version), healing)

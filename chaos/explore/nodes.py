@@ -16,6 +16,7 @@ from math import inf
 from typing import Any, Literal, NamedTuple, Protocol, TypeAlias
 
 from zephyr.chaos.checks.calls import Call
+from zephyr.chaos.explore._large import Revision, latest_revision
 from zephyr.config import Settings
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import AnswerPeer, CompleteRequest, Effect, PeerAnswered, SendPeer
@@ -55,6 +56,8 @@ class Content(NamedTuple):
     record: bytes | None
     ghost: Version
     is_in_sync: bool = True
+    revision: Revision | None = None
+    """The latest body of a large collection. The owner lacks the body of its head if that names another."""
 
 
 NOTHING = Content(None, VERSION_ZERO)
@@ -72,6 +75,7 @@ class Setup(NamedTuple):
     cluster_version: int = 4
     restarted_s: float = 0.0
     """The monotonic second of its start, if that is during the case."""
+    is_healing: bool = False
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -118,16 +122,19 @@ def build_coordinator(setup: Setup) -> Coordinator:
         eviction=settings.eviction,
         slot_of=key_slot,
     )
-    record, ghost, is_in_sync = setup.content
+    record, ghost, is_in_sync, revision = setup.content
     replica = Replica(settings, RING, store, HybridLogicalClock(settings.id), lambda _slot: is_in_sync, calls=calls)
     replica.inherit_promises(settings.request_timeout, instant(setup.restarted_s, setup.clock_offset_ms))
-    coordinator = Coordinator(settings, replica, calls, Updater(settings, store.is_too_large, calls.cluster_version))
+    updater = Updater(settings, store.is_too_large, calls.cluster_version)
+    coordinator = Coordinator(settings, replica, calls, updater, is_healing=lambda: setup.is_healing)
     coordinator.use(RING, RING_VERSION)
     coordinator.restart(now)
     if record is not None or ghost != VERSION_ZERO:
         store.apply(SLOT, KEY, record or pack_record(ghost, b""), now.unix_ms)
         if record is None:
             store.lose(SLOT, KEY)
+    if revision is not None:
+        store.bodies.install(KEY, revision.version, revision.body())
     if setup.unfit:
         coordinator.routes.unfit.add(setup.unfit)
     if not setup.is_idle:
@@ -160,8 +167,9 @@ class Shell:
     def checked_content(self, now_s: float) -> Content:
         """Check the node's invariants, and return its entry."""
         self._coordinator.check_invariants()
-        record, ghost = self._coordinator.replica.store.current(SLOT, KEY, instant(now_s).unix_ms)
-        return Content(record, ghost, self._setup.content.is_in_sync)
+        store = self._coordinator.replica.store
+        record, ghost = store.current(SLOT, KEY, instant(now_s).unix_ms)
+        return Content(record, ghost, self._setup.content.is_in_sync, latest_revision(store, KEY))
 
     def awaits(self, answer: Message, now_s: float) -> bool:
         """Return whether a request depends on an answer: then a refusal in its place makes the node ask for a ring."""

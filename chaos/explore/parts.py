@@ -11,7 +11,7 @@ from itertools import combinations_with_replacement, permutations
 from typing import NamedTuple
 from zlib import crc32
 
-from zephyr.chaos.explore.cases import NAMES, STARTS, Case, parse_case
+from zephyr.chaos.explore.cases import LARGE_NAMES, LARGE_STARTS, NAMES, STARTS, Case, parse_case
 from zephyr.chaos.explore.search import Bounds
 from zephyr.chaos.explore.world import FAULTS
 from zephyr.protocol.model import NodeId
@@ -24,6 +24,7 @@ class Cast(NamedTuple):
     doubters: tuple[NodeId, ...] = ()
     idle: tuple[NodeId, ...] = ()
     earlier: tuple[NodeId, ...] = ()
+    healing: tuple[NodeId, ...] = ()
 
 
 class Part(NamedTuple):
@@ -36,6 +37,7 @@ class Part(NamedTuple):
     names: tuple[str, ...] = NAMES
     always: tuple[str, ...] = ()
     """Variants that every run has, because few others show a known kind of bug."""
+    starts: tuple[str, ...] = tuple(STARTS)
 
     def cases(self, cluster_version: int = 4) -> list[Case]:
         """Return the cases: the first variant of each combination, then the second, and so on."""
@@ -48,14 +50,18 @@ class Part(NamedTuple):
         ]
         orders.sort(key=lambda order: crc32(repr(order).encode()))  # Any few in a row are then a mixture.
         combinations = combinations_with_replacement(self.names, len(self.casts[0].coordinators))
-        changing = [names for names in combinations if {*names} != {"get"}]
-        starts, cases = list(STARTS), []
+        changing = [names for names in combinations if {*names} - {"get", "hgetall"}]
+        starts, cases = self.starts, []
         for variant in range(min(self.variants, len(orders) * len(starts))):
             for number, names in enumerate(changing):
                 cast, coordinators, clocks = orders[(variant + 5 * number) % len(orders)]
                 start = starts[(variant % len(orders) + variant // len(orders) + number) % len(starts)]
                 operations = tuple(zip(names, coordinators, strict=True))
-                cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cast.earlier, cluster_version))
+                cases.append(
+                    Case(
+                        operations, start, clocks, cast.doubters, cast.idle, cast.earlier, cluster_version, cast.healing
+                    )
+                )
         return cases + [parse_case(text)._replace(cluster_version=cluster_version) for text in self.always]
 
 
@@ -88,6 +94,11 @@ _TRIPLES = (
     Cast(("n1", "n3", "n4"), doubters=("n4",)),
     Cast(("n1", "n2", "n4"), earlier=("n1",)),
 )
+_LARGE = (
+    Cast(("n1", "n4")),
+    Cast(("n1", "n2"), healing=("n1",)),
+    Cast(("n1", "n2"), doubters=("n2",)),
+)
 _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
 """A read finds a write that promises keep out of a majority."""
 _FORGOTTEN = "incr at n1, incr at n2; present; clocks n1 n2; doubters n2; earlier n1"
@@ -96,6 +107,11 @@ _LAST_COPY = "get at n2, getdel at n1; last copy at n3; clocks n2 n1"
 """A removal finds nothing in its quorum, while the third owner has the value."""
 _LOST_ANSWER = "incr at n1, incr at n4; present; clocks n4 n1; doubters n4"
 """One peer refuses a guess, and the other stores it but answers too late."""
+_WITHOUT_BODY = (
+    "hincr at n1, hdel at n2; large, n1 missed two deltas",
+    "hincr at n1, hincr at n2; large, n1 lacks the body; healing n1",
+)
+"""The first owner has an outdated body, and fetches the right one; or it passes its own and a peer's update on."""
 
 PARTS = {
     "pairs": Part(_PAIRS, 4, Bounds(calls=20), always=(_LAST_COPY,)),
@@ -103,4 +119,6 @@ PARTS = {
     "faults": Part(_PAIRS + _DUELS, 3, Bounds(1, 30, FAULTS, may_overtake=True), always=(_LOST_ANSWER,)),
     "restarts": Part(_DUELS, 2, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
+    "large": Part(_LARGE, 2, Bounds(2, 30, may_overtake=True), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
+    "bodies": Part(_LARGE, 3, Bounds(0, 30, FAULTS), LARGE_NAMES, (), (*LARGE_STARTS,)),
 }

@@ -22,6 +22,7 @@ from zephyr.chaos.explore.verdict import Judge
 from zephyr.chaos.explore.world import FAULTS, State, Step, World
 from zephyr.protocol.operations import OK, OPERATIONS
 from zephyr.protocol.peer import Operation
+from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import (
     VERSION_BYTES,
     VERSION_ZERO,
@@ -94,7 +95,9 @@ def _shown(value: object) -> str:
     text = f"{since_ms}.{counter}{'u' * version_is_of_update(version)}/{_NODES[version_tag(version)]}"
     if value == version:
         return text
-    return f"{'tombstone' if record_is_tombstone(value) else record_value(value).decode()}@{text}"
+    if is_head(value):
+        return f"head of {_shown(state_of(value))}@{text}"
+    return f"{'tombstone' if record_is_tombstone(value) else repr(record_value(value))[2:-1]}@{text}"
 
 
 def _head(state: State, step: Step) -> str:

@@ -1,8 +1,9 @@
 """The verdict on a state in which all clients have their answers: final reads, and the checks of the mixed workload.
 
-A read asks each pair of owners, as if no message in flight ever arrived. `zephyr.chaos.checks.values` then judges the
-calls, so the explorer has no excuses of its own. It only reports what has happened: an eviction at its moment, and a
-lost message, a timeout, a crash, a restart or an unfit owner as a fault that lasts for the whole run.
+A read asks each pair of owners, as if no message in flight ever arrived. Of a large hash, it reads all members.
+`zephyr.chaos.checks.values` then judges the calls, so the explorer has no excuses of its own. It only reports what has
+happened: an eviction at its moment, and a lost message, a timeout, a crash, a restart or an unfit or healing owner as a
+fault that lasts for the whole run.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.checks.history import Fault, History, KeyFact, Run
 from zephyr.chaos.checks.key_model import OK
 from zephyr.chaos.checks.values import check_values
-from zephyr.chaos.explore.cases import FIRST_VALUE, STARTS, TAG_CALL, Operation
+from zephyr.chaos.explore.cases import TAG_CALL, Operation
 from zephyr.chaos.explore.nodes import OWNERS, SETTINGS, Content, Input, Setup
 from zephyr.chaos.explore.world import END_S, Log, State, World
 from zephyr.protocol.model import UNSENT, NodeId
@@ -22,6 +23,7 @@ from zephyr.store.record import VERSION_ZERO
 
 TICK_S = 0.001
 """The time between two events of a history. Only their order counts."""
+READS_BEGIN_S = END_S + 2
 READS = {owner: Operation(10 + at, f"without-{owner}", "get", has_tag=False) for at, owner in enumerate(OWNERS, 1)}
 """Owner -> the final read that asks it last."""
 _RUN = Run("explorer", OWNERS, len(OWNERS), 0, 0, SETTINGS.request_timeout, 0, has_key_facts=True)
@@ -37,6 +39,7 @@ class Judge:
         self.verdicts: dict[tuple[Log, tuple[Call, ...], bool], str] = {}
         """(log, final reads, whether there was a fault) -> the violation, if any."""
         self._world = world
+        self._readers = [read._replace(name="hgetall") if world.case.is_large else read for read in READS.values()]
         self._reads: dict[Contents, tuple[Call, ...]] = {}
 
     def violation(self, state: State) -> str:
@@ -44,7 +47,7 @@ class Judge:
         contents = tuple([None if node is None else node.content for node in state.nodes[: len(OWNERS)]])
         if contents not in self._reads:
             self._reads[contents] = self._read(contents)
-        has_fault = state.fault not in ("", "eviction") or bool(self._world.case.doubters)
+        has_fault = state.fault not in ("", "eviction") or bool(self._world.case.doubters or self._world.case.healing)
         facts = state.log, self._reads[contents], has_fault
         if facts not in self.verdicts:
             self.verdicts[facts] = self._check(state.log, self._reads[contents], has_fault=has_fault)
@@ -56,15 +59,19 @@ class Judge:
         setups = [Setup(owner, content) for owner, content in zip(OWNERS, contents, strict=True) if content]
         setups += [Setup(read.node_id, unfit=owner) for owner, read in READS.items()]
         nodes = {setup.node_id: memo.first_state(setup._replace(cluster_version=version)) for setup in setups}
-        inputs: deque[tuple[NodeId, Input]] = deque((read.node_id, read) for read in READS.values())
+        inputs: deque[tuple[NodeId, Input]] = deque((read.node_id, read) for read in self._readers)
         calls: list[Call] = []
-        while inputs:
+        now_s = READS_BEGIN_S
+        while inputs and now_s <= READS_BEGIN_S + SETTINGS.request_timeout:
             node_id, given = inputs.popleft()
-            nodes[node_id], sent, ended, _ = memo.react(nodes[node_id], given, END_S + 2)
+            nodes[node_id], sent, ended, _ = memo.react(nodes[node_id], given, now_s)
             calls += ended
             for message in sent:
                 arriving = message if message.receiver in nodes else memo.answer(message, UNSENT, ("it has crashed",))
                 inputs.append((arriving.receiver, arriving))
+            if not inputs and len(calls) < len(READS) and self._world.case.is_large:  # An owner is fetching the body.
+                now_s, node_id = min((node.deadline_s, node_id) for node_id, node in nodes.items())
+                inputs.append((node_id, "timer"))
         return tuple(sorted(calls))
 
     def _check(self, log: Log, reads: tuple[Call, ...], *, has_fault: bool) -> str:
@@ -81,8 +88,8 @@ class Judge:
     def _history(self, log: Log, reads: tuple[Call, ...]) -> History:
         case, history = self._world.case, History(_RUN)
         if case.has_value:
-            history.add(Call(TAG_CALL, "http", "n0", "key", (("set", FIRST_VALUE),), replies=(OK,)))
-        if any(content.ghost != VERSION_ZERO for content in STARTS[case.start]):
+            history.add(Call(TAG_CALL, "http", "n0", "key", (case.first_write,), replies=(OK,)))
+        if any(content.ghost != VERSION_ZERO for content in case.contents):
             history.add(KeyFact("evicted", "key", "", TICK_S))
         begun_s: dict[int, float] = {}
         for at, event in enumerate((*log.events, *READS.values(), *reads), 2):

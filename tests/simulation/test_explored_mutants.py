@@ -13,6 +13,15 @@ from zephyr.chaos.explore.scripts import replay
 from zephyr.replication import replica
 from zephyr.replication.promises import Promises
 from zephyr.replication.updates.phases import AcceptGuess
+from zephyr.store.large.bodies import Bodies
+from zephyr.store.large.body import Snapshot
+
+FIND, FETCHED_BODY = Bodies.find, Snapshot.body
+
+
+def find_any_revision(bodies, key, revision):
+    return FIND(bodies, key, revision) or (bodies.holdings[key].body if key in bodies.holdings else None)
+
 
 CHANGES = {
     **{name: [(mutant.owner, mutant.name, mutant.replacement)] for name, mutant in test_claims.MUTANTS.items()},
@@ -23,6 +32,8 @@ CHANGES = {
     "a guess is not compared": [(replica, "confirms_guess", lambda *_: True)],
     "a guess that a peer may have is decided anew": [(AcceptGuess, "may_be_applied", False)],
     "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
+    "an outdated body passes for that of the head": [(Bodies, "find", find_any_revision)],
+    "a fetched body loses a member": [(Snapshot, "body", lambda own: FETCHED_BODY(own).changed({b"kept": None}))],
 }
 FOUND_BY = {
     "one replica is a quorum": ("pairs", "set get"),
@@ -48,6 +59,8 @@ FOUND_BY = {
     "a read overrides promises at once": ("triples", "set set get", "just promised"),
     "owners forget what they accepted": ("triples", "set set get"),
     "owners forget what rounds built on": ("triples", "set set incr"),
+    "an outdated body passes for that of the head": ("large", "hincr hdel", "large, n1 missed two deltas"),
+    "a fetched body loses a member": ("large", "hincr hincr", "large, n1 lacks the body"),
 }
 """Mutant -> a part, the operations that show it, and perhaps the start."""
 OUT_OF_REACH = {

@@ -82,6 +82,18 @@ def test_delivering_idle_answers_at_once_loses_no_history(case, bounds):
     assert histories(short) == histories(exact)
 
 
+@pytest.mark.parametrize(
+    ("start", "writer", "fetches"),
+    [("large", "n1", False), ("large, n1 missed a delta", "n1", False), ("large, n1 missed two deltas", "n1", True),
+     ("large, n1 lacks the body", "n1", True), ("large, n1 lacks the body; healing n1", "n2", True)],
+)  # fmt: skip
+def test_the_first_owner_has_a_body_or_fetches_it_or_passes_the_update_on(start, writer, fetches):
+    script, violation = replay(f"hincr at n4; {start}")
+    assert not violation
+    assert {line.split()[0] for line in script.splitlines() if "WRITE record=head" in line} == {writer}
+    assert ("PULL_BODY" in script) == fetches
+
+
 def test_a_failure_prints_a_script_that_fails_alike_until_the_bug_is_gone(monkeypatch, tmp_path, capsys):
     path = tmp_path / "script.txt"
     with monkeypatch.context() as changed:
