@@ -7,7 +7,8 @@ import sys
 import pytest
 
 from zephyr.redis import globs
-from zephyr.redis.globs import TURN_WORK_MAX, Glob
+from zephyr.redis.globs import Glob
+from zephyr.store.slices import SLICE_WORK
 
 TOKENS = {b"a": b"a", b"b": b"b", b"?": b"ab*", b"[^a]": b"b*", b"\\*": b"*", b"[b-a]": b"ab", b"[]": b"", b"*": None}
 """Token -> the bytes of `NAMES` that it matches."""
@@ -77,7 +78,7 @@ def test_a_test_runs_no_more_lines_than_it_declares(pattern, size):
 
 
 def test_no_test_of_a_channel_or_key_outlasts_half_a_turn():
-    assert max(Glob(pattern).work(1024) for pattern in WORST) < TURN_WORK_MAX // 2
+    assert max(Glob(pattern).work(1024) for pattern in WORST) < SLICE_WORK // 2
 
 
 def test_a_pattern_with_one_star_costs_the_same_for_any_long_name():

@@ -1,19 +1,20 @@
 """Publish and subscribe at one node: the order of messages and writes, roles and bounds."""
 
 import asyncio
+import itertools
 from math import inf
 
 import pytest
 from resp_wire import NEVER_S, serving
 from waiting import until
 
-from zephyr.api import keyspace
+from zephyr.api.resp import pace
 from zephyr.api.resp.commands import subscriptions
 from zephyr.api.resp.wire.encoding import encode
 from zephyr.protocol.model import Failure
 from zephyr.protocol.posts import CHANNEL, COUNTED_NAMES_MAX, PATTERN
 from zephyr.protocol.tokens import Role, TokenLine
-from zephyr.redis.globs import TURN_WORK_MAX, Glob
+from zephyr.redis.globs import Glob
 from zephyr.system.clock import monotonic_s
 
 ANNOUNCING = "local n = redis.call('incr', KEYS[1]); redis.call('publish', 'news', n); return n"
@@ -266,11 +267,12 @@ async def test_numsub_of_many_names_takes_a_turn_for_each_question(served, liste
     assert turns >= len(names) // COUNTED_NAMES_MAX
 
 
-async def test_a_page_of_keys_is_matched_in_slices():
+async def test_a_page_of_keys_is_matched_in_slices(monkeypatch):
+    monkeypatch.setattr(pace, "monotonic_s", itertools.count(step=pace.SLICE_S / 100).__next__)
     glob, names = Glob(b"*" + b"?" * 70 + b"7*"), [b"%200d" % number for number in range(1000)]
-    found, turns = await turns_during(keyspace._matching(glob, names))
+    found, turns = await turns_during(pace.Pace(asyncio.Lock()).select(glob.matches, names))
     assert found == [name for name in names if b"7" in name]
-    assert turns > len(names) * glob.work(200) // TURN_WORK_MAX > 3
+    assert turns >= len(names) // 100
 
 
 @pytest.mark.parametrize(

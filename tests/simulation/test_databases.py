@@ -1,5 +1,7 @@
 """Sixteen databases and typed values, on whole nodes: through repair, flushes and scans."""
 
+import asyncio
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
@@ -9,6 +11,7 @@ from test_flushes import ended
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
 from zephyr.api.keyspace import Selection
+from zephyr.api.resp.pace import Pace
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import ALL_DATABASES, DATABASES, in_database
 from zephyr.protocol.limits import FLUSHES_MAX
@@ -146,7 +149,9 @@ async def test_any_node_continues_a_numeric_cursor_and_each_key_comes_once(clust
     node = through(cluster, "n3")
     assert await keyspace.scan_slots(*node, Selection(7), 1 << 63, 10) == (0, [])
     assert sorted(await all_keys(*node, Selection(0))) == sorted(NAMES)
-    assert await all_keys(*node, Selection(7, b"1", glob=Glob(b"*99"))) == [b"199"]
+    assert await all_keys(
+        *node, Selection(7, b"1", matching=partial(Pace(asyncio.Lock()).select, Glob(b"*99").matches))
+    ) == [b"199"]
 
 
 async def test_the_newest_version_decides_the_type_and_dead_entries_are_not_counted(cluster):

@@ -8,8 +8,9 @@ from test_messages import Cluster
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
 from zephyr.protocol.posts import CHANNEL, LOST, PATTERN
-from zephyr.pubsub.hub import Hub
-from zephyr.redis.globs import TURN_WORK_MAX, Glob
+from zephyr.redis.globs import Glob
+from zephyr.store import _scheduler
+from zephyr.store._scheduler import TURN_WORK_MAX
 
 LONG = b"a" * 1024
 COSTLY = tuple(b"*" + b"?" * 500 + b"%d*" % number for number in range(125))
@@ -22,28 +23,21 @@ class Busy(Cluster):
     """A turn that has used up its work takes `TURN_S`. Tests are counted and look only at the end of a pattern."""
 
     def __init__(self, monkeypatch):
-        self.turns, self.work = Counter(), Counter()
+        self.work = Counter()
         self.got, self.dropped = defaultdict(list), {}
         super().__init__()
         self.tell_subscribers = self._tell
-        poll, deadline, last_s = Hub._poll, Hub.deadline, {}
-
-        def counted_poll(hub, now_s):
-            self.turns[None] += 1
-            last_s[hub] = now_s
-            poll(hub, now_s)
 
         def counted_test(glob, name):
-            self.work[self.turns[None]] += glob.test_work(len(name))
+            self.work[self.turn()] += glob.test_work(len(name))
             glob._matcher = glob._matcher or True
             return glob.pattern == b"*" or name.endswith(glob.pattern.strip(b"*?"))
 
-        monkeypatch.setattr(Hub, "_poll", counted_poll)
-        monkeypatch.setattr(Hub, "deadline", lambda hub: max(deadline(hub), last_s.get(hub, 0) + TURN_S))
-        monkeypatch.setattr(
-            Hub, "poll", lambda hub, now: now.monotonic_s >= hub.deadline() and hub._poll(now.monotonic_s)
-        )
+        monkeypatch.setattr(_scheduler, "REST_S", TURN_S / 2)
         monkeypatch.setattr(Glob, "matches", counted_test)
+
+    def turn(self):
+        return self.nodes["n2"].node.store.scheduler.turn
 
     def _tell(self, effect):
         for subscriber in effect.subscribers:
@@ -84,7 +78,7 @@ def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_co
     cluster.add("n2", 1, PATTERN, *patterns, b"*a")
     cluster.add("n2", 1, CHANNEL, LONG)
     cluster.add("n3", 2, CHANNEL, LONG)
-    posts = numbered(20)
+    posts = numbered(30)
     assert cluster.ask(publisher, PublishRequest(posts)).replies == [3] * len(posts)
     assert cluster.got == {1: [text for text in texts(posts) for _ in range(2)], 2: texts(posts)}
     assert cluster.work.total() > 3 * TURN_WORK_MAX
@@ -97,7 +91,7 @@ def test_failed_tests_are_charged_and_all_messages_arrive_in_order_with_their_co
 def test_the_copies_of_a_long_message_are_charged(cluster):
     cluster.add("n2", 1, PATTERN, *[b"*" * stars + b"a" for stars in range(1, 100)])
     copies = Counter()
-    cluster.tell_subscribers = lambda _effect: copies.update([cluster.turns[None]])
+    cluster.tell_subscribers = lambda _effect: copies.update([cluster.turn()])
     assert cluster.ask("n1", PublishRequest([(CHANNEL, b"a", bytes(1 << 20))])).replies == [99]
     assert max(copies.values()) << 20 < TURN_WORK_MAX
 
@@ -118,7 +112,7 @@ def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
 @pytest.mark.slow
 def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
-    monkeypatch.setitem(globals(), "TURN_S", 0.1)
+    monkeypatch.setattr(_scheduler, "REST_S", 0.05)
     cluster.submit("n1", PublishRequest(numbered(1)))
     cluster.wait(8)
     assert (cluster.got, cluster.dropped) == ({1: [b"0"]}, {})
@@ -169,6 +163,6 @@ def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher
 @anywhere
 def test_a_question_that_takes_too_long_fails_and_leaves_no_node_out(cluster, publisher, monkeypatch):
     cluster.add("n2", 1, CHANNEL, *[b"%1000d" % number for number in range(1000)])
-    monkeypatch.setitem(globals(), "TURN_S", 0.2)
+    monkeypatch.setattr(_scheduler, "REST_S", 0.1)
     outcome = cluster.ask(publisher, CensusRequest(CHANNEL, COSTLY[0]))
     assert (outcome.failure, "too long" in outcome.detail) == (Failure.OVERLOADED, True)

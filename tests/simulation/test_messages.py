@@ -13,7 +13,7 @@ from zephyr.pubsub.farewell import Parting
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import Watch
-from zephyr.redis.globs import TURN_WORK_MAX
+from zephyr.store._scheduler import TURN_WORK_MAX
 
 RECEIVE = Inbox.receive
 

@@ -7,6 +7,7 @@ from itertools import pairwise
 import pytest
 from msgspec.msgpack import encode
 
+from zephyr.protocol.model import Instant
 from zephyr.ring.slots import key_slot
 from zephyr.store import slices
 from zephyr.store.large import body as body_module
@@ -182,7 +183,7 @@ def test_the_log_and_past_states_stay_within_their_share_and_end():
     store, writer = make_store(1 << 20), Writer()
     for number in range(500):
         store.apply(SLOT, KEY, writer.head({b"%d" % number: bytes(100)}), NOW_MS)
-        store.bodies.end_turn()
+        store.scheduler.end_turn(Instant(0, NOW_MS))
         assert 0 < store.bodies.kept_bytes == store.bytes_used - store.values.bytes_used <= store.bytes_max / 32
     holding = store.bodies.holdings[KEY]
     assert holding.body.count == 500
@@ -223,7 +224,7 @@ def test_earlier_states_are_charged_for_the_leaves_that_they_keep_alive(seed):
     for turn in range(150):
         value = rng.choice([None, b"small", bytes(20_000), bytes(20_000), bytes(100_000)])
         store.apply(SLOT, KEY, writer.head({b"%d" % rng.randrange(5): value}), NOW_MS + turn)
-        store.bodies.end_turn()
+        store.scheduler.end_turn(Instant(0, NOW_MS))
         states.append(writer.state)
         if seed % 2 and rng.random() < 0.05:
             store.bodies.pin(writer.state)

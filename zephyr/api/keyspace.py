@@ -9,7 +9,6 @@ All functions raise `RefusedError` rather than return an incomplete result.
 
 from __future__ import annotations
 
-import asyncio
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
@@ -23,7 +22,6 @@ from zephyr.config import KEY_BYTES_MAX, MEMBERS_MAX, SLOTS
 from zephyr.protocol.keys import in_database
 from zephyr.protocol.limits import LIST_PAGE_KEYS_MAX
 from zephyr.protocol.model import ScanCursor, ScanPage, ScanRequest
-from zephyr.redis.globs import TURN_WORK_MAX, Glob
 from zephyr.replication.scan_part import LAST_RANK, key_rank
 from zephyr.ring.slots import key_slot
 
@@ -49,7 +47,7 @@ class Selection(NamedTuple):
     prefix: bytes = b""
     """Members filter by it, so pass the literal beginning of a pattern."""
     value_type: int | None = None
-    glob: Glob | None = None
+    matching: Callable[[Sequence[bytes]], Awaitable[list[bytes]]] | None = None
     """A further filter on names, which this node applies."""
     slots: int | None = None
     """A bit for each slot to cover, because the client asks other nodes for the rest. None for all."""
@@ -82,7 +80,7 @@ async def scan_slots(
             return position.slot + SLOTS * position.rank, names
         limit = missing if 0 < missing < LIST_PAGE_KEYS_MAX else LIST_PAGE_KEYS_MAX
         page = await _page(commands, caller, _request(selection, position, limit))
-        found = await _matching(selection.glob, page.keys)
+        found = await _matching(selection, page.keys)
         names += found
         size_bytes += sum(map(len, found)) + NAME_OVERHEAD_BYTES * len(found)
         if size_bytes > PAGE_BYTES_MAX:
@@ -99,20 +97,8 @@ def _within(selection: Selection, position: ScanCursor) -> ScanCursor | None:
     return position if position.slot < selection.end_slot else None
 
 
-async def _matching(glob: Glob | None, names: Sequence[bytes]) -> list[bytes]:
-    """Return the names that a pattern matches. Other work runs in between."""
-    if glob is None:
-        return [*names]
-    found: list[bytes] = []
-    work = 0
-    for name in names:
-        work += glob.work(len(name))
-        if work > TURN_WORK_MAX:
-            await asyncio.sleep(0)
-            work = glob.work(len(name))
-        if glob.matches(name):
-            found.append(name)
-    return found
+async def _matching(selection: Selection, names: Sequence[bytes]) -> list[bytes]:
+    return [*names] if selection.matching is None else await selection.matching(names)
 
 
 def _drop_last_rank(names: list[bytes], database: int, end: ScanCursor) -> None:
@@ -128,7 +114,7 @@ async def list_keys(
     position = _within(selection, BEGINNING)
     while position is not None:
         page = await _page(commands, caller, _request(selection, position))
-        await take(await _matching(selection.glob, page.keys))
+        await take(await _matching(selection, page.keys))
         position = page.cursor
 
 
@@ -137,7 +123,7 @@ async def count_keys(commands: Commands, caller: Caller, selection: Selection) -
 
     Beyond `EXACT_KEYS_MAX`, it is an estimate while replicas differ, and includes expired keys that are still stored.
     """
-    assert selection.glob is None, "members count without sending names"
+    assert selection.matching is None, "members count without sending names"
     total = 0
     slots: list[int] = []
     position = _within(selection, BEGINNING)

@@ -19,7 +19,8 @@ from zephyr.protocol.operations import CountSubscribers, Refusal, SubscriberCoun
 from zephyr.protocol.peer import Status
 from zephyr.pubsub.peers import Peers
 from zephyr.pubsub.subscribers import Subscribers
-from zephyr.redis.globs import TURN_WORK_MAX, Glob
+from zephyr.redis.globs import Glob
+from zephyr.store._scheduler import Kind, Scheduler, Worker
 
 WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""
@@ -64,19 +65,19 @@ class _Open:
 class Census:
     """Counts at this node, in as many turns as that needs. Then it asks all peers, and adds up their answers."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers, timeout_s: float) -> None:
+    def __init__(self, peers: Peers, subscribers: Subscribers, scheduler: Scheduler, timeout_s: float) -> None:
         self._peers = peers
         self._subscribers = subscribers
         self._timeout_s = timeout_s
         self._counting: deque[_Count] = deque()
-        self._work_left = TURN_WORK_MAX
-        """Until the next poll. It is apart from that for messages, which no question may hold up."""
+        self._share = scheduler.shares[Kind.CENSUS]
+        self._worker = Worker(scheduler, Kind.CENSUS, self._run_slice)
         self._open: dict[int, _Open] = {}
 
     def serve(self, request: CountSubscribers, now_s: float) -> SubscriberCounts | Refusal | Later[int]:
         """Answer a peer."""
         count = _Count(request, now_s + SERVED_S)
-        outcome = self._start(count, now_s)
+        outcome = self._start(count)
         if outcome is not None:
             return _answer_of(outcome)
         ticket = self._peers.calls.next_id()
@@ -86,20 +87,20 @@ class Census:
     def begin(self, request: CensusRequest, now_s: float) -> Outcome | int:
         """Return the outcome, whose `replies` map names to their numbers of subscribers, or the id of the request."""
         count = _Count(CountSubscribers(request.kind, request.pattern, request.names), now_s + self._timeout_s)
-        request_id, outcome = self._peers.calls.next_id(), self._start(count, now_s)
+        request_id, outcome = self._peers.calls.next_id(), self._start(count)
         if outcome is None:
             count.on_done = partial(self._on_counted, request_id, request)
             return request_id
         return self._ask_peers(request_id, request, outcome, now_s) or request_id
 
-    def _start(self, count: _Count, now_s: float) -> Outcome | None:
+    def _start(self, count: _Count) -> Outcome | None:
         """Return the outcome at this node, or None if `on_done` gets it later."""
         if (count.glob is None or not self._counting) and self._advance(count):
             return count.outcome()
-        self._peers.wake_by(now_s)
         if len(self._counting) >= CENSUSES_MAX:
             return Outcome(Failure.OVERLOADED, _TOO_BUSY)
         self._counting.append(count)
+        self._worker.wake()
         return None
 
     def _advance(self, count: _Count) -> bool:
@@ -108,16 +109,16 @@ class Census:
         if glob is None:  # At most `COUNTED_NAMES_MAX` lookups.
             count.counts = {name: len(table[name]) for name in count.question.names if name in table}
             return True
-        if self._work_left <= 0:
+        if not self._share.has_time():
             return False
         if count.untested is None:
-            self._work_left -= LISTED_NAME_WORK * len(table)
+            self._share.spend(LISTED_NAME_WORK * len(table))
             count.untested = [*reversed(table)]
         while count.untested and count.size_bytes <= SHARED_BYTES_MAX:
-            if self._work_left <= 0:
+            if not self._share.has_time():
                 return False
             name = count.untested.pop()
-            self._work_left -= NAME_WORK + glob.work(len(name))
+            self._share.spend(NAME_WORK + glob.work(len(name)))
             if name in table and glob.matches(name):
                 count.counts[name] = len(table[name])
                 count.size_bytes += len(name) + NAME_OVERHEAD_BYTES
@@ -157,18 +158,21 @@ class Census:
         if not census.missing:
             self._end(request_id, Outcome(replies=census.counts))
 
-    def poll(self, now_s: float) -> None:
-        """Begin a turn: go on counting, and end the requests whose time is over."""
-        self._work_left = TURN_WORK_MAX
+    def _run_slice(self, now: Instant) -> bool:
+        """Go on counting. Return whether no question is left."""
+        now_s = now.monotonic_s
         while self._counting:
             count = self._counting[0]
             is_late = now_s >= count.deadline_s
             if not is_late and not self._advance(count):
-                self._peers.wake_by(now_s)
-                break
+                return False
             self._counting.popleft()
             assert count.on_done is not None
             count.on_done(Outcome(Failure.OVERLOADED, _TOO_SLOW) if is_late else count.outcome(), now_s)
+        return True
+
+    def poll(self, now_s: float) -> None:
+        """End the requests whose time is over."""
         for request_id, census in [*self._open.items()]:
             if now_s >= census.deadline_s:
                 self._end(request_id, Outcome(replies=census.counts))

@@ -12,10 +12,13 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol.events import PushMessage
+from zephyr.protocol.model import Instant
 from zephyr.protocol.posts import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
 from zephyr.pubsub.peers import PATIENCE_S, Peers
 from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
-from zephyr.redis.globs import TEST_WORK, TURN_WORK_MAX
+from zephyr.redis.globs import TEST_WORK
+from zephyr.store._scheduler import Kind, Scheduler, Worker
+from zephyr.store.slices import SLICE_WORK
 
 RECEIVER_WORK: Final = 4096
 """The work of queueing an encoded message for one subscriber."""
@@ -23,7 +26,7 @@ RECEIVERS_PER_PUSH_MAX: Final = 1000
 COPIES_PER_PUSH: Final = 2
 """A message is encoded for each version of the protocol."""
 
-assert RECEIVERS_PER_PUSH_MAX * RECEIVER_WORK < TURN_WORK_MAX // 2
+assert RECEIVERS_PER_PUSH_MAX * RECEIVER_WORK < SLICE_WORK // 2
 
 
 class Delivery:
@@ -39,18 +42,18 @@ class Delivery:
 class Deliveries:
     """Delivers messages one after the other."""
 
-    def __init__(self, peers: Peers, subscribers: Subscribers) -> None:
+    def __init__(self, peers: Peers, subscribers: Subscribers, scheduler: Scheduler) -> None:
         self._peers = peers
         self._subscribers = subscribers
         self._waiting: deque[tuple[Delivery, Iterator[int]]] = deque()
         """At most one message of each stream, with its remaining steps."""
-        self._work_left = TURN_WORK_MAX
-        """Until the next poll, which is due at once when none is left."""
+        self._share = scheduler.shares[Kind.MESSAGES]
+        self._worker = Worker(scheduler, Kind.MESSAGES, self._run_slice)
         self._exhausted_s = -inf
         """When a turn last ran out of work."""
 
     def deliver(self, post: Post, now_s: float) -> int | Delivery:
-        """Send a message to its subscribers. Return their number, or the delivery if a later `poll` finishes it."""
+        """Send a message to its subscribers. Return their number, or the delivery if a later turn finishes it."""
         if not self._subscribers.count:
             return 0
         delivery = Delivery()
@@ -58,15 +61,18 @@ class Deliveries:
         if not self._waiting and self._run(steps, now_s):
             return delivery.count
         self._waiting.append((delivery, steps))
+        self._worker.wake()
         return delivery
 
-    def poll(self, now_s: float) -> None:
-        """Begin a turn, and go on with the messages that wait."""
-        self._work_left = TURN_WORK_MAX
+    def _run_slice(self, now: Instant) -> bool:
+        """Go on with the messages that wait. Return whether none is left."""
+        now_s = now.monotonic_s
+        self._peers.wake_by(now_s)
         while self._waiting and self._run(self._waiting[0][1], now_s):
             delivery = self._waiting.popleft()[0]
             assert delivery.on_done is not None
             delivery.on_done(delivery.count, now_s)
+        return not self._waiting
 
     def hurry(self, now_s: float) -> None:
         """Note that a message is about to count as missed. If costly patterns hold it up, only their owners miss it."""
@@ -77,8 +83,8 @@ class Deliveries:
     def _run(self, steps: Iterator[int], now_s: float) -> bool:
         """Return whether the turn was enough."""
         for work in steps:
-            self._work_left -= work
-            if self._work_left < 0:
+            self._share.spend(work)
+            if not self._share.has_time():
                 self._exhausted_s = now_s
                 self._peers.wake_by(now_s)
                 return False

@@ -42,6 +42,7 @@ from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
+from zephyr.store._scheduler import Scheduler
 
 NO_RING: Final = "this node has no ring yet"
 
@@ -50,18 +51,18 @@ class Hub:
     """Connects the parts. Effects leave through `emit`, and `wake_by` asks the shell to look at `deadline`."""
 
     def __init__(
-        self, settings: Settings, member: Member, calls: Calls, *, emit: Callable[[Effect], None],
+        self, settings: Settings, member: Member, calls: Calls, scheduler: Scheduler, *, emit: Callable[[Effect], None],
         wake_by: Callable[[float], None], now: Instant,
     ) -> None:  # fmt: skip
         stream = stream_of(member.id, member.epoch)
         self._timeout_s = settings.request_timeout
         self._peers = Peers(member.id, calls, emit, wake_by)
         self.subscribers = Subscribers(memory_shares(settings).bodies, self._peers)
-        self._deliveries = deliveries = Deliveries(self._peers, self.subscribers)
+        deliveries = Deliveries(self._peers, self.subscribers, scheduler)
         self._inbox = Inbox(self._peers, self.subscribers, deliveries, now.monotonic_s)
         self._outbox = Outbox(settings, self._peers, self.subscribers, deliveries, stream=stream, now_s=now.monotonic_s)
         self._watch = Watch(self._peers, self.subscribers, deliveries, self._inbox, stream)
-        self._census = Census(self._peers, self.subscribers, settings.request_timeout)
+        self._census = Census(self._peers, self.subscribers, scheduler, settings.request_timeout)
         self.parting = Parting(self._peers, self.subscribers, self._outbox, self._inbox)
 
     def offer(self, services: Services) -> None:
@@ -105,7 +106,6 @@ class Hub:
 
     def _poll(self, now_s: float) -> None:
         self._peers.due_s = inf
-        self._deliveries.poll(now_s)
         self._outbox.poll(now_s)
         self._watch.poll(now_s)
         self._census.poll(now_s)

@@ -16,8 +16,6 @@ from zephyr.redis.replies import TooLargeError
 from zephyr.store.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
-TURN_WORK_MAX: Final = 16 << 20
-"""Whoever tests many names or patterns lets other work run after this much. It takes a few milliseconds."""
 TEST_WORK: Final = 256
 """The work of any test."""
 BUILD_WORK: Final = 4096

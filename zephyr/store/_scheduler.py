@@ -24,6 +24,8 @@ from zephyr.store.slices import SLICE_WORK, Sliced, Work
 
 TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
 """No slice begins in a turn that has had this much work."""
+SHARE_WORK_MIN: Final = SLICE_WORK // 4
+"""What a `Share` may spend even then. A stream that got one message or one delta into each turn would fall behind."""
 UNNOTICED_WORK_MAX: Final = SLICE_WORK // 4
 """Less work is no reason to end a turn. A node without peers may have no other."""
 REST_S: Final = 0.001
@@ -39,6 +41,9 @@ class Kind(Enum):
     LONG_UPDATES = "further slices of rounds, and the decoding of their replies"
     READS = "first slices of reads of large collections"
     LONG_READS = "their further slices"
+    BODIES = "the deltas that a replica applies, and the freeing of large collections"
+    MESSAGES = "deliveries to subscribers"
+    CENSUS = "questions about subscribers"
 
 
 class Task:
@@ -99,33 +104,69 @@ class WorkTask(Task):
         self._sliced = None
 
 
-class Share:
-    """The part of the run queue that belongs to one kind."""
+class Worker(Task):
+    """The task of a part that keeps its own backlog. It is in the run queue at most once."""
 
-    def __init__(self) -> None:
+    def __init__(self, scheduler: Scheduler, kind: Kind, run_slice: Callable[[Instant], bool]) -> None:
+        """`run_slice` returns whether it has emptied the backlog."""
+        self.is_queued = False
+        self._scheduler = scheduler
+        self._kind = kind
+        self._run_slice = run_slice
+
+    def wake(self) -> None:
+        """Ask for slices in later turns."""
+        if not self.is_queued:
+            self.is_queued = True
+            self._scheduler.add(self._kind, self)
+
+    def advance(self, now: Instant) -> bool:
+        self.is_queued = not self._run_slice(now)
+        return not self.is_queued
+
+
+class Share:
+    """The part of the run queue, and of the allowance, that belongs to one kind."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
         self.tasks: deque[Task] = deque()
         self.slice_count = 0
         self.lead = 0
         """How much more work it has had than the kind that ran last. An idle kind saves nothing up."""
+        self._scheduler = scheduler
+        self._turn = self._work = 0
+        """The last turn in which it has spent work, and how much."""
+
+    def has_time(self) -> bool:
+        """Like `Scheduler.has_time`, but with `SHARE_WORK_MIN` in any case."""
+        return self._scheduler.has_time() or self._turn != self._scheduler.turn or self._work < SHARE_WORK_MIN
+
+    def spend(self, work: int) -> None:
+        """Count work of this kind."""
+        scheduler = self._scheduler
+        self._work = self._work + work if self._turn == scheduler.turn else work
+        self._turn = scheduler.turn
+        scheduler.spend(work)
 
 
 class Scheduler:
     """The allowance and the run queue of one node."""
 
     def __init__(self) -> None:
+        self.turn = 0
         self.work = 0
         """That of this turn."""
         self.task_count = 0
         self.is_turn_open = False
         """Whether `end_turn` must be called."""
-        self.shares = {kind: Share() for kind in Kind}
+        self.shares = {kind: Share(self) for kind in Kind}
         self._due_s = -inf
         """Monotonic second at which the rest begins or ends. -inf until the turn has ended."""
-        self._is_resting = False
+        self._is_resting = self._is_running = False
 
     def has_time(self) -> bool:
         """Return whether a slice may begin in this turn."""
-        return self.work < TURN_WORK_MAX
+        return self.work < TURN_WORK_MAX and not (self._is_running and self.work >= SLICE_WORK)
 
     def spend(self, work: int) -> None:
         """Count the work of a slice."""
@@ -155,12 +196,13 @@ class Scheduler:
     def end_turn(self, now: Instant) -> None:
         """Begin the next turn, unless the node must rest. Only a later clock reading shows when its work has ended."""
         if not self.is_busy():
-            self.work = 0
+            self.turn, self.work = self.turn + 1, 0
         elif now.monotonic_s >= self._due_s:
             if self._is_resting:
-                self.work, self._is_resting = 0, False
+                self.turn, self.work, self._is_resting, self._is_running = self.turn + 1, 0, False, True
                 self._drop_unwanted(now)
                 self._run(now)
+                self._is_running = False
             else:
                 self._is_resting = self._due_s > -inf
             self._due_s = now.monotonic_s + REST_S if self.is_busy() else -inf
@@ -175,19 +217,19 @@ class Scheduler:
                 self.task_count -= len(tasks) - len(share.tasks)
 
     def _run(self, now: Instant) -> None:
-        """Run tasks until they have had a slice together, or one pauses because it has had one alone."""
-        while self.task_count and self.work < SLICE_WORK and self.has_time():
+        """Run tasks until they have had a slice together, or until one pauses."""
+        while self.task_count and self.has_time():
             share, work_before = self._next_share(), self.work
             has_ended = share.tasks[0].advance(now)
             task = share.tasks.popleft()
             share.slice_count += 1
-            if not has_ended:
-                share.tasks.insert(UNDER_WAY_MAX - 1, task)
-                share.lead = SLICE_WORK
-                return
-            self.task_count -= 1
             # A script cannot pause. The short requests of its kind must not pay for that in later turns.
             share.lead = min(self.work - work_before, SLICE_WORK)
+            if not has_ended:
+                share.tasks.insert(UNDER_WAY_MAX - 1, task)
+                share.lead = max(share.lead, SHARE_WORK_MIN)
+                return
+            self.task_count -= 1
 
     def _next_share(self) -> Share:
         first = min([share for share in self.shares.values() if share.tasks], key=lambda share: share.lead)

@@ -7,7 +7,7 @@ slice, however many clients have such work.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator, Sequence
 from typing import Any, Final
 
 from zephyr.system.clock import monotonic_s
@@ -55,6 +55,16 @@ class Pace:
             if self.is_over():
                 return False
         return True
+
+    async def select(self, test: Callable[[bytes], bool], names: Sequence[bytes]) -> list[bytes]:
+        """Return the names that pass a test."""
+        found: list[bytes] = []
+        for name in names:
+            if self.is_over():
+                await self.turn()
+            if test(name):
+                found.append(name)
+        return found
 
     async def run(self, steps: Generator[None, None, Any]) -> Any:
         """Take all steps of a generator, and return its result."""

@@ -43,6 +43,7 @@ from zephyr.replication import pacing
 from zephyr.replication.jobs import Context
 from zephyr.replication.pacing import PacedCaller
 from zephyr.ring.slots import key_slot
+from zephyr.store._scheduler import Kind, Worker
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import NO_STATE, base_of, is_head, state_of
 from zephyr.store.large.holding import Holding, Lack
@@ -51,8 +52,6 @@ from zephyr.store.record import STEP_BYTES_MIN, VERSION_BYTES
 FETCHES_MAX: Final = 4
 """Limit of the keys that have a call in flight, or are between two calls of a snapshot."""
 SLICE_TASKS_MAX: Final = 64
-REST_S: Final = 0.001
-"""Pause after a slice, so that the events of one turn do not get one each."""
 GAP_WAIT_S: Final = 0.01
 """Time for which a missing step may still be on its way, because a read's repair has overtaken it."""
 ROOM_WAIT_S: Final = 0.002
@@ -112,8 +111,9 @@ class BodyFetcher:
         """The tasks that count towards `FETCHES_MAX`."""
         self._parked: OrderedDict[_Task, None] = OrderedDict()
         """The tasks that wait for a place among those."""
-        self._rested_s = -inf
-        """Monotonic second at which the rest ends. Infinite until a later clock reading shows when it began."""
+        self._share = context.scheduler.shares[Kind.BODIES]
+        self._builder = Worker(context.scheduler, Kind.BODIES, self._build_slice)
+        self._searcher = Worker(context.scheduler, Kind.BODIES, self._search_slice)
 
     def follow_store(self) -> None:
         """Take the news of the store's bodies, and ask for a `poll` if they need one."""
@@ -121,7 +121,8 @@ class BodyFetcher:
         changed, bodies.changed, bodies.has_news = bodies.changed, {}, False
         for key in changed:
             self.hurry(key)
-        self._context.requests.wake_by(-inf)
+        if bodies.has_work():
+            self._builder.wake()
 
     def hurry(self, key: Key) -> None:
         """Begin the search for a body. If it has begun, the key is in use, and goes before those that are not."""
@@ -138,40 +139,44 @@ class BodyFetcher:
 
     def deadline(self) -> float:
         """Return the monotonic second at which `poll` has work; -inf for now."""
-        if self._rested_s == inf:
-            return -inf
+        if self._searcher.is_queued:
+            return inf
         has_room = len(self._fetching) < FETCHES_MAX
-        if self._news or self._bodies.changed or self._bodies.has_work() or (self._parked and has_room):
-            return self._rested_s
+        if self._news or self._bodies.has_news or (self._parked and has_room):
+            return -inf
         due_s = self._queue[0][0] if self._queue else inf
         for task in self._fetching:
             if task.caller.is_open:
                 due_s = min(due_s, task.caller.due_s)
-        return max(self._rested_s, due_s)
+        return due_s
 
     def poll(self, now: Instant) -> None:
-        """Do a slice of the work."""
-        now_s, bodies = now.monotonic_s, self._bodies
-        if now_s < self.deadline():
-            return
-        if self._rested_s == inf:
-            self._rested_s = now_s + REST_S
-            return
-        if bodies.has_work():
-            bodies.work_slice()
-            self._store.memory.evict_slice()
+        """Continue the searches that are due."""
+        if now.monotonic_s >= self.deadline() and not self._search_slice(now):
+            self._searcher.wake()
+
+    def _build_slice(self, _now: Instant) -> bool:
+        self._bodies.work_slice()
+        self._store.memory.evict_slice()
+        return not self._bodies.has_work()
+
+    def _search_slice(self, now: Instant) -> bool:
+        """Return False if the turn has had too little time."""
+        now_s = now.monotonic_s
         self._take_news(now_s)
         for task in [task for task in self._fetching if task.caller.is_open and task.caller.is_due(now)]:
             task.caller.cancel()
             self._give_up_source(task, has_denied=False)
             self._schedule(task, -inf)
         for _ in range(SLICE_TASKS_MAX):
-            due = self._next_task(now_s) if bodies.has_time() else None
+            if not self._share.has_time():
+                return False
+            due = self._next_task(now_s)
             if due is None:
                 break
             self._advance(due, now)
-        if bodies.has_work() or not bodies.has_time():
-            self._rested_s = inf
+        self._context.requests.wake_by(now_s)  # While the searcher was queued, `deadline` has hidden the timers.
+        return True
 
     def _take_news(self, now_s: float) -> None:
         self.follow_store()
@@ -333,7 +338,7 @@ class BodyFetcher:
                 self._give_up_source(task, has_denied=event.status == Status.NO_BODY)
         elif is_lacking and snapshot is not None and snapshot is task.lack.snapshot:
             self._take_page(task, snapshot, event, now)
-        if task.lack.snapshot is not None and self._bodies.has_time():
+        if task.lack.snapshot is not None and self._share.has_time():
             self._advance(task, now)  # A timer would take longer than the page.
         else:
             self._schedule(task, -inf)

@@ -17,10 +17,9 @@ The head counts its body. All else counts here, by its real bytes:
 from __future__ import annotations
 
 from collections.abc import Container
-from typing import Final
 
 from zephyr.protocol.keys import Key
-from zephyr.store import slices
+from zephyr.store._scheduler import Share
 from zephyr.store.large.body import Body, Snapshot, empty_body
 from zephyr.store.large.head import (
     NO_STATE,
@@ -40,9 +39,6 @@ from zephyr.store.large.steps import Backlogs, Log
 from zephyr.store.record import record_value
 from zephyr.store.slices import Meter, Sliced
 
-TURN_SLICES_MAX: Final = 2
-"""No step begins in a turn that has had the work of this many slices."""
-
 
 class _Build:
     """A step that is being taken, by a body or by the snapshot of one."""
@@ -59,7 +55,8 @@ class _Build:
 class Bodies:
     """The holdings by key."""
 
-    def __init__(self, memory_bytes: int) -> None:
+    def __init__(self, memory_bytes: int, share: Share) -> None:
+        self._share = share
         self.holdings: dict[Key, Holding] = {}
         self.lacking: dict[Key, Lack] = {}
         """The keys that are not complete."""
@@ -74,8 +71,7 @@ class Bodies:
         self.changed: dict[Key, None] = {}
         """The keys that have begun or ceased to be lacking, or may have got nearer to their bodies."""
         self.has_news = False
-        """Whether there are such keys, or new work for `work_slice` or `end_turn`. The fetcher resets both."""
-        self.turn_work = 0
+        """Whether there are such keys, or new work for `work_slice`. The fetcher resets both."""
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = Unfreed(self._note_work)
         self._states = States(memory_bytes, self.unfreed)
@@ -158,7 +154,7 @@ class Bodies:
         self._log.add(holding, step)
         if (body := self.find(key, state)) is not None:
             self.install(key, state, body)
-        elif not is_copy and self.has_time():
+        elif not is_copy and self._share.has_time():
             self.apply(key, step)
         if holding.latest is None or holding.latest.state != state:
             if lack is None:
@@ -199,14 +195,6 @@ class Bodies:
 
     # --- from state to state --------------------------------------------------------------------------
 
-    def has_time(self) -> bool:
-        """Return whether another step may begin in this turn."""
-        return self.turn_work < TURN_SLICES_MAX * slices.SLICE_WORK
-
-    def end_turn(self) -> None:
-        """Renew that time."""
-        self.turn_work = 0
-
     def is_building(self, key: Key) -> bool:
         """Return whether a long step of a key has begun. Its end puts the key into `changed`."""
         return key in self._builds
@@ -217,7 +205,7 @@ class Bodies:
 
     def work_slice(self) -> None:
         """Continue the first long step, and free some memory."""
-        self.unfreed.free_slice()
+        self._share.spend(self.unfreed.free_slice())
         if self._builds:
             key = next(iter(self._builds))
             if self._advances(key, self._builds[key]):
@@ -267,9 +255,7 @@ class Bodies:
                 self.begin_snapshot(key, None)
             return True
         finally:
-            self.turn_work += build.meter.work - work_before
-            if self.turn_work > slices.SLICE_WORK // 4:
-                self._note_work()
+            self._share.spend(build.meter.work - work_before)
         if not is_done:
             if key in self._builds:
                 self._weigh(build)

@@ -12,6 +12,7 @@ COMPARED_NODES_MAX: Final = 256
 FREED_AT_ONCE_BYTES_MAX: Final = 1 << 20
 FREED_NODES_MAX: Final = 512
 """Limit of nodes that one slice frees with their leaves, in about 3 ms."""
+FREED_NODE_WORK: Final = 8192
 
 
 class _Level:
@@ -93,11 +94,12 @@ class Unfreed:
             self.nodes.append(tree)
             self._on_added()
 
-    def free_slice(self) -> None:
-        """Let go of some nodes."""
-        for _ in range(FREED_NODES_MAX):
+    def free_slice(self) -> int:
+        """Let go of some nodes. Return the work."""
+        for count in range(FREED_NODES_MAX):
             if not self.nodes:
-                return
+                return count * FREED_NODE_WORK
             node = self.nodes.pop()
             if node.height:
                 self.nodes += node.children
+        return FREED_NODES_MAX * FREED_NODE_WORK

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -61,8 +62,8 @@ async def select_keys(
     """
     glob, prefix = Glob(pattern), _WILDCARD.split(pattern, 1)[0]
     await session.pass_heavy_gate(Stage.RUNNING if is_script else Stage.NEW)
-    is_prefix = pattern == prefix + b"*"
-    selection = Selection(session.database, prefix, value_type, None if is_prefix else glob)
+    matching = None if pattern == prefix + b"*" else partial(session.pace.select, glob.matches)
+    selection = Selection(session.database, prefix, value_type, matching)
     return selection if is_script else own_share(session, selection, began_s)
 
 

@@ -7,7 +7,6 @@ Sentinel port has only events, whatever the name.
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Callable
 from functools import cache
@@ -77,7 +76,7 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
     replies: list[bytes] = []
     for start in range(0, len(names), SLICE_NAMES_MAX):
         if len(names) > SLICE_NAMES_MAX:
-            await asyncio.sleep(0)
+            await session.pace.turn()
         some = names[start : start + SLICE_NAMES_MAX]
         shared = tuple([name for name in some if name not in held and new[name]])
         if shared and not await _join(session, SubscribeRequest(session.id, kind, shared), may_refuse=not start):
@@ -235,7 +234,7 @@ async def numsub(kind: int, session: Session, *names: bytes) -> object:
     pieces = [b"*%d\r\n" % (2 * len(names))]
     for start in range(0, len(names), COUNTED_NAMES_MAX):
         if start:
-            await asyncio.sleep(0)  # A node that asks no peer has its answer at once.
+            await session.pace.turn()  # A node that asks no peer has its answer at once.
         some = names[start : start + COUNTED_NAMES_MAX]
         counts = await _census(session, kind, None, tuple([name for name in some if len(name) <= NAME_BYTES_MAX]))
         pieces.append(b"".join([b"$%d\r\n%b\r\n:%d\r\n" % (len(name), name, counts.get(name, 0)) for name in some]))
