@@ -180,6 +180,7 @@ VERSION_4 = {
     ),
 }
 VERSION_5 = {
+    "busy": (op.AskBusy(), op.BusyReport(is_busy=True)),
     "update without room": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply(Error("ERR no room")), missing_bytes=9000),

@@ -84,3 +84,5 @@ DECLARED_KEYS: Final = 5
 """An atomic script may declare several keys of one slot, if it touches only the first."""
 MAPS_IN_USE: Final = 5
 """Nodes tell each other which slot maps clients have got, and a cursor tells when its scan began."""
+BUSY_OWNERS: Final = 5
+"""An owner says that it is busy, and keeps a read in its run queue only while the coordinator waits for it."""

@@ -157,6 +157,8 @@ class Scheduler:
         self.work = 0
         """That of this turn."""
         self.task_count = 0
+        self.busy_s = -inf
+        """The last monotonic second at which a turn was too short for its work."""
         self.is_turn_open = False
         """Whether `end_turn` must be called."""
         self.shares = {kind: Share(self) for kind in Kind}
@@ -198,6 +200,7 @@ class Scheduler:
         if not self.is_busy():
             self.turn, self.work = self.turn + 1, 0
         elif now.monotonic_s >= self._due_s:
+            self.busy_s = now.monotonic_s
             if self._is_resting:
                 self.turn, self.work, self._is_resting, self._is_running = self.turn + 1, 0, False, True
                 self._drop_unwanted(now)

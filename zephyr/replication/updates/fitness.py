@@ -16,6 +16,9 @@ distance and the latency of the other peers explain. One stall is no reason to p
 compete for its keys. Nor is a load that slows all peers, because the next owner would be no faster. And an owner that
 is late because it is *busy* says so in its answer: it runs many updates, and each would meet a rival. So does one
 with long work in slices, which a rival would make start again.
+
+Long work, or the check of a state file, can delay that answer beyond the probe's deadline. So a question goes with each
+probe, which the owner answers at once. If it has such work, only a probe with `PROBE_BUSY_S` can fail.
 """
 
 from __future__ import annotations
@@ -30,8 +33,17 @@ from zephyr.compat.wire._update_texts import OWNER_IS_BUSY, read_signal
 from zephyr.protocol import features
 from zephyr.protocol.events import Effect, LoopWorked, Note, PeerAnswered
 from zephyr.protocol.keys import Key, key_name
-from zephyr.protocol.model import UNANSWERED, Condition, Failure, Instant, NodeId, TimelineEntry, UpdateRequest
-from zephyr.protocol.operations import Refusal, UpdateOutcome, reply_of
+from zephyr.protocol.model import (
+    UNANSWERED,
+    Condition,
+    Failure,
+    Instant,
+    NodeId,
+    RingVersion,
+    TimelineEntry,
+    UpdateRequest,
+)
+from zephyr.protocol.operations import AskBusy, BusyReport, Refusal, UpdateOutcome, reply_of
 from zephyr.protocol.requests import Signal
 from zephyr.replication.jobs import Context
 from zephyr.ring.slots import key_slot
@@ -54,6 +66,9 @@ PROBE_S: Final = 0.75
 """The deadline of a probe, and the time between two."""
 PROBE_LOADED_S: Final = 2.0
 """The most to which a load on all peers extends it."""
+PROBE_BUSY_S: Final = 4.0
+BUSY_AFTER_S: Final = 1.0
+"""Long work counts for this long after its last slice, because the next long command is often being received."""
 JITTER_STEPS: Final = 5
 PROBE_BYTES: Final = 16 << 10
 """More than a jumbo frame."""
@@ -75,6 +90,8 @@ class _Probe:
     sent_s: float
     ends_s: float
     wait_s: float
+    next_s: float
+    """When it ends if it has a verdict."""
     has_verdict: bool = False
 
 
@@ -108,6 +125,15 @@ class Fitness:
         self._is_busy = event.share >= BUSY_SHARE
         return []
 
+    def serve_busy(self, _question: AskBusy, _version: RingVersion, now: Instant) -> BusyReport:
+        """Say whether this node has long work."""
+        return BusyReport(self._has_long_work() or now.monotonic_s < self._context.scheduler.busy_s + BUSY_AFTER_S)
+
+    def _on_busy_report(self, node_id: NodeId, event: PeerAnswered, now: Instant) -> None:
+        report = reply_of(event, BusyReport)
+        if isinstance(report, BusyReport) and report.is_busy:
+            self._context.routes.busy_s[node_id] = now.monotonic_s
+
     def answer(self, key: Key, outcomes: tuple[UpdateOutcome, ...]) -> UpdateOutcome:
         """Return the answer to a peer's single update. If that is a probe, say whether this node is busy."""
         [outcome] = outcomes
@@ -130,12 +156,17 @@ class Fitness:
             self._late.pop(node_id, None)
             return
         self._sent_count += 1
-        wait_s = self._wait_s(node_id) + (self._jitter_s() if node_id in self._late else 0.0)
-        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s)
+        jitter_s = self._jitter_s() if node_id in self._late else 0.0
+        next_s = now.monotonic_s + self._period_s(node_id) + jitter_s
+        wait_s = self._wait_s(node_id, now) + jitter_s
+        probe = self._probes[node_id] = _Probe(now.monotonic_s, now.monotonic_s + wait_s, wait_s, next_s)
         message = encode_update(UpdateRequest(key, "delete", _IF_ABSENT, bytes(PROBE_BYTES), quorum="quorum"), wait_s)
         on_answered, version = partial(self._on_answered, node_id, probe), context.replica.version
         call = context.calls.open(node_id, message, probe.ends_s, on_answered, ring_version=version, is_control=False)
         context.requests.emit(call)
+        if context.calls.has(features.BUSY_OWNERS):
+            on_report = partial(self._on_busy_report, node_id)
+            context.requests.emit(context.calls.open(node_id, AskBusy(), probe.ends_s, on_report, is_control=False))
         context.requests.wake_by(probe.ends_s)
 
     def _jitter_s(self) -> float:
@@ -150,7 +181,10 @@ class Fitness:
         """Return how long a probe of an owner may take because the other peers are slow too."""
         return LATE_LOADED_ROUND_TRIPS * self._context.routes.latencies.usual_s(without=node_id)
 
-    def _wait_s(self, node_id: NodeId) -> float:
+    def _wait_s(self, node_id: NodeId, now: Instant) -> float:
+        return PROBE_BUSY_S if self._context.routes.is_busy(node_id, now) else self._period_s(node_id)
+
+    def _period_s(self, node_id: NodeId) -> float:
         return min(max(PROBE_S, self._loaded_s(node_id)), PROBE_LOADED_S)
 
     def _key_of(self, node_id: NodeId) -> bytes | None:
@@ -165,7 +199,10 @@ class Fitness:
     def _on_answered(self, node_id: NodeId, probe: _Probe, event: PeerAnswered, now: Instant) -> None:
         if self._probes.get(node_id) is not probe or event.status == UNANSWERED:
             return
-        probe.has_verdict = True
+        if now.monotonic_s >= probe.ends_s and probe.wait_s < self._wait_s(node_id, now):
+            return  # It had too little time.
+        probe.has_verdict, probe.ends_s = True, probe.next_s
+        self._context.requests.wake_by(probe.ends_s)
         reply = reply_of(event, UpdateOutcome)
         if isinstance(reply, Refusal):
             return  # Another ring or a missing connection says nothing, and makes no update fail.
@@ -176,7 +213,8 @@ class Fitness:
         distant_s = DOUBT_S + LATE_ROUND_TRIPS * self._context.routes.latencies.farthest_s()
         if not self._context.calls.has(features.SIGNALS):
             read_signal(reply)
-        if took_s > max(distant_s, self._loaded_s(node_id)) and reply.signal != Signal.OWNER_IS_BUSY.value:
+        is_busy = reply.signal == Signal.OWNER_IS_BUSY.value or self._context.routes.is_busy(node_id, now)
+        if took_s > max(distant_s, self._loaded_s(node_id)) and not is_busy:
             self._late[node_id] = min(late + 1, LATE_MAX)
             if late + 1 >= LATE_MAX or node_id in self.unfit:
                 self._failed(node_id, f"it answers late again and again, now after {took_s * 1000:.0f} ms", now)
@@ -217,7 +255,7 @@ class Fitness:
         for node_id in [node_id for node_id, probe in self._probes.items() if probe.ends_s <= now.monotonic_s]:
             probe = self._probes.pop(node_id)
             # If the load has grown since, the probe had too little time, and is repeated.
-            if not probe.has_verdict and probe.wait_s >= self._wait_s(node_id):
+            if not probe.has_verdict and probe.wait_s >= self._wait_s(node_id, now):
                 self._failed(node_id, f"no answer within {probe.wait_s:.2f} s", now)
             if not probe.has_verdict or node_id in self.unfit or node_id in self._late:
                 self.doubt(node_id, now)
