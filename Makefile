@@ -72,7 +72,7 @@ help:
 	@echo "make ci           run all that a change must pass; make packages installs only its system packages (as root)"
 	@echo "make release      build all that users download into dist/release; PARTS='source wheels image chart site sums'"
 	@echo "make release-check  try those files, and play the long checks whole:"
-	@echo "                  PARTS='artifacts simulations explore operate containers chaos'"
+	@echo "                  PARTS='artifacts simulations explore operate containers memory chaos'"
 	@echo "make publish      publish dist/release; the workflow for a tag calls it"
 	@echo "make clean        remove all files that the targets made"
 

@@ -9,7 +9,8 @@ import pytest
 from waiting import block_until
 
 from tools.sweep.between import SPLITTING, interleaved
-from tools.sweep.nodes import Nodes
+from tools.sweep.crowd import crowd_problems
+from tools.sweep.nodes import PATIENT, Nodes
 from tools.sweep.runner import Runner
 from tools.sweep.selection import ROUNDS, large_cases, selected
 from tools.sweep.small import small_cases
@@ -75,3 +76,9 @@ def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
     nodes.all[0].process.process.kill()
     block_until(lambda: any("member-dead" in text for text in nodes.take_faults()), "the death is logged")
     assert f"{nodes.all[0].process.id} has exited" in nodes.take_faults()
+
+
+@pytest.mark.thorough
+@pytest.mark.skipif(not IS_COMPILED, reason="the formula is checked for the compiled build: use COMPILED=1")
+def test_full_nodes_stay_within_the_formula_under_a_crowd_and_reads_evict_nothing():
+    assert crowd_problems(192, "^hmget|^sunion: one key", "", print, PATIENT) == []

@@ -5,7 +5,9 @@ from __future__ import annotations
 import contextlib
 import json
 import os
+import re
 import resource
+import subprocess
 import sys
 import time
 import urllib.request
@@ -23,12 +25,22 @@ COUNT = 4
 """Three own the key of a case, and one does not."""
 MEMORY_BYTES = 192 * MIB
 """Little more than a collection of `--collection-max` needs."""
-RESIDENT_BYTES_MAX = 100 * MIB + MEMORY_BYTES * 4 // 3
-"""The bound of docs/operations.md."""
-CAP_BYTES = 2 * RESIDENT_BYTES_MAX
-"""A node cannot allocate more than this beyond its size at the start, so a fault does not take the machine along."""
+PATIENT = ("--request-timeout", "60s")
+"""A busy machine is no fault. The benchmark judges time."""
 IDLE_SHARE = 0.3
+SETTLE_MAX_S = 20.0
+_IN_USE = re.compile(r'(?m)^zephyr_buffer_bytes{account="(?!scripts)(\S+)"} (?!0\.0$)(\S+)')
+"""Matches the accounts that are not empty. Scripts stay cached on purpose."""
 _OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+
+
+def formula_bytes(memory_bytes: int) -> int:
+    """Return what docs/memory.md allows the process."""
+    return 100 * MIB + memory_bytes * 4 // 3
+
+
+def _docker(*words: str) -> str:
+    return subprocess.run(["docker", *words], capture_output=True, text=True, check=False).stdout  # noqa: S603, S607
 
 
 class Node:
@@ -39,14 +51,31 @@ class Node:
         self.process.log.write_bytes(b"")
         self.port = free_port()
         self._log_bytes = 0
+        self._container = ""
         meter = folder / f"{self.process.id}.turn"
         meter.write_bytes(bytes(8))
         self._longest_s = shared_seconds(meter)
         if is_timed:
             self.process.program = (sys.executable, "-m", "tools.sweep.timed_node", str(meter))
 
+    def contain(self, image: str, limit_bytes: int) -> None:
+        """Run in a container with this limit and no swap, from the next start on."""
+        self._container = f"zephyr-sweep-{os.getpid()}-{self.process.id}"
+        self.process.program = (
+            "docker", "run", "--name", self._container, "--network", "host", "--no-healthcheck",
+            "--memory", str(limit_bytes), "--memory-swap", str(limit_bytes), "--entrypoint", "zephyr", image,
+        )  # fmt: skip
+
+    def kill(self) -> None:
+        """End it as `kill -9` does."""
+        if self._container:
+            _docker("rm", "--force", "--volumes", self._container)
+        self.process.kill()
+
     @property
     def _pid(self) -> int:
+        if self._container:
+            return int(_docker("inspect", "--format", "{{.State.Pid}}", self._container) or 0)
         assert self.process.process is not None
         return self.process.process.pid
 
@@ -58,16 +87,23 @@ class Node:
         with _OPENER.open(f"http://{self.process.http}{path}", timeout=WAIT_MAX_S) as response:
             return str(response.read().decode())
 
-    def is_ready(self) -> bool:
-        """Return whether it sees a healthy cluster of all nodes."""
+    def is_ready(self, count: int) -> bool:
+        """Return whether it sees a healthy cluster of so many nodes."""
         with contextlib.suppress(OSError):
             health = json.loads(self.page("/cluster/health"))
-            return bool(health["healthy"] and health["ring"]["owners"] == COUNT and self.page("/readyz"))
+            return bool(health["healthy"] and health["ring"]["owners"] == count and self.page("/readyz"))
         return False
 
-    def cap_memory(self) -> None:
-        """Let allocations beyond `CAP_BYTES` fail."""
-        cap_bytes = self._status_bytes("VmData") + CAP_BYTES
+    def buffers_in_use(self) -> dict[str, str]:
+        """Return the accounts of its ledger that do not return to zero, with their bytes."""
+        deadline_s = time.monotonic() + SETTLE_MAX_S
+        while (found := dict(_IN_USE.findall(self.page("/metrics")))) and time.monotonic() < deadline_s:
+            time.sleep(0.02)
+        return found
+
+    def cap_memory(self, more_bytes: int) -> None:
+        """Let it allocate no more than this beyond its size, so that a fault does not take the machine along."""
+        cap_bytes = self._status_bytes("VmData") + more_bytes
         resource.prlimit(self._pid, resource.RLIMIT_DATA, (cap_bytes, cap_bytes))
 
     def take_peak_bytes(self) -> int:
@@ -106,7 +142,16 @@ class Node:
 class Nodes:
     """The cluster."""
 
-    def __init__(self, folder: Path, *, is_timed: bool = False) -> None:
+    def __init__(
+        self, folder: Path, *, is_timed: bool = False, memory_bytes: int = MEMORY_BYTES, image: str = "",
+        flags: tuple[str, ...] = PATIENT,
+    ) -> None:  # fmt: skip
+        """With an `image`, each node runs in a container whose limit is exactly the formula."""
+        self.memory_bytes = memory_bytes
+        self.peak_bytes = 0
+        """The highest resident size that the last `take_faults` has found."""
+        self._image = image
+        self._flags = flags
         self._folder = folder
         self.is_timed = is_timed
         self.all: list[Node] = []
@@ -116,28 +161,34 @@ class Nodes:
         """Start new nodes, and wait until they are a healthy cluster. Raises TimeoutError."""
         self.stop()
         self.all = [Node(number, self._folder, is_timed=self.is_timed) for number in range(COUNT)]
-        seeds = ",".join(node.process.gossip for node in self.all)
         for node in self.all:
-            node.process.start(
-                "--etcd", "none", "--join", seeds, "--cluster", f"sweep-{os.getpid()}", "--redis", str(node.port),
-                "--memory", str(MEMORY_BYTES), "--log-format", "json",
-                "--request-timeout", "60s",  # A busy machine is no fault. The benchmark judges time.
-            )  # fmt: skip
+            self.launch(node)
         deadline_s = time.monotonic() + WAIT_MAX_S
-        while not all(node.is_ready() for node in self.all):
+        while not all(node.is_ready(COUNT) for node in self.all):
             if time.monotonic() > deadline_s or any(node.process.ended for node in self.all):
                 raise TimeoutError(f"the nodes did not start: {self.all[0].process.log.read_text()[-1000:]}")
             time.sleep(0.1)
         owners = json.loads(self.all[0].page(f"/debug/ring?key={quote(KEY)}"))["owners"]
         self.all.sort(key=lambda node: [*owners, node.process.id].index(node.process.id))
         for node in self.all:
-            node.cap_memory()
+            if not self._image:
+                node.cap_memory(2 * formula_bytes(self.memory_bytes))
             node.take_longest_s()
+
+    def launch(self, node: Node) -> None:
+        """Start a node of this cluster."""
+        if self._image:
+            node.contain(self._image, formula_bytes(self.memory_bytes))
+        node.process.start(
+            "--etcd", "none", "--join", ",".join(other.process.gossip for other in self.all),
+            "--cluster", f"sweep-{os.getpid()}", "--redis", f"127.0.0.1:{node.port}",
+            "--memory", str(self.memory_bytes), "--log-format", "json", *self._flags,
+        )  # fmt: skip
 
     def stop(self) -> None:
         """Kill the nodes."""
         for node in self.all:
-            node.process.kill()
+            node.kill()
 
     def wait_idle(self) -> None:
         """Wait until no node works, because a replica may go on after the reply."""
@@ -152,10 +203,17 @@ class Nodes:
     def take_faults(self) -> list[str]:
         """Return what has gone wrong at any node since the last call."""
         faults: list[str] = []
+        bytes_max, self.peak_bytes = formula_bytes(self.memory_bytes), 0
         for node in self.all:
             faults += node.take_faults()
             if node.process.ended:
                 faults.append(f"{node.process.id} has exited")
-            if (peak_bytes := node.take_peak_bytes()) > RESIDENT_BYTES_MAX:
-                faults.append(f"{node.process.id} took {peak_bytes // MIB} MiB, above {RESIDENT_BYTES_MAX // MIB}")
+            peak_bytes = node.take_peak_bytes()
+            self.peak_bytes = max(self.peak_bytes, peak_bytes)
+            if peak_bytes > bytes_max and not self._image:  # There, the kernel judges.
+                faults.append(f"{node.process.id} took {peak_bytes // MIB} MiB, above {bytes_max // MIB}")
         return faults
+
+    def leaks(self) -> list[str]:
+        """Return the buffers that stay in use. Call it when no client is connected. Raises OSError."""
+        return [f"{node.process.id} keeps {found}" for node in self.all if (found := node.buffers_in_use())]

@@ -104,6 +104,7 @@ class Runner:
         problems: list[str] = []
         try:
             problems += self._problems(case)
+            problems += self._nodes.leaks()
         except (_SetUpError, OSError) as error:
             problems.append(str(error))
             self._original = self._held = None

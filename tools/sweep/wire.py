@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import socket
 from collections.abc import Iterator, Sequence
 from typing import Any, Self, TypeAlias
@@ -11,6 +12,7 @@ Words: TypeAlias = list[bytes]
 WAIT_MAX_S = 120.0
 """Only a hang reaches it: it is twice the nodes' `--request-timeout`."""
 _END = b"the end of the replies"
+_ERROR = re.compile(rb"\r\n-([A-Z][^\r]*)\r")
 
 
 class Error(str):
@@ -26,6 +28,14 @@ SILENT = Error(f"no reply within {WAIT_MAX_S:g} s")
 def words_of(*items: bytes | str | int) -> Words:
     """Return a command. Text is split at spaces."""
     return [word for item in items for word in ([item] if isinstance(item, bytes) else str(item).encode().split())]
+
+
+def packed(commands: Sequence[Words]) -> bytes:
+    """Return commands as a client sends them."""
+    pieces = []
+    for words in commands:
+        pieces += [b"*%d\r\n" % len(words), *[b"$%d\r\n%b\r\n" % (len(word), word) for word in words]]
+    return b"".join(pieces)
 
 
 def errors_in(reply: Any) -> Iterator[Error]:
@@ -60,12 +70,23 @@ class Wire:
 
     def pipeline(self, commands: Sequence[Words]) -> list[Any]:
         """Send all commands, and then read one reply for each."""
-        pieces = []
-        for words in commands:
-            pieces += [b"*%d\r\n" % len(words), *[b"$%d\r\n%b\r\n" % (len(word), word) for word in words]]
         with contextlib.suppress(OSError):  # The replies show it.
-            self._socket.sendall(b"".join(pieces))
+            self._socket.sendall(packed(commands))
         return [self._next() for _ in commands]
+
+    def first_error(self, data: bytes) -> str:
+        """Send packed commands, and skim their replies without keeping them. Return the first error, if any."""
+        tail, found = b"\r\n", None
+        try:
+            self._socket.sendall(data + packed([[b"ECHO", _END]]))
+            while _END not in tail:
+                if not (piece := self._socket.recv(1 << 20)):
+                    return CLOSED
+                tail = tail[-300:] + piece
+                found = found or _ERROR.search(tail)
+        except OSError as error:
+            return SILENT if isinstance(error, TimeoutError) else CLOSED
+        return found[1].decode(errors="replace") if found else ""
 
     def rest(self) -> list[Any]:
         """End any subscription or transaction, and return the unread replies. The last is an error if that fails."""
