@@ -178,6 +178,7 @@ class ClaimsRun(RandomFaults):
         if self._full:  # Time passes in this check, so it comes before the history is judged.
             simulation.history.sort()
             self._full.check(keeps_data=not Facts(simulation.history).eras_s)
+        simulation.check_buffers()
         simulation.history.sort()
         report = check(simulation.history)
         report.verdicts += self._client_verdicts(updates)

@@ -83,6 +83,7 @@ class RandomRun(FaultyCluster):
         self._check_updates(updates)
         if self._full:
             self._full.check(keeps_data=False)
+        simulation.check_buffers()
 
     def _fault(self) -> None:
         faults: list[Callable[[], None]] = [

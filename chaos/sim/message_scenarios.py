@@ -114,6 +114,7 @@ class MessagesRun(RandomFaults):
         for subscription in subscriptions:
             subscription.ended_s = min(subscription.ended_s, end_s)
         verdicts = check_messages(messages, subscriptions, simulation.history.faults, is_healthy=self.is_healthy)
+        simulation.check_buffers()
         return Report(verdicts, len(messages), sum(sent.outcome == "ok" for sent in messages))
 
     def _holders(self, key: bytes) -> int:

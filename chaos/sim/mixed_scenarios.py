@@ -124,6 +124,7 @@ class MixedRun(RandomFaults):
         for client in self._workload.read_back():
             self._clients.start(client)
         self._finish_clients()
+        simulation.check_buffers()
         simulation.history.sort()
         return check_values(simulation.history)
 

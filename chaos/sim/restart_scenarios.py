@@ -103,6 +103,7 @@ class RestartsRun(FaultyCluster):
         for client in self._workload.read_back():
             self._clients.start(client)
         self._wait_until(lambda: not self._clients.open_count, "a request was never answered")
+        simulation.check_buffers()
         simulation.history.sort()
         report = check_values(simulation.history)
         return Report([*report.verdicts, *self._ledger.verdicts()], report.operations, report.served)

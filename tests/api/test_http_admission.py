@@ -124,7 +124,7 @@ async def test_a_long_pipeline_does_not_hold_up_another_connection():
 async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
     async with patient_server() as served:
         bodies = served.admission.bodies
-        bodies.bytes_max = LARGE
+        bodies.bytes_max = LARGE * 3 // 2
         silent, first, second, slowed, hasty = [await served.connect() for _ in range(5)]
         silent.send(put("headers-reserve-nothing", sent=0))
         for client in first, second:
@@ -188,3 +188,34 @@ async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
         assert (served.closed("slow-reader"), served.closed("slow-body")) == (1, 0)
         assert (await other.ask("PUT", "/kv/b", bytes(LARGE))).status == 201
         assert (await writer.answer()).status == 408
+
+
+@pytest.mark.slow
+@on_both_loops
+async def test_writes_wait_beyond_their_deadline_behind_an_upload_and_then_need_an_open_connection():
+    async with serving(PATIENT, request_timeout=0.5, memory=64 << 20) as served:
+        served.admission.bodies.bytes_max = 1
+        slow, patient, closing = [await served.connect() for _ in range(3)]
+        slow.send(put("slow", sent=LARGE // 2))
+        await until(lambda: served.admission.bodies.held, "it holds the memory")
+        patient.send(put("patient"))
+        closing.send(put("closing", 40_000, 40_000))
+        closing.writer.write_eof()
+        for _ in range(100):
+            slow.send(bytes(LARGE // 200))
+            await asyncio.sleep(0.01)
+        assert [(await client.answer()).status for client in (slow, patient, closing)] == [201, 201, 503]
+        assert served.node.stored_keys() == {b"slow", b"patient"}
+
+
+@pytest.mark.slow
+@on_both_loops
+async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_for():
+    async with patient_server(replace(PATIENT, hoard_s=0.3)) as served:
+        served.admission.bodies.bytes_max = 1
+        trickling, other = await served.connect(), await served.connect()
+        trickling.send(put("a", sent=LARGE // 2))
+        await until(lambda: served.admission.bodies.held, "it holds the memory")
+        other.send(put("b"))
+        await until(lambda: trickling.send(b"x") or served.closed("slow-body"), "a byte in 5 ms is too little")
+        assert [(await client.answer()).status for client in (trickling, other)] == [408, 201]

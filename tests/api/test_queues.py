@@ -1,4 +1,4 @@
-"""Gates and budgets on a clock that the test moves: who waits, who goes first, and who is refused."""
+"""Gates on a clock that the test moves: who waits, who goes first, and who is refused."""
 
 import asyncio
 import itertools
@@ -8,8 +8,8 @@ from math import inf
 import pytest
 from http_served import until
 
-from zephyr.api import errors, queues
-from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, STUCK_S, Budget, Gate, Stage, Turn, Waiter, Window
+from zephyr.api import queues
+from zephyr.api.queues import INTERVAL_S, SHED_PER_SWEEP_MAX, STUCK_S, Gate, Stage, Turn, Waiter, Window
 
 SLICE_S = 0.005
 
@@ -19,16 +19,13 @@ class World:
         self.now_s, self.is_held = 100.0, False
         self.shed, self.started, self.refused = Counter(), [], []
         self.gate = Gate(self.shed, Window(2, 1000), Turn(SLICE_S, 4), lambda _stage: self.is_held)
-        self.budget = Budget(self.shed, 100, "memory", errors.OVERLOADED)
 
-    def waiter(self, name, timeout_s=2.0, size_bytes=0, cost_s=0.0):
+    def waiter(self, name, timeout_s=2.0, cost_s=0.0):
         def resume():
             self.started.append(name)
             self.now_s += cost_s
 
-        return Waiter(
-            name, lambda: False, resume, lambda _: self.refused.append(name), self.now_s, timeout_s, size_bytes
-        )
+        return Waiter(lambda: False, resume, lambda _: self.refused.append(name), self.now_s, timeout_s)
 
 
 @pytest.fixture
@@ -129,19 +126,3 @@ async def test_operations_that_wait_for_a_silent_peer_do_not_keep_the_gate_close
     assert world.started == []
     world.now_s += STUCK_S
     await until(lambda: world.started == ["next"], "the gate has a new window")
-
-
-async def test_one_holder_may_exceed_a_budget_so_that_holders_never_block_each_other(world):
-    budget = world.budget
-    assert all(budget.take(name, 30) for name in "abc")
-    assert budget.take("a", 500)
-    for name in "bc":
-        assert not budget.take(name, 500)
-        budget.wait(Stage.RUNNING, world.waiter(name, size_bytes=500))
-    assert budget.take("small", 10), "the large one does not use up the room of the others"
-    for name, started in (("a", ["b"]), ("b", ["b", "c"])):
-        budget.release(name)
-        assert not budget.take("newcomer", 500)
-        await asyncio.sleep(0)
-        assert world.started == started
-    assert budget.held == {"small": 10, "c": 530}

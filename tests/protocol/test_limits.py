@@ -6,10 +6,7 @@ from hypothesis import strategies as st
 from zephyr.config import MEMBERS_MAX, Settings
 from zephyr.protocol.frames import encode_reply
 from zephyr.protocol.limits import (
-    BUFFERS,
-    BUFFERS_EXCESS_MAX,
     GHOST_BYTES,
-    LARGEST_VALUES_AT_ONCE,
     STORE_SHARE_MIN,
     frame_bytes_max,
     memory_shares,
@@ -37,9 +34,6 @@ def test_all_that_a_node_keeps_fits_into_its_memory(memory: int, value_max: int)
     assert shares.store + ghosts_bytes <= memory
     assert shares.store >= int(memory * STORE_SHARE_MIN)
     assert shares.tombstones + shares.hints <= shares.store / 2
-    assert shares.buffer >= LARGEST_VALUES_AT_ONCE * value_max
-    if shares.store > memory * STORE_SHARE_MIN:
-        assert shares.store + ghosts_bytes + BUFFERS * shares.buffer <= memory * (1 + BUFFERS_EXCESS_MAX)
 
 
 def test_from_64_mib_on_nearly_all_is_left_to_values_of_usual_size():

@@ -4,7 +4,7 @@ from zephyr.config import Settings
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, ReadRequest, WriteRequest
 from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import Error, pack_reply, unpack_reply
+from zephyr.redis.replies import Error, opened, pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
 from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -60,7 +60,7 @@ class OneKey:
                 self.works.append(meter.work - before)
                 reading.add(sliced.result().replies, sliced.result().following)
         if len(block) == 1:
-            return outcome.failure or [command_reply(request, block[0], outcome, now, value_max)]
+            return outcome.failure or [opened(command_reply(request, block[0], outcome, now, value_max))]
         return outcome.failure or replies_for(request, block, outcome, now, value_max)
 
 

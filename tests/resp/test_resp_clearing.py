@@ -76,10 +76,10 @@ async def test_keys_has_a_limit_and_only_one_reply_may_exceed_the_budget(served)
     redis, responses = await filled(served), served.admission.responses
     responses.bytes_max = 20_000
     assert responses.take("another reply", 1 << 20)
-    assert "another long reply" in await redis("KEYS *")
-    assert len(await redis("KEYS region::000*")) == 100
+    redis.send("KEYS *")
+    await until(lambda: responses.waiting)
     responses.release("another reply")
-    assert len(await redis("KEYS *")) == len(NAMES)
+    assert len(await redis.read()) == len(NAMES)
     served.api.key_list_bytes_max = 40_000
     assert "use SCAN" in await redis("KEYS *")
     await until(lambda: is_all_given_back(served))

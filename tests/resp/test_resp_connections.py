@@ -151,7 +151,7 @@ async def test_a_client_that_does_not_read_starts_no_more_commands_and_is_droppe
 
 
 def fill(budget):
-    assert budget.take("one", budget.bytes_max)
+    budget.charge("one", budget.bytes_max)
     assert budget.take("overdrawn", 1)
 
 

@@ -9,8 +9,10 @@ from waiting import until
 from zephyr.api.resp.wire import encoding
 from zephyr.api.resp.wire.encoding import Pieces, encode, encode_into
 from zephyr.protocol.model import Failure
+from zephyr.redis import listings
 from zephyr.redis._types import combining
-from zephyr.redis.replies import Array, Error
+from zephyr.redis.replies import Array, Error, Packed, opened, pack_reply, unpack_reply, unpacking_reply
+from zephyr.store.slices import Meter, at_once
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
 
 ITEMS = [b"%d" % number for number in range(10)]
@@ -38,14 +40,37 @@ def test_a_reply_in_pieces_has_the_bytes_of_one_that_is_encoded_at_once(monkeypa
     ("combine", "model"),
     [(combining.union, set.union), (combining.intersection, set.intersection), (combining.difference, set.difference)],
 )
-def test_sets_combine_in_steps_as_they_would_at_once(monkeypatch, combine, model):
+@pytest.mark.parametrize("bucket_bytes", [8, 1 << 20])
+def test_sets_combine_in_buckets_as_they_would_at_once(monkeypatch, combine, model, bucket_bytes):
     monkeypatch.setattr(combining, "ITEMS_PER_STEP", 2)
+    monkeypatch.setattr(combining, "BUCKET_BYTES_USUAL", bucket_bytes)
+    monkeypatch.setattr(listings, "UNPACKED_ITEMS_MAX", 1)
     subsets = [[*subset] for size in range(4) for subset in itertools.combinations(ITEMS[:3], size)]
     for sets in itertools.product(subsets, repeat=3):
-        steps = combine([Array(one, is_pairs=False) for one in sets])
-        with pytest.raises(StopIteration) as end:
-            [next(steps) for _ in range(20)]
-        assert sorted(end.value.value.items) == sorted(model(*map(set, sets)))
+        combined = at_once(combine([listings.compacted(Array(one, is_pairs=False)) for one in sets]))
+        assert sorted(opened(combined).items) == sorted(model(*map(set, sets)))
+
+
+@pytest.mark.parametrize("protocol", [2, 3])
+@pytest.mark.parametrize("count", [10, 32, 5000])
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda items: [*items, None, 1, 1.5],
+        lambda items: Array(items, is_pairs=False),
+        lambda items: Array([part for item in items for part in (item, 1.0)], is_pairs=True),
+        lambda items: dict(zip(items, items, strict=True)),
+    ],
+)
+def test_a_packed_reply_is_the_same_for_clients_and_peers(make, count, protocol):
+    reply = make([b"%d" % number for number in range(count - 1)] + [bytes(300_000)])
+    packed, pieces = listings.compacted(reply), []
+    assert (type(packed), opened(packed)) == (Packed, reply)
+    assert unpack_reply(pack_reply([packed])) == unpack_reply(pack_reply([packed, 1]))[:1] == [reply]
+    for sent in packed, reply:
+        assert [*map(opened, at_once(unpacking_reply(pack_reply([sent]), Meter())))] == [reply]
+    at_once(encode_into(pieces, packed, protocol))
+    assert (b"".join(pieces), packed.pieces) == (encode(reply, protocol), [])
 
 
 @pytest.mark.slow

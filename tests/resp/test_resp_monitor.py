@@ -106,12 +106,12 @@ async def test_nobody_watches_after_a_reset_or_a_disconnect(served, redis, monit
 
 async def test_a_monitor_that_does_not_read_is_disconnected_and_takes_no_room_of_subscribers(served, redis):
     monitor, backlogs = await served.connect(4096), served.api.monitor_backlogs
-    backlogs.bytes_max = 1 << 20
+    backlogs.account.bytes_max = 1 << 20
     await monitor("MONITOR")
     monitor.writer.transport.pause_reading()
     for _ in range(1000):
         assert await redis(["EXISTS", *[bytes(256)] * 31]) == 0
-        assert (backlogs.size_bytes <= backlogs.bytes_max, served.api.backlogs.size_bytes) == (True, 0)
+        assert (backlogs.size_bytes <= backlogs.account.bytes_max, served.api.backlogs.size_bytes) == (True, 0)
         if not served.api.commands.monitors.watchers:
             break
     assert 'zephyr_connections_closed_total{cause="slow-monitor"} 1' in served.metrics()

@@ -186,7 +186,7 @@ async def test_a_subscriber_that_does_not_read_is_disconnected_and_delays_no_oth
     stalled.writer.transport.pause_reading()
     while await redis(["PUBLISH", "news", text]) == 2:
         assert (await listener.read())[2] == text
-        assert served.api.backlogs.size_bytes <= served.api.backlogs.bytes_max
+        assert served.api.backlogs.size_bytes <= served.api.backlogs.account.bytes_max
     assert await texts_so_far(listener) == [text]
     assert served.api.backlogs.size_bytes == 0
     assert 'zephyr_connections_closed_total{cause="slow-subscriber"} 1' in served.metrics()
@@ -194,7 +194,7 @@ async def test_a_subscriber_that_does_not_read_is_disconnected_and_delays_no_oth
 
 async def test_the_subscribers_that_are_furthest_behind_make_room_for_the_others(served, redis, monkeypatch):
     monkeypatch.setattr("zephyr.api.resp.wire.pushes.BEHIND_S", 0.05)
-    served.api.backlogs.bytes_max, text, stalled = 8 << 20, bytes(256 << 10), {}
+    served.api.backlogs.account.bytes_max, text, stalled = 8 << 20, bytes(256 << 10), {}
     for channel in ("far", "near"):
         stalled[channel] = await served.connect(4096)
         await stalled[channel](["SUBSCRIBE", channel])

@@ -93,7 +93,7 @@ async def test_small_replies_neither_wait_nor_run_twice(served, redis, is_full):
 
 async def test_slow_readers_of_updates_hold_no_more_than_the_budget(served, redis):
     budget = served.admission.responses
-    budget.bytes_max, budget.reserve_bytes = 1 << 20, 0
+    budget.bytes_max = 1 << 20
     await redis(["SET", "a", bytes(1_000_000)])
     for _ in range(6):
         (await served.connect(4096)).send(*["GETEX a EX 600"] * 32)

@@ -6,6 +6,7 @@ from math import inf
 import pytest
 
 from zephyr.config import Settings
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import ReadRequest
@@ -20,7 +21,7 @@ class WaitingNode:
     def __init__(self):
         self.submitted = 0
         self.turns = asyncio.Queue()
-        self.requests = Requests(Settings(), Calls())
+        self.requests = Requests(Ledger(Settings()).accounts["stragglers"], Calls())
 
     def submit(self, _request, _now):
         self.submitted += 1

@@ -170,7 +170,7 @@ def test_a_busy_collection_beyond_dump_is_renamed_from_version_4_on_and_before_t
 
 @pytest.mark.slow
 def test_a_copy_into_another_database_succeeds_although_no_past_state_is_kept(monkeypatch):
-    monkeypatch.setattr(states, "PAST_SHARE", 0)
+    monkeypatch.setitem(states.STORE_PARTS, "revisions", states.STORE_PARTS["revisions"]._replace(share=0))
     keys = Keys(form="large")
     old = keys.fresh(3)
     keys.run(old, "expire", "100")

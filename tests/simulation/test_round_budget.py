@@ -5,7 +5,6 @@ from itertools import pairwise
 import pytest
 from test_update_rounds import Scene
 
-from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
@@ -50,5 +49,5 @@ def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     monkeypatch.setattr(rounds, "release", lambda size: (peaks.append(rounds.sent_bytes), release(size)))
     outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 30
-    assert 2_000_000 < max(peaks) < memory_shares(scene.node(scene.first).settings).peer_queue / 2
+    assert 2_000_000 < max(peaks) < scene.node(scene.first).ledger.accounts["peers"].bytes_max / 2
     assert rounds.sent_bytes == 0

@@ -1,31 +1,72 @@
 """The guard that lowers the store's limit when the process nears that of its container."""
 
 import asyncio
+from unittest.mock import Mock
 
 import pytest
 from test_full_store import Cache
 
 from zephyr.config import Settings
+from zephyr.protocol._ledger import Ledger
 from zephyr.runtime import memory_guard
+
+MIB = 1 << 20
+
+
+class Process:
+    """A guard whose measurements and clock the test sets."""
+
+    def __init__(self, monkeypatch, settings, processes=1):
+        self.private_bytes = self.now_s = 0
+        monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: 1 << 30)
+        monkeypatch.setattr(memory_guard, "monotonic_s", lambda: self.now_s)
+        monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: self.private_bytes)
+        self.store, self.ledger = Cache().store, Ledger(settings)
+        self.guard = memory_guard.MemoryGuard(settings, self.store, self.ledger, processes)
+
+    def is_lowered_at(self, private_mib):
+        self.private_bytes, self.now_s = private_mib * MIB, self.now_s + 0.4
+        self.guard._adjust()
+        return self.store.memory.limit_bytes < self.store.bytes_max
 
 
 @pytest.mark.parametrize(("processes", "is_lowered"), [(1, False), (4, True)])
-async def test_processes_share_the_limit_of_their_container(monkeypatch, processes, is_lowered):
-    monkeypatch.setattr(memory_guard, "process_limit_bytes", lambda: 1 << 30)
-    monkeypatch.setattr(memory_guard.heap, "resident_bytes", lambda: 250 << 20)
-    store = Cache().store
-    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(memory=173 << 20), store, processes).run())
-    await asyncio.sleep(0)
-    guard.cancel()
-    assert (store.memory.limit_bytes < store.bytes_max) == is_lowered
+def test_processes_share_the_limit_of_their_container(monkeypatch, processes, is_lowered):
+    assert Process(monkeypatch, Settings(memory=173 * MIB), processes).is_lowered_at(210) == is_lowered
+
+
+def test_a_peak_of_the_buffers_evicts_nothing_but_memory_that_stays_does(monkeypatch):
+    process = Process(monkeypatch, Settings(memory=192 * MIB))
+    process.ledger.responses.add(55 * MIB)
+    assert not any(process.is_lowered_at(310) for _ in range(10))
+    process.ledger.responses.add(-55 * MIB)
+    assert [process.is_lowered_at(310) for _ in range(4)] == [False, False, False, True]
+    assert process.ledger.total.bytes_max < process.ledger.total.planned_bytes
+
+
+def test_buffers_borrow_what_the_store_does_not_use_and_the_store_does_not_grow_into_it(monkeypatch):
+    process = Process(monkeypatch, Settings(memory=192 * MIB))
+    total, store = process.ledger.total, process.store
+    assert not process.is_lowered_at(60)
+    assert total.bytes_max == total.planned_bytes + store.bytes_max - store.bytes_used
+    process.ledger.responses.add(2 * total.bytes_max)
+    assert process.is_lowered_at(130)
+    assert store.memory.limit_bytes == store.bytes_used
+
+
+@pytest.mark.parametrize(("value_mib", "needed"), [(1, []), (64, [1024])])
+def test_a_node_names_the_memory_that_its_largest_values_need(monkeypatch, value_mib, needed):
+    monkeypatch.setattr(memory_guard, "log", log := Mock())
+    Process(monkeypatch, Settings(memory=192 * MIB, value_max=value_mib * MIB))
+    assert [call.kwargs["needed_mib"] for call in log.warning.mock_calls] == pytest.approx(needed, abs=10)
 
 
 async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkeypatch):
     store, trimmed_at = Cache().store, []
     monkeypatch.setattr(memory_guard, "CALM_PERIOD_S", 0)
-    monkeypatch.setattr(memory_guard.heap, "resident_bytes", lambda: 1 << 20)
+    monkeypatch.setattr(memory_guard.heap, "private_bytes", lambda: 1 << 20)
     monkeypatch.setattr(memory_guard.heap, "trim", lambda: trimmed_at.append(store.memory.restored_bytes >> 20))
-    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, 1).run())
+    guard = asyncio.create_task(memory_guard.MemoryGuard(Settings(), store, Ledger(Settings()), 1).run())
     for mebibytes in 0, 40, 30, 20, 10, 0, 0:
         store.memory.restored_bytes = mebibytes << 20
         await asyncio.sleep(0)

@@ -172,6 +172,8 @@ NODE = Board(
               "At 100 %, a node refuses more client connections, requests, bodies, requests to peers, or hints.",
               "percentunit",
               {"{{resource}}": "max by (resource) (zephyr_saturation_ratio)"}),
+        Panel("Buffers", "Memory of data in flight at the fullest node, by account.", "bytes",
+              {"{{account}}": "max by (account) (zephyr_buffer_bytes)", "total": "min(zephyr_buffer_bytes_max)"}),
         Panel("Connections", "Open connections of clients.", "none", {"{{instance}}": "zephyr_connections"}),
         Panel("Connections that the nodes ended", "Ended connections by cause.", "cps",
               {"{{cause}}": f"sum by (cause) (rate(zephyr_connections_closed_total[{RATE}]))"}),

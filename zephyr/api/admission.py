@@ -1,4 +1,4 @@
-"""Admission control: the gates and budgets that all clients of a node share, whatever their protocol.
+"""Admission control: the gates and the queues for memory that all clients of a node share, whatever their protocol.
 
 A request passes them in this order, and may wait at each (`zephyr.api.queues`):
 
@@ -20,14 +20,14 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from zephyr.api import errors
+from zephyr.api._memory_queue import MemoryQueues
 from zephyr.api.access import Token
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
-from zephyr.api.queues import Budget, Gate, Stage, Turn, Waiter, Window
+from zephyr.api.queues import Gate, Stage, Turn, Waiter, Window
 from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
-from zephyr.protocol.limits import memory_shares
+from zephyr.protocol._ledger import ClientAccount, Ledger
 from zephyr.system.clock import monotonic_s
 
 LIGHT_OPERATIONS_MAX: Final = 1024
@@ -38,46 +38,42 @@ LIGHT_TURN: Final = Turn(slice_s=0.02, new_max=512)
 HEAVY_TURN: Final = Turn(slice_s=0.01, new_max=8)
 RUNNING_PATIENCE: Final = 5
 """A batch that has begun waits this many times `--request-timeout` in a queue, unless the client set a deadline."""
-RESERVE_SHARE: Final = 1 / 4
-"""Share of the `responses` budget that only modest responses may use, which includes any of 1 MiB."""
 WINDOW_SHARE: Final = 1 / 4
 """Share of a peer's queue that the operations of each gate may fill. The last one to start can double that."""
 
 
 class Admission:
-    """The gates and budgets of one node."""
+    """The gates and queues of one node."""
 
-    def __init__(self, settings: Settings, shed: Counter[str]) -> None:
+    def __init__(self, settings: Settings, ledger: Ledger, shed: Counter[str]) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
         self._shed = shed
         self._timeout_s = settings.request_timeout
-        shares = memory_shares(settings)
-        window_bytes = int(shares.peer_queue * WINDOW_SHARE)
+        self.ledger = ledger
+        window_bytes = int(ledger.accounts["peers"].bytes_max * WINDOW_SHARE)
         self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
         self.heavy = Gate(shed, Window(HEAVY_OPERATIONS_MAX, window_bytes), HEAVY_TURN, self._holds_heavy)
-        self.bodies = Budget(shed, shares.bodies, "memory to receive the body", errors.TOO_MANY_BODIES)
-        self.responses = Budget(
-            shed,
-            shares.responses,
-            "other clients to read their responses",
-            errors.OVERLOADED,
-            int(shares.responses * RESERVE_SHARE),
-        )
+        self.bodies, self.responses = ledger.bodies, ledger.responses
+        memory = self.memory = MemoryQueues(ledger, shed, self._on_progress)
         self.are_peers_behind: Callable[[], bool] = lambda: False
         """Returns whether writes reach the queues to peers faster than these empty."""
-        self._queues = {"light": self.light, "heavy": self.heavy, "bodies": self.bodies, "responses": self.responses}
+        self._queues = {
+            "light": self.light,
+            "heavy": self.heavy,
+            "bodies": memory.bodies,
+            "responses": memory.responses,
+        }
 
     def _holds_heavy(self, stage: Stage) -> bool:
-        responses = self.responses
-        if stage is Stage.NEW and (
-            responses.has_waiting(Stage.RUNNING) or responses.shared_bytes > responses.bytes_max
-        ):
-            return True
-        return self.are_peers_behind()
+        return (stage is Stage.NEW and self.memory.responses.has_waiting(Stage.RUNNING)) or self.are_peers_behind()
+
+    def _on_progress(self, now_s: float) -> None:
+        if self.memory.responses.has_waiting(Stage.RUNNING):
+            self.heavy.note_progress(now_s)
 
     def new_caller(self, token: Token, client: Client | None = None) -> Caller:
         """Return the caller of a new connection."""
-        return Caller(self.light, token, Reservation(self.responses), client)
+        return Caller(self.light, token, Reservation(self.responses), client, self._timeout_s)
 
     def wait_for_room(
         self,
@@ -89,12 +85,18 @@ class Admission:
     ) -> None:
         """Queue for the room that `Reservation.take` did not give."""
         stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
-        waiter = caller.waiter(resume, refuse, self.patience_s(stage, timeout_s), size_bytes)
-        waiter.holder = caller.room
-        self.responses.wait(stage, waiter)
 
-    async def room(self, caller: Caller, size_bytes: int) -> None:
-        """Like `wait_for_room`, in a task. Raises `RefusedError`."""
+        def granted() -> None:
+            caller.room.note(size_bytes)
+            resume()
+
+        waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
+        self.memory.responses.claim(stage, waiter, caller.room, size_bytes)
+
+    async def reserve(self, caller: Caller, size_bytes: int) -> None:
+        """Take memory for a response, and wait for it if need be. Raises `RefusedError`."""
+        if not size_bytes or caller.room.take(size_bytes):
+            return
         verdicts: asyncio.Queue[RefusedError | None] = asyncio.Queue(1)
         self.wait_for_room(
             caller, size_bytes, caller.timeout_s, partial(verdicts.put_nowait, None), verdicts.put_nowait
@@ -109,12 +111,11 @@ class Admission:
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
         responses = self.responses
-        return SMALL_BYTES if responses.shared_bytes + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
+        return SMALL_BYTES if responses.shared_bytes() + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
 
-    def are_responses_short(self) -> bool:
-        """Return whether unread responses keep other requests waiting."""
-        responses = self.responses
-        return bool(responses.waiting or (self.heavy.waiting and responses.shared_bytes > responses.bytes_max))
+    def is_in_the_way(self, caller: Caller, account: ClientAccount) -> bool:
+        """Return whether other requests wait for memory that a client holds in this account."""
+        return caller.room in account.held and self.memory.is_short(account)
 
     def gate_share(self) -> float:
         """Return how full the fuller gate is, from 0 to 1."""
@@ -151,6 +152,7 @@ class Caller:
 
     __slots__ = (
         "_client",
+        "_default_timeout_s",
         "address",
         "arrival_reading_s",
         "authorization",
@@ -162,7 +164,10 @@ class Caller:
         "token",
     )
 
-    def __init__(self, gate: Gate, token: Token, room: Reservation, client: Client | None) -> None:
+    def __init__(
+        self, gate: Gate, token: Token, room: Reservation, client: Client | None, default_timeout_s: float
+    ) -> None:
+        self._default_timeout_s = default_timeout_s
         self.token = token
         self.authorization = ""
         """The HTTP header that proved the token."""
@@ -177,7 +182,7 @@ class Caller:
         self.room = room
         self.is_closed = False
         self.last_data_s = inf
-        """Once the client has closed: a monotonic second after which none of its data has arrived."""
+        """A monotonic second from which its unfinished writes date, if it has closed or was held up for long."""
         self._client = client
 
     def close(self) -> None:
@@ -208,9 +213,13 @@ class Caller:
             self.fail(error)
             return None
 
-    def waiter(
-        self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float, size_bytes: int = 0
-    ) -> Waiter:
+    def waiter(self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float) -> Waiter:
         """Return work of this caller that begins to wait now."""
-        on_resume, on_refuse = partial(self.guard, resume), partial(self.guard, refuse)
-        return Waiter(self, self.is_gone, on_resume, on_refuse, monotonic_s(), timeout_s, size_bytes)
+        since_s = monotonic_s()
+
+        def on_resume() -> None:
+            if monotonic_s() - since_s > self._default_timeout_s and self.timeout_s is None:
+                self.last_data_s = min(self.last_data_s, since_s)
+            self.guard(resume)
+
+        return Waiter(self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None)

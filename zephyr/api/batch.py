@@ -42,6 +42,8 @@ class Batch:
         """The result of each request, once the batch is complete."""
         self.running = 0
         """Number of operations of the current wave without a result."""
+        self.dropped_bytes = 0
+        """The size of the values that were read, and have not fitted."""
         self._client_timeout_s = client_timeout_s
         self._order: KeyedQueue[int] = KeyedQueue()
         """The places of the operations that have no result."""
@@ -121,11 +123,13 @@ class Batch:
         if type(result) is Outcome and result.record is not None and type(self.requests[place]) is ReadRequest:
             if place > self._too_large_from:
                 self.results[place] = TOO_LARGE
+                self.dropped_bytes += len(result.record)
                 return
             size_bytes = self._value_sizes[place] = len(record_value(result.record))
             self._values_bytes += size_bytes
             while self._values_bytes > VALUES_BYTES_MAX:  # Values arrive in any order, and the first ones stay.
                 self._too_large_from = last = max(self._value_sizes)
+                self.dropped_bytes += self._value_sizes[last]
                 self._values_bytes -= self._value_sizes.pop(last)
                 self.results[last] = TOO_LARGE
 

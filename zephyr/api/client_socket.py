@@ -20,8 +20,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import fcntl
 import mmap
 import select
+import sys
+import termios
 from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
@@ -34,6 +37,7 @@ from zephyr.api.faults import report_fault
 from zephyr.api.remains import Remains, has_client_closed
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
+from zephyr.protocol._ledger import ClientAccount
 from zephyr.protocol.model import Instant
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Backlog, descriptor_of
@@ -64,8 +68,10 @@ class ClientLimits:
     answer_s: float = 120.0
     """Time for a client to read a whole response. It is as long as the time to send a body."""
     hoard_s: float = 1.0
-    """Replaces `body_progress_s` and `stall_s` while other requests wait for the memory that a client holds. It is
-    half of the default deadline, so that they get it in time."""
+    """While other requests wait for the memory that a client holds, it may fall this far behind its pace. That is half
+    of the default deadline, so that they get it in time."""
+    transfer_s: float = 60.0
+    """At that pace, it would send or read all that it holds in this time."""
     linger_s: float = 10.0
     """Time for which a lingering connection reads and drops data."""
     quiet_s: float = 0.3
@@ -179,6 +185,14 @@ def _nothing(_connection: ClientSocket, _argument: None) -> None:
     """Stand for the deferred work of a turn that only has responses to write."""
 
 
+def _unsent_bytes(transport: Any) -> int:
+    """Return what a client has not received. The kernel takes more only after megabytes, which hides a slow link."""
+    size_bytes: int = transport.get_write_buffer_size()
+    with contextlib.suppress(OSError, ValueError):
+        size_bytes += int.from_bytes(fcntl.ioctl(descriptor_of(transport), termios.TIOCOUTQ, bytes(4)), sys.byteorder)
+    return size_bytes
+
+
 class ClientSocket:
     """The socket of one client. The event loop calls it as an `asyncio.BufferedProtocol`."""
 
@@ -192,6 +206,10 @@ class ClientSocket:
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
         """Second of the loop at which the step began, and at which the client last made progress in it."""
+        self._paced_s = self.since_s
+        """Until this second of the loop, the client has kept the pace of `ClientLimits.transfer_s`."""
+        self._unsent_bytes = 0
+        """What it had not received at the last check, including the data in the kernel."""
         self.is_half_closed = False
         self.error: BaseException | None = None
         """Why the connection was lost."""
@@ -256,11 +274,21 @@ class ClientSocket:
         self.step = step
         self.since_s = self._moved_s = self.loop.time()
         if step != "idle":  # The timer is never further ahead than the idle timeout.
+            self._paced_s = self.since_s
             self._arm(self.since_s)
 
-    def moved(self) -> None:
-        """Note that a piece of a body has arrived."""
-        self._moved_s = self.loop.time()
+    def moved(self, size_bytes: int) -> None:
+        """Note that the client has sent a piece of a body, or has read a piece of a response."""
+        limits, account = self.all.limits, self._account()
+        now_s = self._moved_s = self.loop.time()
+        if held_bytes := account.held.get(self.caller.room, 0):
+            earned_s = limits.transfer_s * size_bytes / held_bytes
+            self._paced_s = min(max(self._paced_s, now_s - 2 * limits.hoard_s) + earned_s, now_s + limits.hoard_s / 2)
+            account.has_moved = True
+
+    def _account(self) -> ClientAccount:
+        admission = self.all.commands.admission
+        return admission.responses if self.step == "answer" else admission.bodies
 
     def _due_s(self) -> float:
         """Return the second of the loop at which the client's time is over."""
@@ -282,9 +310,11 @@ class ClientSocket:
 
     def _check_time(self) -> None:
         self._timer, now_s = None, self.loop.time()
-        if self.step == "answer" and 0 < self.transport.get_write_buffer_size() < self.unread_bytes:
-            self.unread_bytes, self._moved_s = self.transport.get_write_buffer_size(), now_s
-        if self._due_s() <= now_s or (now_s - self._moved_s >= self.all.limits.hoard_s and self._is_in_the_way()):
+        if self.step == "answer":
+            before_bytes, self._unsent_bytes = self._unsent_bytes, _unsent_bytes(self.transport)
+            if self._unsent_bytes < before_bytes:
+                self.moved(before_bytes - self._unsent_bytes)
+        if self._due_s() <= now_s or (now_s - self._paced_s >= self.all.limits.hoard_s and self._is_in_the_way()):
             self._give_up()
         else:
             self._arm(now_s)
@@ -292,8 +322,8 @@ class ClientSocket:
     def _is_in_the_way(self) -> bool:
         admission = self.all.commands.admission
         if self.step == "body":
-            return self.caller in admission.bodies.held and admission.bodies.waiting > 0
-        return self.step == "answer" and admission.are_responses_short()
+            return admission.is_in_the_way(self.caller, admission.bodies)
+        return self.step == "answer" and admission.is_in_the_way(self.caller, admission.responses)
 
     def _give_up(self) -> None:
         """End the step of a client that has taken too long."""
@@ -373,7 +403,11 @@ class ClientSocket:
         while pieces:
             self.write(pieces.pop())
         if self.unread_bytes:
-            self.unread_bytes = self.transport.get_write_buffer_size()
+            self._note_unread()
+
+    def _note_unread(self) -> None:
+        self.unread_bytes, self._unsent_bytes = self.transport.get_write_buffer_size(), _unsent_bytes(self.transport)
+        self.caller.room.note_unread(self.unread_bytes)
 
     def flush(self) -> None:
         """Pass the data of `write` to the transport now."""
@@ -391,14 +425,13 @@ class ClientSocket:
 
     def pause_writing(self) -> None:
         """Wait for the client, because it reads more slowly than the node writes."""
-        self.unread_bytes = self.transport.get_write_buffer_size()
-        self.caller.room.note_unread(self.unread_bytes)
+        self._note_unread()
         if self.step not in {"body", "end"}:
             self.enter("answer")
 
     def resume_writing(self) -> None:
         """Continue, because the client has read all that was written."""
-        self.unread_bytes = 0
+        self.unread_bytes, self.caller.room.has_unread = 0, False
         if self.step == "answer":
             self.step = "node"
             self.proceed()
@@ -498,4 +531,4 @@ class ClientSocket:
 
     def _release(self, _last: object) -> None:
         self.caller.close()
-        self.all.commands.admission.bodies.release(self.caller)
+        self.all.commands.admission.bodies.release(self.caller.room)

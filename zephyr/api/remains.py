@@ -25,11 +25,20 @@ _LAST_DATA_AT: Final = 52
 
 def has_client_closed(transport: Any) -> bool:
     """Return whether the client has ended its direction, even if data before that end is still unread."""
+    return _polls(transport, _ENDED)
+
+
+def has_input_or_closed(transport: Any) -> bool:
+    """Return whether the kernel has anything from the client that the node has not read."""
+    return _polls(transport, _ENDED | select.POLLIN)
+
+
+def _polls(transport: Any, events: int) -> bool:
     descriptor = descriptor_of(transport)
     if descriptor < 0:
         return True
     poller = select.poll()
-    poller.register(descriptor, _ENDED)
+    poller.register(descriptor, events)
     return bool(poller.poll(0))
 
 

@@ -1,76 +1,81 @@
 """The memory of one client's responses, from the moment that their size is known until the client has read them.
 
-The first `SMALL_BYTES` are free. The rest draws on the budget `responses`, which all clients share.
+The first `SMALL_BYTES` are free. The rest draws on the account `responses`, which all clients share.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from zephyr.api.queues import Budget
+from zephyr.protocol._ledger import ClientAccount
 
 SMALL_BYTES: Final = 16 << 10
-"""Size of a body or a response that each connection may hold without drawing on a budget."""
+"""Size of a body or a response that each connection may hold without drawing on an account."""
 TINY_BYTES: Final = SMALL_BYTES // 32
 """Size of a reply that never waits, because a few dozen of them are still small."""
+AHEAD_BYTES_MAX: Final = 1 << 20
+"""Once a client holds this much, only the read whose reply it gets next may go on with a large collection."""
 
 
 class Reservation:
-    """The room that one client holds. Nothing else changes its size, or its share of the budget."""
+    """What one client holds. It also stands for that client in the account `bodies`."""
 
-    def __init__(self, budget: Budget) -> None:
+    def __init__(self, account: ClientAccount) -> None:
         self.size_bytes = 0
-        self._budget = budget
+        self.operations = 0
+        """The client's operations that wait for peers, and its replies that are being encoded."""
+        self.has_unread = False
+        self._account = account
         self._is_closed = False
 
     def take(self, size_bytes: int) -> bool:
-        """Count a part of a response. If that returns False, wait for the budget: see `Admission.wait_for_room`."""
+        """Reserve a part of a response. If that returns False, wait for it: see `Admission.wait_for_room`."""
+        is_free = self.size_bytes + size_bytes <= SMALL_BYTES or self._is_closed
+        if not (is_free or self._account.take(self, size_bytes)):
+            return False
         self.size_bytes += size_bytes
-        return self.size_bytes <= SMALL_BYTES or self._is_closed or self._budget.take(self, size_bytes)
+        return True
 
-    def take_if_free(self, size_bytes: int) -> bool:
-        """Like `take`, but count nothing if the budget has no room."""
-        if self.take(size_bytes):
-            return True
-        self.size_bytes -= size_bytes
-        return False
+    def take_for_part(self, size_bytes: int, is_first: bool) -> bool:  # noqa: FBT001
+        """Like `take`, for the next part of a long read. Replies that are due later must leave room for the first."""
+        is_allowed = is_first or self.size_bytes + size_bytes <= AHEAD_BYTES_MAX
+        return is_allowed and not self._is_closed and self.take(size_bytes)
 
     def settle(self, reserved_bytes: int, size_bytes: int) -> None:
-        """Replace the room that was reserved for a reply, if any, with its real size."""
-        if self._is_closed:
-            return
-        self.size_bytes += size_bytes - reserved_bytes
+        """Replace what was reserved for a reply, if anything, with its real size."""
         if size_bytes < reserved_bytes:
-            self._budget.give_back(self, reserved_bytes - size_bytes)
-        elif self.size_bytes > SMALL_BYTES:
-            self._budget.charge(self, size_bytes - reserved_bytes)
+            self.give_back(reserved_bytes - size_bytes)
+        elif not self._is_closed:
+            self.size_bytes += size_bytes - reserved_bytes
+            if self.size_bytes > SMALL_BYTES:
+                self._account.charge(self, size_bytes - reserved_bytes)
 
-    def note_encoded(self, size_bytes: int) -> None:
-        """Count a reply that is about to be written. It draws on the budget only if the client leaves it unread."""
+    def note(self, size_bytes: int) -> None:
+        """Count bytes that the queue has granted, or a reply that draws on the account only if it is left unread."""
         self.size_bytes += size_bytes
 
     def note_unread(self, size_bytes: int) -> None:
         """Hold at least the size of what the kernel has not taken, whether or not there is room."""
-        self.size_bytes += size_bytes
-        self._budget.charge(self, max(0, size_bytes - self._budget.held.get(self, 0)))
+        self.size_bytes, self.has_unread = max(self.size_bytes, size_bytes), True
+        self._account.charge(self, max(0, size_bytes - self._account.held.get(self, 0)))
 
     def give_back(self, size_bytes: int) -> None:
-        """Free the room of some responses, while later ones still need theirs."""
+        """Free the memory of some responses, while later ones still need theirs."""
         self.size_bytes = max(0, self.size_bytes - size_bytes)
-        beyond_bytes = self._budget.held.get(self, 0) - self.size_bytes
+        beyond_bytes = self._account.held.get(self, 0) - self.size_bytes
         if beyond_bytes > 0:
-            self._budget.give_back(self, beyond_bytes)
+            self._account.give_back(self, beyond_bytes)
 
     def release(self) -> None:
-        """Free all room."""
+        """Free all."""
         self.size_bytes = 0
-        self._budget.release(self)
+        self._account.release(self)
 
     def close(self) -> None:
-        """Free all room, and take none for the outcomes that are still to come."""
+        """Free all, and take nothing for the outcomes that are still to come."""
         self._is_closed = True
         self.release()
 
     def is_in_the_way(self) -> bool:
-        """Return whether others wait for room that this client holds. It must finish its work, and start no more."""
-        return self._budget.waiting > 0 and self in self._budget.held
+        """Return whether others wait for memory that this client holds. It must finish its work, and start no more."""
+        return self._account.waiting > 0 and self in self._account.held

@@ -16,6 +16,7 @@ from zephyr.api.http.limits import HttpLimits
 from zephyr.api.listener import Listener
 from zephyr.config import Settings, format_address
 from zephyr.node import Node
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.events import OperatorEvent
 from zephyr.protocol.model import Address, Instant
 from zephyr.system.addresses import open_listener
@@ -43,9 +44,10 @@ class HttpApi:
         limits: HttpLimits | None = None,
         pauses: Pauses | None = None,
         turn: TurnEnd | None = None,
+        ledger: Ledger | None = None,
     ) -> None:
         self._limits = limits or HttpLimits(idle_s=settings.idle_timeout)
-        self.commands = Commands(settings, backend, now, metrics, pauses or Pauses(), turn=turn)
+        self.commands = Commands(settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger)
         self.listener = Listener(self.commands, self._limits)
         self._router = Router(self.commands)
         self.bound_address: Address = settings.http

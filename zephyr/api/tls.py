@@ -177,7 +177,7 @@ class TlsLayer:
         if plaintext:
             connection.data_received(plaintext)
         elif connection.step == "body":
-            connection.moved()
+            connection.moved(0)
         elif engine.ending == "handshake":
             connection.backlog.update()
         if engine.ending == "fragment":  # It may belong to a request that has waited through a pause.

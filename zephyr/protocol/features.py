@@ -86,3 +86,5 @@ MAPS_IN_USE: Final = 5
 """Nodes tell each other which slot maps clients have got, and a cursor tells when its scan began."""
 BUSY_OWNERS: Final = 5
 """An owner says that it is busy, and keeps a read in its run queue only while the coordinator waits for it."""
+WINDOWED_PICKS: Final = 5
+"""A long reply to HMGET or to a random draw comes in windows, as that of a listing does."""

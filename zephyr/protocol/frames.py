@@ -107,6 +107,10 @@ class FrameDecoder:
         """Whether a part of a frame has arrived."""
         return bool(self._held)
 
+    def held_bytes(self) -> int:
+        """Return the size of that part."""
+        return len(self._held)
+
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that are complete now, in order.
 

@@ -17,9 +17,9 @@ from typing import Final
 
 from zephyr.config import Settings
 from zephyr.protocol import features
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import Effect
-from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import (
     CensusRequest,
     ClusterView,
@@ -52,15 +52,23 @@ class Hub:
 
     def __init__(
         self, settings: Settings, member: Member, calls: Calls, scheduler: Scheduler, *, emit: Callable[[Effect], None],
-        wake_by: Callable[[float], None], now: Instant,
+        wake_by: Callable[[float], None], now: Instant, ledger: Ledger,
     ) -> None:  # fmt: skip
         stream = stream_of(member.id, member.epoch)
         self._timeout_s = settings.request_timeout
         self._peers = Peers(member.id, calls, emit, wake_by)
-        self.subscribers = Subscribers(memory_shares(settings).bodies, self._peers)
+        self.subscribers = Subscribers(ledger.accounts["subscriptions"], self._peers)
         deliveries = Deliveries(self._peers, self.subscribers, scheduler)
         self._inbox = Inbox(self._peers, self.subscribers, deliveries, now.monotonic_s)
-        self._outbox = Outbox(settings, self._peers, self.subscribers, deliveries, stream=stream, now_s=now.monotonic_s)
+        self._outbox = Outbox(
+            settings,
+            self._peers,
+            self.subscribers,
+            deliveries,
+            account=ledger.accounts["messages"],
+            stream=stream,
+            now_s=now.monotonic_s,
+        )
         self._watch = Watch(self._peers, self.subscribers, deliveries, self._inbox, stream)
         self._census = Census(self._peers, self.subscribers, scheduler, settings.request_timeout)
         self.parting = Parting(self._peers, self.subscribers, self._outbox, self._inbox)

@@ -13,8 +13,9 @@ from math import inf
 from typing import Final
 
 from zephyr.config import Settings
+from zephyr.protocol._ledger import Account
 from zephyr.protocol.events import PeerAnswered
-from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, memory_shares, transfer_s
+from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
 from zephyr.protocol.operations import Head, PassPosts, Receivers, reply_of
 from zephyr.protocol.posts import Post
@@ -71,7 +72,7 @@ class Outbox:
 
     def __init__(
         self, settings: Settings, peers: Peers, subscribers: Subscribers, deliveries: Deliveries, *, stream: str,
-        now_s: float,
+        account: Account, now_s: float,
     ) -> None:  # fmt: skip
         self.stream = stream
         self.head = 0
@@ -86,18 +87,22 @@ class Outbox:
         """The number of the last message that this node's subscribers have got."""
         self._is_delivering = False
         """Whether a message waits in `_deliveries`."""
-        self._bytes_max = memory_shares(settings).bodies
+        self._account = account
         self._timeout_s = settings.request_timeout
         self._kept: dict[int, _Kept] = {}
         """The last messages, by number."""
-        self._kept_bytes = 0
         self._readers: dict[NodeId, _Reader] = {}
         self._requests: deque[_Request] = deque()
         self._requests_bytes = 0
 
     def has_room(self, posts: Sequence[Post]) -> bool:
         """Return whether these messages would displace none whose request is still open."""
-        return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max
+        return not self._requests or self._requests_bytes + sum(map(post_bytes, posts)) <= self._bytes_max()
+
+    def _bytes_max(self) -> int:
+        """Other buffers can take the memory of late peers' messages, but not that of open requests."""
+        account = self._account
+        return min(account.bytes_max, max(self._requests_bytes, account.used_bytes + account.free_bytes()))
 
     def own_head(self, now_s: float) -> Head:
         """Return what this node reports of its own stream."""
@@ -126,7 +131,7 @@ class Outbox:
             self.head += 1
             self._kept[self.head] = _Kept(post, now_s, self.head_s)
             self.head_s = now_s
-        self._kept_bytes += size_bytes
+        self._account.add(size_bytes)
         deadline_s = now_s + self._timeout_s + transfer_s(size_bytes)
         request = _Request(self._peers.calls.next_id(), self.head, [0] * len(posts), size_bytes, deadline_s)
         self._requests.append(request)
@@ -179,13 +184,13 @@ class Outbox:
     def _forget(self, now_s: float) -> None:
         """A peer that lacks a forgotten message sees the gap, and disconnects its subscribers."""
         everywhere = min([self._delivered, *[reader.acknowledged for reader in self._readers.values()]])
-        bytes_max = max(self._bytes_max, self._requests[-1].size_bytes if self._requests else 0)
+        bytes_max = max(self._bytes_max(), self._requests[-1].size_bytes if self._requests else 0)
         while self._kept:
             number = self._oldest()
-            if number > everywhere and self._kept_bytes <= bytes_max and not self._is_old(number, now_s):
+            if number > everywhere and self._account.used_bytes <= bytes_max and not self._is_old(number, now_s):
                 return
             forgotten = self._kept.pop(number)
-            self._kept_bytes -= post_bytes(forgotten.post)
+            self._account.add(-post_bytes(forgotten.post))
             if number > self._delivered:
                 self._delivered = number
                 self._subscribers.missed(

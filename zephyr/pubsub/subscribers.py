@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
+from zephyr.protocol._ledger import Account
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.pubsub.patterns import Patterns
@@ -24,7 +25,7 @@ COSTLY_WORK: Final = 1 << 20
 class Subscribers:
     """Who gets which messages. A subscriber is the number of a connection."""
 
-    def __init__(self, bytes_max: int, peers: Peers) -> None:
+    def __init__(self, account: Account, peers: Peers) -> None:
         self.by_name: dict[int, dict[bytes, dict[int, None]]] = {CHANNEL: {}, SHARD_CHANNEL: {}, PATTERN: {}}
         """Kind -> name -> its subscribers."""
         self.count = 0
@@ -34,16 +35,17 @@ class Subscribers:
         self.patterns = Patterns()
         self._costs: dict[int, int] = {}
         """Subscriber -> the most work of its patterns for one message."""
-        self._size_bytes = 0
-        self._bytes_max = bytes_max
+        self._account = account
         self._peers = peers
 
     def objection(self, subscriber: int, kind: int, names: Sequence[bytes]) -> str:
         """Return why these subscriptions do not fit, or an empty string."""
         table = self.by_name[kind]
         new = {name for name in names if subscriber not in table.get(name, ())}
-        if self._size_bytes + sum([len(name) + SUBSCRIPTION_BYTES for name in new]) > self._bytes_max:
-            return f"the subscriptions at this node would exceed {self._bytes_max} bytes (see --memory)"
+        free_bytes = max(0, self._account.free_bytes())
+        if sum([len(name) + SUBSCRIPTION_BYTES for name in new]) > free_bytes:
+            bytes_max = self._account.used_bytes + free_bytes
+            return f"the subscriptions at this node would exceed {bytes_max} bytes (see --memory)"
         text_bytes = sum([len(name) for name in new if name not in table]) if kind == PATTERN else 0
         if self.patterns.size_bytes + text_bytes > PATTERNS_BYTES_MAX:
             return f"the patterns at this node would exceed {PATTERNS_BYTES_MAX} bytes"
@@ -59,7 +61,7 @@ class Subscribers:
         if subscriber not in table[name]:
             table[name][subscriber] = None
             self.count += 1
-            self._size_bytes += len(name) + SUBSCRIPTION_BYTES
+            self._account.add(len(name) + SUBSCRIPTION_BYTES)
             self.since_s = min(self.since_s, now_s)
             if kind == PATTERN:
                 self._costs[subscriber] = self._costs.get(subscriber, 0) + self._cost_of(name)
@@ -71,7 +73,7 @@ class Subscribers:
             return
         del table[name][subscriber]
         self.count -= 1
-        self._size_bytes -= len(name) + SUBSCRIPTION_BYTES
+        self._account.add(-len(name) - SUBSCRIPTION_BYTES)
         if kind == PATTERN:
             self._costs[subscriber] -= self._cost_of(name)
             if not self._costs[subscriber]:
@@ -107,4 +109,5 @@ class Subscribers:
         for table in self.by_name.values():
             table.clear()
         self._costs.clear()
-        self.count, self.since_s, self._size_bytes, self.patterns = 0, inf, 0, Patterns()
+        self._account.add(-self._account.used_bytes)
+        self.count, self.since_s, self.patterns = 0, inf, Patterns()

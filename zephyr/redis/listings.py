@@ -2,43 +2,45 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
-from zephyr.redis.replies import Array, Listing, Reply, double_text
+from zephyr.redis.replies import Array, Listing, Packed, Reply, double_text, pieces_of
+
+UNPACKED_ITEMS_MAX: Final = 8
+"""So few Python objects take no more memory than a `Packed` reply."""
 
 
 class Windows:
-    """The windows of one listing so far. For a client's protocol version, each is encoded as it arrives."""
+    """The windows of one listing so far. Each is encoded as it arrives, for a protocol version or as `Packed`."""
 
     def __init__(self, protocol: int) -> None:
         self._protocol = protocol
-        self._first: Reply = None
+        self._packed: Packed | None = None
+        """With a protocol version, it only tells the kind."""
         self._pieces: list[bytes] = [b""]
-        self._count = self._size_bytes = 0
+        self.count = self._size_bytes = 0
 
     def add(self, window: Reply) -> None:
         """Append a window. Raises `ValueError` if it is of another kind than those before."""
-        first, items = self._first, _items_of(window)
-        if first is not None and type(window) is not type(first):
+        items = _items_of(window)
+        packed = self._packed = self._packed or Packed(window)
+        if type(window) is not type(packed.like):
             raise ValueError("another kind of window")
+        self.count += len(items)
         if self._protocol:
             is_nested = self._protocol == 3 and isinstance(window, Array) and window.is_pairs
             piece = _encode(items, self._protocol, is_nested=is_nested)
             self._pieces.append(piece)
-            self._count += len(items)
             self._size_bytes += len(piece)
-        elif isinstance(first, dict) and isinstance(window, dict):
-            first.update(window)
-        elif first is not None:
-            _items_of(first).extend(items)
-        if first is None:
-            self._first = window
+        else:
+            for some in pieces_of(items):
+                packed.add(some)
 
     def reply(self) -> Reply:
         """Return the whole listing."""
-        first, count = self._first, self._count
-        if not self._protocol:
-            return first
+        if not self._protocol or self._packed is None:
+            return self._packed
+        first, count = self._packed.like, self.count
         if self._protocol == 2 or isinstance(first, list):
             self._pieces[0] = b"*%d\r\n" % count
         elif isinstance(first, Array):
@@ -46,6 +48,19 @@ class Windows:
         else:
             self._pieces[0] = b"%%%d\r\n" % (count // 2)
         return Listing(self._pieces, self._size_bytes)
+
+
+def compacted(reply: Reply) -> Reply:
+    """Return a reply as `Packed` if it is flat, and that saves memory."""
+    if not isinstance(reply, list | dict | Array) or len(items := _items_of(reply)) <= UNPACKED_ITEMS_MAX:
+        return reply
+    packed = Packed(reply)
+    try:
+        for piece in pieces_of(items):
+            packed.add(piece)
+    except ValueError:
+        return reply
+    return packed
 
 
 def _items_of(window: object) -> list[Any]:
@@ -68,6 +83,8 @@ def _encode(items: list[Any], protocol: int, *, is_nested: bool) -> bytes:
         elif isinstance(item, bytes | float):
             text = item if isinstance(item, bytes) else double_text(item)
             encoded.append(b"$%d\r\n%b\r\n" % (len(text), text))
+        elif item is None:
+            encoded.append(b"$-1\r\n" if protocol == 2 else b"_\r\n")
         else:
             raise ValueError("not a member")  # it is a peer's malformed reply
     return b"".join(encoded)

@@ -37,6 +37,7 @@ from zephyr.runtime.client_security import (
     open_tokens,
 )
 from zephyr.runtime.cluster_keys import read_keyring
+from zephyr.runtime.memory_guard import needed_bytes
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
 from zephyr.system.addresses import announce, open_socket, preferred
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
@@ -234,6 +235,9 @@ def _memory(settings: Settings) -> Iterator[Finding]:
         fitting = max(0, int((limit - PROCESS_BYTES) * CONTAINER_SHARE)) >> 20
         advice = f"lower --memory to {fitting}MiB or raise the limit; else the system will end the node"
         yield Finding("memory", "failed", found, advice)
+    elif needed_bytes(settings) > limit * 1.01:
+        advice = f"raise the limit to {(needed_bytes(settings) >> 20) + 1} MiB, or lower --value-max"
+        yield Finding("memory", "warning", f"{found}, and more for several values of --value-max at once", advice)
     else:
         yield Finding("memory", "ok", found)
 

@@ -1,38 +1,48 @@
 """Keeps the resident memory of the process within its limit, whatever the allocator holds back.
 
 The store counts the bytes of its entries. When value sizes change, the allocator also holds gaps that new entries
-cannot use. The guard therefore watches the resident size, and above a *soft* limit it does three things:
+cannot use. The guard therefore watches the *lasting* size of the process: its private pages, without the buffers that
+the ledger has counted lately. So a passing peak evicts nothing. Above a *soft* limit, the guard does three things:
 
 1. It returns the free pages of the C heap to the system.
 2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit.
 3. It compacts the store (`zephyr.store.compaction`), after which the store gets its memory back.
 
-It also returns the pages of a state file as they are checked, because small entries do not reuse that memory.
+It also keeps the total of the ledger within what the process has left. Buffers may borrow what the store does not
+use, and the store then cannot grow into that.
+
+And it returns the pages of a state file as they are checked, because small entries do not reuse that memory.
 """
 
 from __future__ import annotations
 
 import asyncio
 import gc
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 import structlog
 
 from zephyr.config import Settings
+from zephyr.protocol._accounts import excess_bytes, least_total_bytes
+from zephyr.protocol._ledger import Ledger
 from zephyr.store.store import Store
 from zephyr.system import heap
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
 from zephyr.system.clock import monotonic_s
 
-MARGIN_SHARE = 0.3
-"""The hard limit is `PROCESS_BYTES`, `--memory`, and a margin of this share of `--memory`."""
-assert 1 + MARGIN_SHARE < 1 / CONTAINER_SHARE, "the hard limit of the default --memory is inside the container"
-MARGIN_BYTES_MIN = 90 << 20
-MARGIN_VALUES_MIN = 32
-"""A small node has a wider margin, in bytes and in largest values, so that a burst of requests evicts nothing."""
+PRIVATE_BYTES = 56 << 20
+"""The part of `PROCESS_BYTES` that is no code."""
+MARGIN_SHARE = 1 / 10
+MARGIN_BYTES_MAX = 48 << 20
+"""The hard limit leaves this much of the formula, or of the container, to the program's code and to the kernel."""
 SYSTEM_SHARE_MAX = 0.98
-"""The hard limit is at most this share of the container's limit."""
+"""The most of either that the process plans to use."""
+PEAK_S = 1.0
+"""Buffers count for this long after they were given back, because their objects are freed a little later."""
+PEAK_FACTOR = 1.5
+"""They leave gaps too, and copies of them exist for a moment."""
 SOFT_SHARE = 0.88
 """The soft limit, as a share of the hard one."""
 STORE_SHARE_MIN = 1 / 4
@@ -56,10 +66,12 @@ log: structlog.stdlib.BoundLogger = structlog.get_logger("zephyr")
 
 
 class ResidentLimits(NamedTuple):
-    """The limits of the resident size."""
+    """The limits of the lasting size."""
 
     soft_bytes: int
     hard_bytes: int
+    usable_bytes: int
+    """Including the buffers."""
 
     def store_share(self, resident_bytes: int) -> float:
         """Return the share of its memory that the store may use.
@@ -70,28 +82,46 @@ class ResidentLimits(NamedTuple):
         return 1 - (1 - STORE_SHARE_MIN) * min(max(pressure, 0), 1)
 
 
+def needed_bytes(settings: Settings) -> int:
+    """Return the memory that a node needs: the formula of the manual, and more for a large `--value-max`."""
+    return int(PROCESS_BYTES + settings.memory / CONTAINER_SHARE) + excess_bytes(settings)
+
+
 def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
     """Return the limits of a process that the system kills at `system_bytes`."""
-    margin_bytes = max(settings.memory * MARGIN_SHARE, MARGIN_BYTES_MIN, settings.value_max * MARGIN_VALUES_MIN)
-    hard_bytes = min(PROCESS_BYTES + settings.memory + margin_bytes, system_bytes * SYSTEM_SHARE_MAX)
-    return ResidentLimits(int(hard_bytes * SOFT_SHARE), int(hard_bytes))
+    allowed_bytes = min(needed_bytes(settings), system_bytes)
+    usable_bytes = allowed_bytes * SYSTEM_SHARE_MAX
+    hard_bytes = min(usable_bytes, allowed_bytes - min(allowed_bytes * MARGIN_SHARE, MARGIN_BYTES_MAX))
+    return ResidentLimits(int(hard_bytes * SOFT_SHARE), int(hard_bytes), int(usable_bytes))
 
 
 class MemoryGuard:
     """The guard of a process with one node."""
 
     def __init__(
-        self, settings: Settings, store: Store, processes: int, others: Sequence[Callable[[], None]] = ()
+        self,
+        settings: Settings,
+        store: Store,
+        ledger: Ledger,
+        processes: int,
+        others: Sequence[Callable[[], None]] = (),
     ) -> None:
         """`processes` share the container. `others` compact or drop the lasting objects outside the store."""
         self._others = others
         self._store = store
+        self._total = ledger.total
+        self._total_bytes_min = least_total_bytes(settings)
+        self._peaks: deque[tuple[float, int]] = deque()
+        """The highest use of the ledger between two measurements, with their monotonic seconds."""
         self._limits = resident_limits(settings, process_limit_bytes() // processes)
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
-        self._resident_bytes = self._trimmed_bytes = 0
+        self._lasting_bytes = self._trimmed_bytes = 0
         self._trim_at_s = 0.0
         self._restored_bytes = 0
         """The most memory that a state file has taken since the last trim."""
+        if excess_bytes(settings):
+            detail = "--value-max is large for --memory, so the process needs more than 100 MiB and four thirds of that"
+            log.warning("value-max-needs-memory", needed_mib=(needed_bytes(settings) >> 20) + 1, detail=detail)
 
     async def run(self) -> None:
         """Watch the process until the task is cancelled."""
@@ -99,7 +129,7 @@ class MemoryGuard:
         while True:
             self._return_restored()
             is_pressed = self._adjust()
-            gaps_bytes = self._resident_bytes - PROCESS_BYTES - self._store.bytes_used
+            gaps_bytes = self._lasting_bytes - PRIVATE_BYTES - self._store.bytes_used
             if is_pressed and gaps_bytes > self._gaps_bytes_min and monotonic_s() >= compact_at_s:
                 await self._compact(gaps_bytes)
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust() else REST_MIN_S
@@ -115,19 +145,39 @@ class MemoryGuard:
         self._restored_bytes = max(self._restored_bytes, left_bytes)
 
     def _adjust(self) -> bool:
-        """Measure the process, and set the store's limit. Return whether the process is above its soft limit."""
-        resident_bytes = heap.resident_bytes() or self._resident_bytes
-        began_s, has_grown = monotonic_s(), resident_bytes > self._trimmed_bytes + TRIM_GROWTH_BYTES
-        if resident_bytes > self._limits.soft_bytes and (has_grown or began_s >= self._trim_at_s):
+        """Set the limits of the store and of the buffers. Return whether the process is above its soft limit."""
+        store, total, limits = self._store, self._total, self._limits
+        if (private_bytes := self._measure()) is not None:
+            self._lasting_bytes = max(PRIVATE_BYTES + store.bytes_used, private_bytes - self._passing_bytes())
+        limit_bytes = int(store.bytes_max * limits.store_share(self._lasting_bytes))
+        unused_bytes = max(0, limit_bytes - store.bytes_used)
+        borrowed_bytes = min(unused_bytes, max(0, total.used_bytes - total.planned_bytes))
+        store.memory.limit_bytes = limit_bytes - borrowed_bytes
+        left_bytes = min(total.planned_bytes + unused_bytes, limits.usable_bytes - self._lasting_bytes)
+        total.bytes_max = max(self._total_bytes_min, left_bytes)
+        return self._lasting_bytes > limits.soft_bytes
+
+    def _measure(self) -> int | None:
+        """Return the private size. Above the soft limit, that is after a trim."""
+        private_bytes, began_s = heap.private_bytes(), monotonic_s()
+        if private_bytes is None or private_bytes <= self._limits.soft_bytes:
+            return private_bytes
+        if private_bytes > self._trimmed_bytes + TRIM_GROWTH_BYTES or began_s >= self._trim_at_s:
             heap.trim()
             self._trim_at_s = began_s + (monotonic_s() - began_s) / TRIM_TIME_SHARE
-            resident_bytes = self._trimmed_bytes = heap.resident_bytes() or resident_bytes
-        self._resident_bytes = resident_bytes
-        self._store.memory.limit_bytes = int(self._store.bytes_max * self._limits.store_share(resident_bytes))
-        return resident_bytes > self._limits.soft_bytes
+            private_bytes = self._trimmed_bytes = heap.private_bytes() or private_bytes
+        return private_bytes
+
+    def _passing_bytes(self) -> int:
+        total, peaks, now_s = self._total, self._peaks, monotonic_s()
+        peaks.append((now_s, total.peak_bytes))
+        total.peak_bytes = total.used_bytes
+        while now_s - peaks[0][0] > PEAK_S:
+            peaks.popleft()
+        return int(PEAK_FACTOR * max(size_bytes for _, size_bytes in peaks))
 
     async def _compact(self, gaps_bytes: int) -> None:
-        before_bytes, pause_at_s = self._resident_bytes, 0.0
+        before_bytes, pause_at_s = heap.resident_bytes(), 0.0
         for _ in self._store.compact(gaps_bytes // 2):
             if (paused_s := monotonic_s()) >= pause_at_s:
                 await asyncio.sleep(SLICE_PAUSE_S)

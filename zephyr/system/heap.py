@@ -35,6 +35,15 @@ def resident_bytes() -> int | None:
         return None
 
 
+def private_bytes() -> int | None:
+    """Like `resident_bytes`, without the pages of files, which the system drops before it kills a process."""
+    try:
+        _, resident, shared, *_ = _STATM.read_bytes().split()
+    except OSError:
+        return None
+    return (int(resident) - int(shared)) * mmap.PAGESIZE
+
+
 def trim() -> None:
     """Return the free pages inside the C heap to the system. Only glibc offers this."""
     if _malloc_trim is not None:

@@ -29,6 +29,8 @@ from zephyr.compat.metrics import OLD_METRIC_NAMES
 from zephyr.config import MEMBERS_MAX
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
+from zephyr.protocol._accounts import BUFFERS
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.model import Authority, ClusterView, Instant
@@ -132,6 +134,8 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         "zephyr_saturation_ratio": _gauge(
             "Utilisation of each bounded resource. At 1, requests wait or are rejected.", "resource", series_max=8
         ),
+        "zephyr_buffer_bytes": _gauge("Memory of data in flight, by account.", "account", series_max=len(BUFFERS)),
+        "zephyr_buffer_bytes_max": _gauge("The total that all those accounts share."),
     },
     "Redis clients": {
         "zephyr_redis_connections": _gauge("Open connections of Redis clients. `zephyr_connections` includes them."),
@@ -319,6 +323,7 @@ class Metrics(Collector):
         """Functions of the adapters that return their counts by the name of the metric. Each scrape calls them."""
         self.saturation: dict[str, Callable[[], float]] = {}
         """Functions that return the fill level of each limited resource of the adapters, from 0 to 1."""
+        self.ledger: Ledger | None = None
         self.connections: Callable[[], int] | None = None
         """Returns the number of clients' open connections."""
         self.requests = RequestCounts()
@@ -372,6 +377,10 @@ class Metrics(Collector):
             yield "zephyr_event_loop_lag_seconds", lag_s
         yield from _merged(source() for source in self.sources).items()
         saturation = {resource: share() for resource, share in self.saturation.items()}
+        if self.ledger is not None:
+            yield "zephyr_buffer_bytes", {name: self.ledger.accounts[name].used_bytes for name in BUFFERS}
+            yield "zephyr_buffer_bytes_max", self.ledger.total.bytes_max
+            saturation["buffers"] = self.ledger.total.share()
         if self.node is not None and self.now is not None:
             node = self.node.status(self.now())
             if self.connections is not None:

@@ -1,8 +1,8 @@
 """The commands of a read on a large collection, part by part, and their replies so far.
 
 All parts run on one state of the body, so together they are atomic. A part holds the replies to some of the commands.
-A listing takes as many parts as it has windows (`zephyr.redis.listings`). Any other long command is one part, which
-runs in slices.
+A listing takes as many parts as it has windows (`zephyr.redis.listings`), and so does any other long reply.
+No owner therefore holds much more than a part, and the coordinator reserves its memory part by part.
 """
 
 from __future__ import annotations
@@ -17,8 +17,17 @@ from zephyr.protocol.operations import BodyReplies, ReadBody
 from zephyr.redis.blocks import Block, replies_exceed, reply_bytes_max, running
 from zephyr.redis.commands import COMMANDS
 from zephyr.redis.draft import Draft
-from zephyr.redis.listings import Windows
-from zephyr.redis.replies import Error, Reply, pack_reply, reply_bytes, unpack_reply
+from zephyr.redis.listings import Windows, compacted
+from zephyr.redis.replies import (
+    ITEM_BYTES,
+    RESP_ITEM_BYTES,
+    Error,
+    Reply,
+    growth_bytes,
+    pack_reply,
+    reply_bytes,
+    unpack_reply,
+)
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import without_change
@@ -45,7 +54,7 @@ class Part:
         return BodyReplies(pack_reply(self.replies), self.following)
 
 
-def part_of(key: Draft, block: Block, start: int, bytes_max: int) -> Work[Part]:
+def part_of(key: Draft, block: Block, start: int, bytes_max: int, *, windows_picks: bool) -> Work[Part]:
     """Make the replies to the first commands. The first of all continues at `start`."""
     replies: list[Reply] = []
     size_bytes = 0
@@ -54,10 +63,13 @@ def part_of(key: Draft, block: Block, start: int, bytes_max: int) -> Work[Part]:
         if command is None or not command.is_read:
             replies.append(Error("ERR the key's owner does not know this read"))
             continue
-        key.window_start, key.window_following = start if command.is_listing else -1, 0
+        has_windows = command.is_listing or start > 0 or windows_picks
+        key.window_start, key.window_following = start if has_windows else -1, 0
         key.renew()
         result = yield from running(key, [words], bytes_max)
         reply: Reply = result if isinstance(result, Error) else result[0]
+        if key.window_following and command.is_random and replies:
+            break  # Only the first command of a part can repeat its random numbers.
         replies.append(reply)
         size_bytes += reply_bytes(reply)
         start = 0
@@ -75,6 +87,9 @@ class Reading:
         """Where the listing of the next command continues."""
         self.size_bytes = 0
         """The size of the replies, while more are to come."""
+        self._growth_bytes = 0
+        """What they take more when they are encoded for their client."""
+        self._windows_bytes = 0
         self._request = request
         self._value_max = value_max
         self._replies: list[Reply] = []
@@ -94,14 +109,14 @@ class Reading:
         request, done = self._request, len(self._replies)
         return ReadBody(request.key, self.head, encode(self.next_commands()), request.seed ^ done, self.start)
 
-    def next_part(self, body: Body, now_unix_ms: int, meter: Meter) -> Work[Part]:
-        """Make the next replies."""
+    def next_part(self, body: Body, now_unix_ms: int, meter: Meter, *, windows_picks: bool = True) -> Work[Part]:
+        """Make the next replies. `windows_picks` tells whether the cluster has `features.WINDOWED_PICKS`."""
         request, done, entry = self._request, len(self._replies), unpack_entry(self.head)
         assert entry is not None
         key = Draft(entry.with_body(body), now_unix_ms, self._value_max, request.seed ^ done)
         key.meter = meter
         bytes_max = min(reply_bytes_max(self._value_max), PAYLOAD_BYTES_MAX - PART_BYTES_USUAL)
-        return part_of(key, self.next_commands(), self.start, bytes_max)
+        return part_of(key, self.next_commands(), self.start, bytes_max, windows_picks=windows_picks)
 
     def is_last(self, part: Part) -> bool:
         """Return whether the next part is the last."""
@@ -124,20 +139,44 @@ class Reading:
         """Add a part. Raises `ValueError` if it does not fit to the earlier ones."""
         if following and len(replies) == 1 and following <= self.start:
             raise ValueError("no progress")
+        is_only_part = not self.size_bytes and not following and len(replies) == len(self._request.commands)
         for at, reply in enumerate(replies):
             is_whole = not following or at < len(replies) - 1
             if isinstance(reply, Error) or (is_whole and self._windows is None):
-                self._replies.append(reply)
-                self._windows = None
-                continue
-            self._windows = self._windows or Windows(self._request.protocol)
-            self._windows.add(reply)
-            if is_whole:
-                self._replies.append(self._windows.reply())
-                self._windows = None
+                self._end_command(reply if is_only_part or self._request.protocol else compacted(reply))
+            else:
+                self._add_window(reply, is_last=is_whole)
         self.start = 0 if self._windows is None else following
         if len(self._replies) < len(self._request.commands):
             self.size_bytes += reply_bytes(replies)
+
+    def _add_window(self, window: Reply, *, is_last: bool) -> None:
+        windows = self._windows = self._windows or Windows(self._request.protocol)
+        windows.add(window)
+        command = COMMANDS.get(self._request.commands[len(self._replies)][0].lower())
+        if command is None or not command.is_listing:
+            self._windows_bytes += reply_bytes(window) - ITEM_BYTES
+        if self._windows_bytes > (bytes_max := reply_bytes_max(self._value_max)):
+            self._end_command(replies_exceed(bytes_max))
+        elif is_last:
+            self._end_command(windows.reply())
+
+    def _end_command(self, reply: Reply) -> None:
+        self._replies.append(reply)
+        self._growth_bytes += growth_bytes([reply])
+        self._windows, self._windows_bytes = None, 0
+
+    def reserves(self, outcome: Outcome) -> bool:
+        """Reserve the memory of the replies so far, and of the next part. If that fails, the outcome says so."""
+        request, count = self._request, 0 if self._windows is None else self._windows.count
+        size_bytes = self.size_bytes + self._growth_bytes + count * RESP_ITEM_BYTES + PART_BYTES_USUAL
+        if request.reserve is None or size_bytes <= request.reserved_bytes:
+            return True
+        if not request.reserve(size_bytes - request.reserved_bytes, request.is_first):
+            outcome.missing_bytes = size_bytes
+            return False
+        request.reserved_bytes = size_bytes
+        return True
 
     def completes(self, outcome: Outcome) -> bool:
         """Put the replies into the outcome of the read, if no further part is needed. Return whether that is so."""

@@ -13,6 +13,7 @@ from typing import Final
 
 from zephyr.node import Node
 from zephyr.protocol import features
+from zephyr.protocol._ledger import Account
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis._lua.interpreter import Interpreter, script_sha
@@ -20,7 +21,6 @@ from zephyr.redis._lua.kinds import is_plainly_atomic
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.publishing import may_publish
 
-CACHE_BYTES_MAX: Final = 4 << 20
 SCRIPT_OVERHEAD_BYTES: Final = 256
 CLEARING_MAX: Final = 4
 """Limit of the scripts that clear or remove at the same time, each with an interpreter."""
@@ -46,11 +46,11 @@ class ClearingLimits:
 class ScriptCache:
     """The texts of scripts by their SHA. The least recently used ones make room; clients then send them again."""
 
-    def __init__(self) -> None:
+    def __init__(self, account: Account) -> None:
         self.texts: OrderedDict[bytes, bytes] = OrderedDict()
         self.plain: set[bytes] = set()
         """Those of the texts that need no trial to be known as atomic."""
-        self._size_bytes = 0
+        self._account = account
         self._interpreter: Scripts | None = None
         self.share: Callable[[bytes | None], None] = lambda _text: None
 
@@ -88,12 +88,12 @@ class ScriptCache:
 
     def _keep(self, sha: bytes, text: bytes) -> None:
         self.texts[sha] = text
-        self._size_bytes += len(text) + SCRIPT_OVERHEAD_BYTES
+        self._account.add(len(text) + SCRIPT_OVERHEAD_BYTES)
         if is_plainly_atomic(text):
             self.plain.add(text)
-        while self._size_bytes > CACHE_BYTES_MAX:
+        while self._account.used_bytes > self._account.bytes_max:
             oldest = self.texts.popitem(last=False)[1]
-            self._size_bytes -= len(oldest) + SCRIPT_OVERHEAD_BYTES
+            self._account.add(-len(oldest) - SCRIPT_OVERHEAD_BYTES)
             self.plain.discard(oldest)
 
     def get(self, sha: bytes) -> bytes | None:
@@ -116,4 +116,4 @@ class ScriptCache:
         """Forget all scripts."""
         self.texts.clear()
         self.plain.clear()
-        self._size_bytes = 0
+        self._account.add(-self._account.used_bytes)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from typing import Any
 
 from zephyr.api import errors
 from zephyr.api.admission import Caller
@@ -24,16 +24,13 @@ from zephyr.api.resp.wire.packed_keys import PackedKeys
 from zephyr.api.resp.wire.pushes import Backlogs
 from zephyr.config import parse_address
 from zephyr.protocol.keys import Key, in_database
-from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max, memory_shares
+from zephyr.protocol.limits import CLIENT_BATCH_BYTES_MAX, key_list_bytes_max
 from zephyr.protocol.model import Address, Failure
 from zephyr.protocol.posts import CHANNEL
 from zephyr.redis.replies import Error
 from zephyr.system.clock import monotonic_s
 from zephyr.telemetry.metrics import Value
 from zephyr.telemetry.troubles import Sender
-
-MONITOR_BYTES_MAX: Final = 8 << 20
-"""Limit of the lines that the monitors of a node have not read."""
 
 
 class Shared:
@@ -42,7 +39,7 @@ class Shared:
     def __init__(self, listener: Listener) -> None:
         self.listener = listener
         self.commands = listener.commands
-        settings = self.commands.settings
+        settings, accounts = self.commands.settings, self.commands.admission.ledger.accounts
         self.bound_address: Address = settings.redis
         self.cluster_address: Address = settings.redis_cluster_port
         self.sentinel_address: Address = settings.redis_sentinel_port
@@ -50,7 +47,7 @@ class Shared:
         """Limit of the memory of one command, and of one part of a transaction."""
         self.key_list_bytes_max = key_list_bytes_max(settings)
         self.started = self.commands.now()
-        self.scripts = ScriptCache()
+        self.scripts = ScriptCache(accounts["scripts"])
         self.clearing = ClearingLimits()
         self.topology: Topology | None = None
         """None while the node starts, and if it takes no cluster clients."""
@@ -64,8 +61,8 @@ class Shared:
         self.splits = dict.fromkeys(("exec", "mset", "del", "unlink", "rename", "copy", "eval"), 0)
         """Commands that Redis would run atomically, and that took several steps here."""
         self._seed = secrets.randbits(60)
-        self.backlogs = Backlogs(memory_shares(settings).responses)
-        self.monitor_backlogs = Backlogs(MONITOR_BYTES_MAX)
+        self.backlogs = Backlogs(accounts["pushes"])
+        self.monitor_backlogs = Backlogs(accounts["monitors"])
         """Apart from those of subscribers, so that a slow monitor takes none of their room."""
         self.delivered_count = 0
         self.long_work = asyncio.Lock()

@@ -33,6 +33,7 @@ from zephyr.redis.replies import (
     Reply,
     error_of,
     one_line,
+    opened,
 )
 from zephyr.ring.slots import key_slot
 from zephyr.store.slices import Sliced, Work, is_work
@@ -177,7 +178,7 @@ def _aside(interpreter: Interpreter, work: Work[Reply]) -> Work[Reply]:
             interpreter.rewind(used_s)  # The command may fail.
             is_done = command.advance()
         interpreter.rewind(used_s)
-    return command.result()
+    return opened(command.result())
 
 
 def _call(key: Draft, name: bytes | None, words: Words, *, may_write: bool) -> Any:

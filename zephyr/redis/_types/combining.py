@@ -1,19 +1,27 @@
 """How a command on several keys makes one reply of those for each key.
 
-Sets can have millions of members, so each function is a generator that pauses after each full `ITEMS_PER_STEP`.
+Sets can have millions of members, so each function is a generator that pauses after each piece. Long replies
+are `Packed`, and free their sources as they grow. Sets are spread over *buckets* by a hash of their members, and only
+one bucket at a time becomes Python objects.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Generator, Iterator
 from typing import Any, Final, TypeAlias
+from zlib import crc32
 
-from zephyr.redis.replies import OK, Array, Reply
+from zephyr.redis.replies import OK, Array, Packed, Reply, pieces_of, reply_bytes
+from zephyr.store.slices import at_once
 
 Combining: TypeAlias = Generator[None, None, Reply]
 Combine: TypeAlias = Callable[[list[Any]], Combining]
 
 ITEMS_PER_STEP: Final = 2048
+BUCKET_BYTES_USUAL: Final = 256 << 10
+"""The packed size of a bucket. That is at most 50,000 different members."""
+_EMPTY: Final = Array([], is_pairs=False)
 
 
 def _pieces(items: list[Any]) -> Iterator[list[Any]]:
@@ -39,53 +47,87 @@ def all_ok(_replies: list[Any]) -> Combining:
 
 def joined(arrays: list[Any]) -> Combining:
     """MGET."""
-    values: list[Reply] = []
-    for piece in _pieces(arrays):
-        values += [array[0] for array in piece]
-        if len(piece) == ITEMS_PER_STEP:
-            yield
+    if len(arrays) < ITEMS_PER_STEP:
+        return [array[0] for array in arrays]
+    values = Packed([])
+    for piece in pieces_of(_taking_values(arrays)):
+        values.add(piece)
+        yield
     return values
+
+
+def _taking_values(arrays: list[Any]) -> Iterator[Any]:
+    arrays.reverse()
+    while arrays:
+        yield arrays.pop()[0]
 
 
 def union(sets: list[Any]) -> Combining:
     """SUNION."""
-    seen: set[bytes] = set()
-    members: list[bytes | float] = []
-    for place, one in enumerate(sets):
-        for piece in _pieces(one.items):
-            members += [member for member in piece if member not in seen]
-            if place < len(sets) - 1:
-                seen.update(piece)
-            if len(piece) == ITEMS_PER_STEP:
-                yield
-    return Array(members, is_pairs=False)
+    return _combining(sets, None)
 
 
 def intersection(sets: list[Any]) -> Combining:
     """SINTER."""
-    return _filtered(sets, keeps_common=True)
+    return _combining(sets, len(sets) - 1)
 
 
 def difference(sets: list[Any]) -> Combining:
     """SDIFF."""
-    return _filtered(sets, keeps_common=False)
+    return _combining(sets, 0)
 
 
-def _filtered(sets: list[Any], *, keeps_common: bool) -> Combining:
-    """Return the members of the first set that each other set has, or that none has."""
-    members: list[bytes | float] = sets[0].items
-    for other in sets[1:]:
-        if not members:
-            break
-        theirs: set[Any] = set()
-        for piece in _pieces(other.items):
-            theirs.update(piece)
-            if len(piece) == ITEMS_PER_STEP:
-                yield
-        left: list[bytes | float] = []
-        for piece in _pieces(members):
-            left += [member for member in piece if (member in theirs) == keeps_common]
-            if len(piece) == ITEMS_PER_STEP:
-                yield
-        members = left
-    return Array(members, is_pairs=False)
+def _combining(sets: list[Any], in_others: int | None) -> Combining:
+    """Return the members of the first set that are in exactly so many others; for None, those of any set."""
+    size_bytes = 0
+    for one in sets:
+        size_bytes += reply_bytes(one)
+        if size_bytes >= BUCKET_BYTES_USUAL:
+            yield
+    if size_bytes < BUCKET_BYTES_USUAL:
+        return at_once(_selecting(sets, in_others, 1)).opened()
+    return (yield from _selecting(sets, in_others, size_bytes // BUCKET_BYTES_USUAL + 1))
+
+
+def _selecting(sets: list[Any], in_others: int | None, bucket_count: int) -> Generator[None, None, Packed]:
+    firsts = yield from _spreading(sets[:1], bucket_count)
+    others = yield from _spreading(sets[1:], bucket_count)
+    result = Packed(_EMPTY)
+    for number in range(bucket_count):
+        members: dict[Any, None] = {}
+        counts: Counter[Any] = Counter()
+        for piece in firsts[number].taking():
+            members.update(dict.fromkeys(piece))
+            yield
+        for piece in others[number].taking():
+            counts.update(piece)
+            yield
+        if in_others is None:
+            result.add([*members, *[member for member in counts if member not in members]])
+        else:
+            result.add([member for member in members if counts.get(member, 0) == in_others])
+    return result
+
+
+def _spreading(sets: list[Any], bucket_count: int) -> Generator[None, None, list[Packed]]:
+    buckets = [Packed(_EMPTY) for _ in range(bucket_count)]
+    unpacked: list[list[bytes]] = [[] for _ in range(bucket_count)]
+    unpacked_bytes = 0
+    for one in sets:
+        for piece in one.taking() if type(one) is Packed else _pieces(one.items):
+            for member in piece:
+                unpacked[crc32(member) % bucket_count].append(member)
+                unpacked_bytes += len(member) + 2
+            if unpacked_bytes >= BUCKET_BYTES_USUAL:
+                _pack(unpacked, buckets)
+                unpacked_bytes = 0
+            yield
+        yield
+    _pack(unpacked, buckets)
+    return buckets
+
+
+def _pack(unpacked: list[list[bytes]], buckets: list[Packed]) -> None:
+    for number, members in enumerate(unpacked):
+        buckets[number].add(members)
+        members.clear()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis._types.collection import Collection, Kind, Members
-from zephyr.redis._types.members import draw, each, joined, listed, open_members, put_all, random_options, remove_all
+from zephyr.redis._types.members import draw, joined, listed, open_members, picked, put_all, random_options, remove_all
 from zephyr.redis._types.packed import PackedMembers
 from zephyr.redis._types.scans import scan_page
 from zephyr.redis.arguments import add, integer, wrong_arity
@@ -106,7 +106,7 @@ def hget(key: Draft, field: bytes) -> Reply:
 @HASHES.command("hmget", -3, FAST_READ, version=2)
 def hmget(key: Draft, *names: bytes) -> Work[list[Any]]:
     """HMGET key field [field ...]."""
-    return each(key, names, _fields(key).get)
+    return picked(key, names, _fields(key).get)
 
 
 @HASHES.command("hexists", 3, FAST_READ, version=2, is_brief=True)

@@ -6,6 +6,7 @@ Each loop over members is here, as `Work`. It pauses when a slice is full, and c
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any, Final
 
 from msgspec.msgpack import encode
@@ -15,12 +16,14 @@ from zephyr.redis._types.large import LargeMembers
 from zephyr.redis._types.packed import PackedRanked
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
-from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes, reply_bytes
+from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Packed, Reply, packed_bytes, reply_bytes
 from zephyr.store.record import ValueType
 from zephyr.store.slices import ITEM_WORK, Work
 
 DRAW_WORK: Final = 32 * ITEM_WORK
 """The work of choosing one member at random."""
+WINDOW_BYTES_USUAL: Final = 512 << 10
+"""A window of `picked` ends with the argument that reaches this. Each window needs the whole command again."""
 SORTED_IN_PLACE_MAX: Final = 4096
 """With more new members, a sorted set turns large before it takes them. Each would move all later ones."""
 
@@ -87,6 +90,38 @@ def each(key: Draft, arguments: Sequence[Any], find: Callable[[Any], Any]) -> Wo
         if key.pauses(2 * ITEM_WORK):
             yield
     return items
+
+
+def picked(
+    key: Draft, arguments: Sequence[Any], find: Callable[[Any], Any], beside: Callable[[bytes], Any] | None = None
+) -> Work[list[Any]]:
+    """Like `each`, for items that may be large. It makes one window, and `beside` finds the item that follows each."""
+    items: list[Any] = []
+    end_bytes = key.room_bytes - WINDOW_BYTES_USUAL
+    for at in range(max(0, key.window_start), len(arguments)):
+        if key.window_start >= 0 and key.room_bytes <= end_bytes:
+            key.window_following = at
+            break
+        items.append(find(arguments[at]))
+        key.reserve(reply_bytes(items[-1]))
+        if beside is not None:
+            items.append(beside(items[-1]))
+            key.reserve(reply_bytes(items[-1]))
+        if key.pauses(2 * ITEM_WORK):
+            yield
+    return items
+
+
+def popping(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]], *, is_pairs: bool) -> Work[Reply]:
+    """Like `joined`, for the reply to an update, which has no windows. One of several pieces is `Packed`."""
+    array = Packed(Array([], is_pairs))
+    for piece in pieces:
+        more, before_bytes = shown(piece), array.size_bytes
+        array.add(more)
+        key.reserve(array.size_bytes - before_bytes)
+        if key.pauses(2 * len(more) * ITEM_WORK):
+            yield
+    return array if len(array.pieces) > 1 else array.opened()
 
 
 def joined(key: Draft, pieces: Iterator[Any], shown: Callable[[Any], list[Any]]) -> Work[list[Any]]:
@@ -166,24 +201,25 @@ def random_options(words: tuple[bytes, ...], option: bytes) -> tuple[int, bool]:
     return count, len(words) == 2
 
 
-def sample(key: Draft, members: Members, count: int) -> Work[list[Any]]:
+def sample(key: Draft, members: Members, count: int, beside: Callable[[bytes], Any] | None = None) -> Work[list[Any]]:
     """Draw up to `count` different members at random. For a negative count, draw that many, with repetitions."""
     total = members.count()
     if count >= total or not total:
-        return joined(key, listed(key, members), list)
+        return joined(key, listed(key, members), list if beside is None else partial(_paired, beside))
     key.allow(abs(count) * DRAW_WORK)
     numbered = 0 if isinstance(members, LargeMembers) else total
     key.meter.work += 4 * abs(count) * ITEM_WORK + numbered * ITEM_WORK // 16
     indexes = key.random().sample(range(total), count) if count >= 0 else key.random().choices(range(total), k=-count)
-    return each(key, indexes, members.member_at)
+    return picked(key, indexes, members.member_at, beside)
+
+
+def _paired(beside: Callable[[bytes], Any], piece: dict[bytes, bytes]) -> list[Any]:
+    return [item for member in piece for item in (member, beside(member))]
 
 
 def draw(key: Draft, members: Members, count: int | None, shown: Callable[[bytes], Any] | None = None) -> Work[Reply]:
     """Make the reply of SRANDMEMBER or its like. `shown` finds the item that follows a member."""
-    chosen = yield from sample(key, members, 1 if count is None else count)
+    chosen = yield from sample(key, members, 1 if count is None else count, shown)
     if shown is None:
         return next(iter(chosen), None) if count is None else chosen
-    values = yield from each(key, chosen, shown)
-    items = chosen + values
-    items[::2], items[1::2] = chosen, values
-    return Array(items, is_pairs=True)
+    return Array(chosen, is_pairs=True)

@@ -15,6 +15,7 @@ from zephyr.redis._types.members import (
     joined,
     listed,
     open_members,
+    popping,
     put_all,
     random_options,
     remove_all,
@@ -82,6 +83,10 @@ def spop(key: Draft, *words: bytes) -> Work[Reply]:
         raise CommandError(SYNTAX_ERROR)
     count = count_of(words[0]) if words else 1
     members = _members(key)
+    if words and count >= members.count():
+        popped = yield from popping(key, listed(key, members), list, is_pairs=False)
+        key.vacate()
+        return popped
     chosen = yield from sample(key, members, count)
     if len(chosen) == members.count():
         key.vacate()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from msgspec.msgpack import encode
 
 from zephyr.redis._types.collection import SCORE_BYTES, Collection, Kind, Ranked
-from zephyr.redis._types.members import draw, each, joined, put_all, random_options, rank_pieces, remove_all
+from zephyr.redis._types.members import draw, each, joined, popping, put_all, random_options, rank_pieces, remove_all
 from zephyr.redis._types.packed import PackedRanked, decode_array
 from zephyr.redis._types.pruning import prune
 from zephyr.redis._types.scans import scan_page
@@ -366,6 +366,7 @@ def _pop(key: Draft, words: tuple[bytes, ...], *, is_reverse: bool) -> Work[Repl
     count = min(count, members.count())
     start = members.count() - count if is_reverse else 0
     key.allow(count * ITEM_WORK)
-    popped = yield from joined(key, rank_pieces(members, start, start + count, is_reverse=is_reverse), _scored)
+    pieces = rank_pieces(members, start, start + count, is_reverse=is_reverse)
+    popped: Reply = yield from popping(key, pieces, _scored, is_pairs=True) if words else joined(key, pieces, _scored)
     yield from prune(key, members, start, start + count)
-    return Array(popped, is_pairs=True) if words else popped
+    return popped

@@ -14,7 +14,6 @@ from typing import Any, Final
 from zephyr.protocol import features
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.keys import Key
-from zephyr.protocol.limits import memory_shares
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest, RingVersion
 from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, bad_request, call_of
 from zephyr.protocol.peer import Status
@@ -22,7 +21,7 @@ from zephyr.replication.jobs import Context, Job, refused
 from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.reads import Read
 from zephyr.replication.requests import REQUESTS_MAX
-from zephyr.store._scheduler import Deferred, Kind, Scheduler, Task
+from zephyr.store._scheduler import Deferred, Kind, Task
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import record_is_valid
@@ -45,8 +44,9 @@ _TOO_MANY: Final = "too many long reads of large collections are waiting"
 class _PartTask(Task):
     """One part of a reading, on a body of this node."""
 
-    def __init__(self, scheduler: Scheduler, reading: Reading, body: Body, now_unix_ms: int) -> None:
-        self._scheduler = scheduler
+    def __init__(self, context: Context, reading: Reading, body: Body, now_unix_ms: int) -> None:
+        self._scheduler = context.scheduler
+        self._windows_picks = context.calls.has(features.WINDOWED_PICKS)
         self.reading = reading
         self.body = body
         self.work = 0
@@ -61,7 +61,9 @@ class _PartTask(Task):
     def next_slice(self) -> Part | None:
         """Run a slice. Return the part after the last."""
         meter, work_before = self._meter, self._meter.work
-        sliced = self._sliced = self._sliced or Sliced(self.reading.next_part(self.body, self._now_unix_ms, meter))
+        sliced = self._sliced = self._sliced or Sliced(
+            self.reading.next_part(self.body, self._now_unix_ms, meter, windows_picks=self._windows_picks)
+        )
         has_ended = sliced.advance()
         self.work = meter.work - work_before
         self._scheduler.spend(self.work)
@@ -91,10 +93,6 @@ class BodyReads:
         self.context = context
         self._bodies = context.replica.store.bodies
         self._scheduler = context.scheduler
-        self._listing: dict[BodyRead, int] = {}
-        """The reads that need further parts -> the size of their replies so far. The oldest comes first."""
-        self._listed_bytes = 0
-        self._listed_bytes_max = memory_shares(context.settings).responses
 
     def offer(self, services: Services) -> None:
         """Register the operation that reads a body."""
@@ -110,7 +108,7 @@ class BodyReads:
         return (
             None
             if body is None
-            else _PartTask(self._scheduler, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+            else _PartTask(self.context, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
         )
 
     def first_slice(self, task: _PartTask) -> Part | None:
@@ -154,16 +152,6 @@ class BodyReads:
         if not reading.is_last(part):
             self.pin(reading)
         return part.message()
-
-    def has_room(self, read: BodyRead, size_bytes: int) -> bool:
-        """Count the replies of an unfinished read. Return whether it may go on, as the oldest always may."""
-        self._listed_bytes += size_bytes - self._listing.get(read, 0)
-        self._listing[read] = size_bytes
-        return self._listed_bytes <= self._listed_bytes_max or read is next(iter(self._listing))
-
-    def release(self, read: BodyRead) -> None:
-        """Stop counting the replies of a read."""
-        self._listed_bytes -= self._listing.pop(read, 0)
 
 
 class BodyRead(Job[ReadRequest]):
@@ -262,7 +250,7 @@ class BodyRead(Job[ReadRequest]):
     def _go_on(self, now: Instant) -> None:
         """End with the last part, or let the event loop turn before the next one."""
         self.state, self._lacking = "idle", ()
-        if self._reading.completes(self._found):
+        if self._reading.completes(self._found) or not self._reading.reserves(self._found):
             self.end(self._found, now)
         else:
             self.deadline_s = max(self.deadline_s, now.monotonic_s + self.context.settings.request_timeout)
@@ -273,11 +261,8 @@ class BodyRead(Job[ReadRequest]):
         if now.monotonic_s >= self.deadline_s:
             self.end(self.timed_out(), now)
         elif self._is_stale:
-            self._reads.release(self)
             self.wake_at(self.deadline_s)
             Read(self.context, self.request, self.slot, self.deadline_s, self._on_read).start(now)
-        elif self._reading.size_bytes and not self._reads.has_room(self, self._reading.size_bytes):
-            self.wake_at(now.monotonic_s + PAUSE_S)
         else:
             self._ask_next(now)
 
@@ -292,11 +277,4 @@ class BodyRead(Job[ReadRequest]):
 
     def timed_out(self) -> Outcome:
         """Return the outcome after the deadline."""
-        if self._reading.size_bytes and not self._lacking:
-            return refused("other long replies have left no room for this one in time", Failure.OVERLOADED)
         return refused("no owner that has the collection answered in time; others are still fetching it")
-
-    def end(self, outcome: Outcome, now: Instant) -> None:
-        """Report the outcome."""
-        self._reads.release(self)
-        super().end(outcome, now)

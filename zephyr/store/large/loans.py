@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Final
 
+from zephyr.protocol._accounts import STORE_PARTS
 from zephyr.store.large.body import Body
-
-LOANS_SHARE: Final = 1 / 4
-"""Share of the store for all loans. A larger one runs alone."""
 
 
 class Loan:
@@ -25,7 +22,8 @@ class Loans:
 
     def __init__(self, memory_bytes: int, on_change: Callable[[], None]) -> None:
         self.bytes_used = 0
-        self._bytes_max = int(memory_bytes * LOANS_SHARE)
+        self._bytes_max = STORE_PARTS["copies"].of(memory_bytes)
+        """A larger loan runs alone."""
         self._on_change = on_change
         self._waiting: dict[Loan, None] = {}
         self._granted: dict[Loan, None] = {}

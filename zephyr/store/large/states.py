@@ -17,18 +17,16 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from zephyr.protocol._accounts import STORE_PARTS
 from zephyr.store.large.body import Body
 from zephyr.store.large.ordered import EMPTY, Ordered
 from zephyr.store.large.sharing import Unfreed, unshared_bytes
 
-PAST_SHARE: Final = 1 / 64
 PAST_MS: Final = 3000
 PINS_MAX: Final = 256
 """Limit of pinned states, and of lent ones."""
 PIN_MS: Final = 3000
 IDLE_MS: Final = 500
-PINNED_SHARE: Final = 1 / 16
-"""Up to this share of the store, pinned states that are not idle displace values."""
 KEPT_BYTES: Final = 240
 """Memory of a kept state or step beside its content."""
 DOUBTFUL_SHARE: Final = 1 / 64
@@ -66,8 +64,9 @@ class States:
         self.recent_bytes = 0
         self.pinned_bytes = 0
         """Memory of the kept states that are not recent."""
-        self._recent_bytes_max = int(memory_bytes * PAST_SHARE)
-        self._pinned_bytes_max = int(memory_bytes * PINNED_SHARE)
+        self._recent_bytes_max = STORE_PARTS["revisions"].of(memory_bytes)
+        self._pinned_bytes_max = STORE_PARTS["pins"].of(memory_bytes)
+        """Up to this size, pinned states that are not idle displace values."""
         self._unfreed = unfreed
         self._now_ms = 0
         self._recent: deque[tuple[bytes, int]] = deque()

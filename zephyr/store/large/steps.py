@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from zephyr.protocol._accounts import STORE_PARTS
 from zephyr.store.large.head import base_of, state_of
 from zephyr.store.large.holding import Holding, Lack
 from zephyr.store.large.states import KEPT_BYTES
 
-LOG_SHARE: Final = 1 / 64
 LOG_MS: Final = 60_000
-BACKLOG_SHARE: Final = 1 / 8
 
 
 class Log:
@@ -19,7 +18,7 @@ class Log:
 
     def __init__(self, memory_bytes: int) -> None:
         self.bytes_used = 0
-        self._bytes_max = int(memory_bytes * LOG_SHARE)
+        self._bytes_max = STORE_PARTS["deltas"].of(memory_bytes)
         self._now_ms = 0
         self._queue: deque[tuple[Holding, bytes, int, int]] = deque()
         """(holding, state, size, unix ms) for each step."""
@@ -47,7 +46,7 @@ class Backlogs:
 
     def __init__(self, memory_bytes: int) -> None:
         self.bytes_used = 0
-        self._bytes_max = int(memory_bytes * BACKLOG_SHARE)
+        self._bytes_max = STORE_PARTS["backlogs"].of(memory_bytes)
 
     def has_room(self) -> bool:
         """Return whether the step of another head may wait."""

@@ -125,10 +125,7 @@ class _KeysReply:
         self._size_bytes += len(piece)
         if self._size_bytes > (bytes_max := session.api.key_list_bytes_max):
             raise RefusedError(errors.ANSWER_TOO_LARGE, f"the keys exceed {bytes_max} bytes (see --memory): use SCAN")
-        if piece and not session.caller.room.take(len(piece)):
-            if 2 * self._size_bytes > admission.responses.bytes_max:  # Others would wait for the room that it holds.
-                raise RefusedError(errors.OVERLOADED, "another long reply is under way")
-            await admission.room(session.caller, len(piece))
+        await admission.reserve(session.caller, len(piece))
         self.count += len(names)
         self.pieces.append(piece)
         await session.pass_heavy_gate(Stage.RUNNING)

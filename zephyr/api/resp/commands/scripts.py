@@ -76,7 +76,7 @@ def run_here(session: Session, spec: Spec, words: list[bytes], *, has_room: bool
 
 async def run_with_room(session: Session, spec: Spec, words: list[bytes], dropped: NoRoom) -> object:
     """Run such a script again, which is safe because it changes nothing. Raises `RefusedError`."""
-    await session.commands.admission.room(session.caller, dropped.size_bytes)
+    await session.commands.admission.reserve(session.caller, dropped.size_bytes)
     return run_here(session, spec, words, has_room=True)
 
 

@@ -6,8 +6,8 @@ A read of a few keys gives them all at once, and slides. A barrier gives them in
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator
-from typing import Final
+from collections.abc import Container, Coroutine, Generator
+from typing import Any, Final
 
 from zephyr.api import errors
 from zephyr.api.batch import AT_ONCE_MAX, TOO_LATE, VALUES_BYTES_MAX
@@ -24,7 +24,8 @@ from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import Kind
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteRequest
-from zephyr.redis.replies import CommandError, Error, Reply, reply_bytes
+from zephyr.redis.listings import compacted
+from zephyr.redis.replies import CommandError, Error, Reply, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
 from zephyr.store.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
@@ -32,7 +33,12 @@ from zephyr.system.clock import monotonic_s
 LIGHT_KEYS_MAX: Final = 32
 """More keys pass the gate of batches."""
 KEYS_AT_ONCE_MAX: Final = 1024
-"""A command that runs alone has shares for this many keys at a time. Each takes about 700 bytes."""
+"""A command has shares for this many keys at a time, beside those that its transaction uses again."""
+SHARE_BYTES: Final = 600
+KEY_REPLY_BYTES: Final = 96
+"""The memory of a share, and of what remains of it until its command replies."""
+UNPACKED_BYTES_MAX: Final = 256 << 10
+"""Beyond this much of replies, further ones are kept as `Packed`."""
 SHORT_BLOCK_MAX: Final = 8
 """More reads of one key run in slices, after all keys have been read."""
 SETS_BYTES_MAX: Final = 32 << 20
@@ -50,6 +56,8 @@ class Gathering(Group):
         """Those that have not run."""
         self.steps = 0
         """The number of atomic steps so far."""
+        self.reused: Container[bytes] | None = None if alone is None else ()
+        """The names that several commands use, if that is known. The share of any other is complete at once."""
         self._session = session
         self._window: SlidingWindow = session.window
         self._stage = stage
@@ -95,30 +103,42 @@ class Gathering(Group):
     # --- a barrier ----------------------------------------------------------------------------------
 
     async def add(self, command: OnKeys) -> Pending:
-        """Add a command to the share of each of its keys. If it is alone, full parts run at once."""
+        """Add a command to the share of each of its keys. Of a wide command, complete shares run at once."""
         session, pending = self._session, Pending(command, self.bytes_max)
+        reused = self.reused if command.count > KEYS_AT_ONCE_MAX else None
+        complete: dict[Key, Share] = {}
+        if reused is not None and not command.spec.may_write:
+            await session.commands.admission.reserve(session.caller, command.count * KEY_REPLY_BYTES)
         for name, words in command.shares():
-            if self._alone is not None and len(self.shares) >= KEYS_AT_ONCE_MAX:
+            if len(complete) >= KEYS_AT_ONCE_MAX:
                 served = pending.served
-                await self.run()
+                await self._run([*complete.values()])
+                complete = {}
                 pending.collect()
                 if pending.served == served:  # Each further part would wait for its deadlines too.
                     break
-            key = session.key(name)
-            share = self.shares.get(key)
+            key, shares = session.key(name), self.shares if reused is None or name in reused else complete
+            share = shares.get(key)
             if share is None:
-                share = self.shares[key] = Share(key, command.spec, [])
+                share = shares[key] = Share(key, command.spec, [])
             pending.shares.append(share)
             pending.places.append(len(share.commands))
             share.commands.append(words)
             share.has_script |= command.spec.kind is Kind.SCRIPT
             if session.pace.is_over():
                 await session.pace.turn()
+        if complete:
+            await self._run([*complete.values()])
+            pending.collect()
         return pending
 
-    async def run(self) -> None:
+    def run(self) -> Coroutine[Any, Any, None]:
         """Give each share its result. Those with a script go last, as an unlock does in a pipeline."""
-        session, shares, self.shares = self._session, [*self.shares.values()], {}
+        shares, self.shares = [*self.shares.values()], {}
+        return self._run(shares)
+
+    async def _run(self, shares: list[Share]) -> None:
+        session = self._session
         self.steps += len(shares)
         try:
             if len(shares) > LIGHT_KEYS_MAX:
@@ -129,8 +149,8 @@ class Gathering(Group):
             for work in self._long:
                 await session.pace.run(work)
             more_bytes = sum([share.more_bytes for share in shares])
-            if more_bytes and not session.caller.room.take(more_bytes):
-                await session.commands.admission.room(session.caller, more_bytes)
+            if more_bytes:
+                await session.commands.admission.reserve(session.caller, more_bytes)
         except RefusedError as refused:
             for share in shares:
                 if share.result is None or share.more_bytes:
@@ -251,6 +271,9 @@ class Gathering(Group):
         if not self.keeps(size_bytes):
             share.has_lost_replies, size_bytes = True, 0
             replies = [too_large(self._kept_bytes_max)] * len(replies)
+        elif self._kept_bytes > UNPACKED_BYTES_MAX:
+            replies = [compacted(reply) for reply in replies] if len(replies) <= SHORT_BLOCK_MAX else replies
+            size_bytes += growth_bytes(replies)
         if held_bytes - size_bytes > TINY_BYTES:
             self._session.caller.room.give_back(held_bytes - size_bytes)
             held_bytes = size_bytes

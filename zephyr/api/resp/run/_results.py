@@ -52,32 +52,50 @@ class Pending:
         """The number of keys that have a reply."""
         self.failure: Exception | None = None
         """The gravest of the others."""
-        self.fates: set[Fate] = set()
+        self.fates: tuple[Fate, ...] = ()
+        self._late: list[tuple[int, Share, int]] | None = None
+        """The shares that had not run at their turn, each with its positions in `replies` and in the share."""
         self.is_discarded = self.lacks_reply = False
         self._bytes_max = bytes_max
 
     def collect(self) -> None:
-        """Take the results of the shares, which must have run, and let go of them."""
+        """Take the results of the shares that have run, and let go of them."""
         for index, share in enumerate(self.shares):
-            result = share.result
-            if isinstance(result, list):
-                self.replies.append(result[self.places[index]])
-                self.served += 1
-                is_unsure = share.has_lost_replies and self.command.may_publish
-                self.fates.add("failed" if share.is_discarded else "unknown" if is_unsure else "ran")
-            elif result is not None:
-                self.fates.add(fate_of(result))
-                self.failure = result if self.failure is None else max(self.failure, result, key=_gravity)
-            self.is_discarded |= share.is_discarded
-            self.lacks_reply |= share.is_discarded or share.has_lost_replies or not isinstance(result, list)
+            if share.result is None:
+                late = self._late = self._late or []
+                late.append((len(self.replies), share, self.places[index]))
+            self.replies.append(0 if share.result is None else self._reply_of(share, self.places[index]))
         self.shares.clear()
         self.places.clear()
         if type(self.command) is MassDeletion:
             self.replies = [sum(self.replies)]
 
+    def _reply_of(self, share: Share, place: int) -> Reply:
+        """Note what has become of a share. After a failure, no reply counts."""
+        result = share.result
+        assert result is not None
+        reply: Reply = 0
+        fate: Fate
+        if isinstance(result, list):
+            reply, self.served = result[place], self.served + 1
+            is_unsure = share.has_lost_replies and self.command.may_publish
+            fate = "failed" if share.is_discarded else "unknown" if is_unsure else "ran"
+        else:
+            fate = fate_of(result)
+            self.failure = result if self.failure is None else max(self.failure, result, key=_gravity)
+        if fate not in self.fates:
+            self.fates += (fate,)
+        self.is_discarded |= share.is_discarded
+        self.lacks_reply |= share.is_discarded or share.has_lost_replies or not isinstance(result, list)
+        return reply
+
     def replying(self) -> Generator[None, None, object]:
-        """Return the reply to the command, or its failure."""
+        """Return the reply to the command, or its failure. All its shares must have run."""
         self.collect()
+        while self._late:
+            at, share, place = self._late.pop()
+            self.replies[at] = self._reply_of(share, place)
+            yield
         spec, count, replies, failure = self.command.spec, self.command.count, self.replies, self.failure
         if failure is not None:
             if self.served and "write" in spec.flags and isinstance(failure, CommandError | RefusedError):

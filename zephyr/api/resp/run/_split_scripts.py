@@ -55,6 +55,7 @@ from zephyr.redis.replies import (
     CommandError,
     Error,
     LimitError,
+    Packed,
     Reply,
     as_resp2,
     error_of,
@@ -165,8 +166,8 @@ class SplitScript:
         session.count_refusals(self._spec, interpreter.refusals)
         await self._delete_doomed()
         size_bytes = reply_bytes(interpreter.reply)
-        if size_bytes > TINY_BYTES and not room.take(size_bytes):
-            await session.commands.admission.room(session.caller, size_bytes)
+        if size_bytes > TINY_BYTES:
+            await session.commands.admission.reserve(session.caller, size_bytes)
         return interpreter.reply
 
     async def _give(self, reply: Reply) -> None:
@@ -175,12 +176,16 @@ class SplitScript:
         interpreter.renew()
         if isinstance(reply, Array):
             reply = as_resp2(reply)
-        if not isinstance(reply, list) or len(reply) <= PIECE_ITEMS:
+        if isinstance(reply, Packed):
+            pieces = reply.taking()
+        elif isinstance(reply, list) and len(reply) > PIECE_ITEMS:
+            pieces = iter([reply[start : start + PIECE_ITEMS] for start in range(0, len(reply), PIECE_ITEMS)])
+        else:
             interpreter.give(reply, self._copier())
             return
         interpreter.give([], self._copier())
-        for start in range(0, len(reply), PIECE_ITEMS):
-            interpreter.give_more(reply[start : start + PIECE_ITEMS])
+        for piece in pieces:
+            interpreter.give_more(piece)
             await self._take_turn()
             interpreter.renew()
 

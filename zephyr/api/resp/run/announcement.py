@@ -42,7 +42,7 @@ class Announcement:
             if type(reply) is Pending:
                 replies[place] = await self._pace.run(reply.replying())
                 if reply.command.spec.may_write:
-                    self.fates |= reply.fates
+                    self.fates.update(reply.fates)
                     self.may_have_more |= reply.command.may_publish and reply.lacks_reply
                 if self._pace.is_over():
                     await self._pace.turn()

@@ -7,10 +7,12 @@ same part, so they are still one atomic block.
 
 from __future__ import annotations
 
+from collections.abc import Generator
 from typing import Final
 
 from zephyr.api.resp.pace import Pace
 from zephyr.api.resp.queued import Queued
+from zephyr.api.resp.spec import Kind
 
 PART_COMMANDS_USUAL: Final = 512
 PART_BYTES_USUAL: Final = 1 << 20
@@ -38,6 +40,23 @@ async def split(commands: list[Queued], pace: Pace) -> list[list[Queued]]:
         if pace.is_over():
             await pace.turn()
     return parts
+
+
+def reused_names(part: list[Queued], narrow_max: int) -> Generator[None, None, tuple[set[bytes], int]]:
+    """Return the keys that a part names twice, and how many shares it needs for those and for its narrow commands."""
+    seen: set[bytes] = set()
+    reused: set[bytes] = set()
+    of_narrow: set[bytes] = set()
+    has_script = any(command.spec.kind is Kind.SCRIPT for command in part)  # It may compute the name of its key.
+    for command in part:
+        names = command.names()
+        for start in range(0, len(names), narrow_max):
+            for name in names[start : start + narrow_max]:
+                (reused if has_script or name in seen else seen).add(name)
+            yield
+        if len(names) <= narrow_max:
+            of_narrow.update(names)
+    return reused, len(reused) + len(of_narrow - reused)
 
 
 def part_bytes(part: list[Queued]) -> int:

@@ -113,14 +113,14 @@ class Replies:
 
     def _encode_alone(self, spec: Spec, reply: object, count: int) -> Generator[None, None, None]:
         status, size_bytes = yield from self._encode(spec, reply)
-        self._session.caller.room.note_encoded(size_bytes)
+        self._session.caller.room.note(size_bytes)
         self.accounts.count_barrier(spec, status, size_bytes, count)
 
     def add_rejection(self, spec: Spec, failure: Partial) -> None:
         """Add the reply to a command that was refused before it could run, or wait for EXEC."""
         if not self._hangs_up(spec, failure.reply, failure.status):
             self.ready.append(encode(failure.reply, self._session.protocol))
-            self._session.caller.room.note_encoded(len(self.ready[-1]))
+            self._session.caller.room.note(len(self.ready[-1]))
         self.has_unserved |= failure.status in UNSERVED_STATUSES
         self.accounts.count_rejected(spec.operation, failure.status, failure.reply)
 
@@ -159,6 +159,7 @@ class Replies:
         if not began_s:
             session.pace.begin(monotonic_s())
         if not session.pace.finishes(steps):
+            session.caller.room.operations += 1
             self.task = session.spawn(self._continue(steps), self._on_task_done)
 
     async def _continue(self, steps: Generator[None, None, None]) -> None:
@@ -167,6 +168,7 @@ class Replies:
 
     def _on_task_done(self, task: asyncio.Task[Any]) -> None:
         self.task = None
+        self._session.caller.room.operations -= 1
         task.result()
         self._window.notify()
 

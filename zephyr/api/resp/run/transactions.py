@@ -17,16 +17,16 @@ from zephyr.api.errors import RefusedError
 from zephyr.api.queues import Stage
 from zephyr.api.resp.failures import error_reply, status_of, succeeded
 from zephyr.api.resp.queued import Queued, Transaction, Watch, aborted
-from zephyr.api.resp.run._gathering import Gathering
+from zephyr.api.resp.run._gathering import KEYS_AT_ONCE_MAX, SHARE_BYTES, Gathering
 from zephyr.api.resp.run._results import Pending, Share, fate_of, too_large
 from zephyr.api.resp.run.announcement import Announcement
-from zephyr.api.resp.run.parts import part_bytes, split
+from zephyr.api.resp.run.parts import PART_BYTES_USUAL, part_bytes, reused_names, split
 from zephyr.api.resp.run.plan import NOT_ACROSS_KEYS, plan, refuse
 from zephyr.api.resp.run.work import RECEIVERS, OnKeys, Partial, Task, Unfinished, settled
 from zephyr.api.resp.session import Session
 from zephyr.api.resp.spec import UNKNOWN, Kind, Spec
 from zephyr.api.resp.wire.encoding import NULL_ARRAY, Pieces, encode_into
-from zephyr.api.resp.wire.parser import words_bytes
+from zephyr.api.resp.wire.parser import WORD_OVERHEAD_BYTES, words_bytes
 from zephyr.protocol import features
 from zephyr.protocol.keys import key_name
 from zephyr.protocol.model import ReadRequest
@@ -36,6 +36,10 @@ from zephyr.redis.requests import watch_condition
 
 TRANSACTION_BYTES_MAX: Final = 32 << 20
 """Limit of the queued commands, unless that of one command is higher."""
+COMMAND_BYTES: Final = 400
+"""The memory of a running command beside its words and shares."""
+SHORT_BYTES_MAX: Final = KEYS_AT_ONCE_MAX * WORD_OVERHEAD_BYTES
+"""A shorter transaction has no wide command, and reserves nothing."""
 _ADVICE: Final = "send fewer commands, or a pipeline without MULTI"
 _NOT_WATCHABLE: Final = aborted(f"with WATCH, it can watch and use only one key; {NOT_ACROSS_KEYS}")
 
@@ -121,6 +125,8 @@ async def exec_(session: Session) -> object:
         session.api.splits["exec"] += 1
         return await _run_part(session, deque(parts), b"*%d\r\n" % len(transaction.commands), 200)
     run = _Run(session, transaction.commands, Stage.NEW)
+    if transaction.size_bytes > SHORT_BYTES_MAX:
+        await run.reserve(is_watched=watched is not None)
     if announces:
         session.owe_messages()
     if watched is None:
@@ -137,6 +143,7 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
     part = parts.popleft()
     run = _Run(session, part, Stage.NEW if head else Stage.RUNNING)
     try:
+        await run.reserve(is_watched=False)
         await run.add_all()
         replies = await run.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
@@ -173,6 +180,18 @@ class _Run:
         self._commands = commands
         self._replies: list[object] = [None] * len(commands)
         self._is_watched = self._is_unwatchable = False
+
+    async def reserve(self, *, is_watched: bool) -> None:
+        """Get the memory for the shares that must exist together. Raises `RefusedError` or `CommandError`."""
+        session, commands = self._session, self._commands
+        reused, share_count = await session.pace.run(reused_names(commands, KEYS_AT_ONCE_MAX))
+        if not is_watched:
+            self.gathering.reused = reused
+        elif any(command.spec.kind is Kind.KEYS and len({*command.names()}) > 1 for command in commands):
+            raise CommandError(_NOT_WATCHABLE)
+        size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
+        if size_bytes > PART_BYTES_USUAL:  # A usual part never waits for others in the middle of its transaction.
+            await session.commands.admission.reserve(session.caller, size_bytes)
 
     async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""

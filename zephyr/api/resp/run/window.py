@@ -8,6 +8,9 @@ A single command is a block of one. A `Group` makes the blocks of anything wider
 
 Blocks that have waited for a key in a row share one request if they can: reads share a read, and brief updates a round.
 A limit that the request meets is nobody's outcome: nothing has changed, so they run again, one by one.
+
+Only one read at a time may build a long reply, and only if that is due next. Any other is *postponed* when its reply
+turns out to be long, so that it never holds the memory for which an earlier one waits.
 """
 
 from __future__ import annotations
@@ -140,6 +143,9 @@ class SlidingWindow:
         self._has_dropped = False
         self._open_ended = 0
         self._uncleared = 0
+        self._first_read: Block | None = None
+        """The read in flight that `is_first`."""
+        self._postponed: list[Block] = []
 
     def close(self) -> None:
         """Drop the commands of the pipeline. A barrier may go on."""
@@ -147,6 +153,7 @@ class SlidingWindow:
         if self.calls:
             self._has_dropped = True
             self.order.clear()
+            self._postponed.clear()
             for call in self.calls:
                 call.group = None
             self.calls.clear()
@@ -202,6 +209,8 @@ class SlidingWindow:
 
     def advance(self) -> None:
         """Start the blocks whose turn has come. The client must have read the replies that were written."""
+        if self._postponed:
+            self._resume_postponed()
         while not self._has_dropped:
             if self._uncleared:
                 self._clear_scripts()
@@ -211,6 +220,23 @@ class SlidingWindow:
                 self._start(block)
             else:
                 block.has_key = True
+
+    def _is_due_next(self, block: Block) -> bool:
+        calls = self.calls
+        return not calls or block is calls[0] or (block.group is not None and block.group is calls[0].group)
+
+    def _resume_postponed(self) -> None:
+        for block in [block for block in self._postponed if self._is_due_next(block)]:
+            if self._first_read is None:
+                self._postponed.remove(block)
+                self._start(block)
+
+    def _postpone(self, block: Block) -> None:
+        """The block keeps its key meanwhile."""
+        if block.sharing is not None:
+            self.order.lines[block.request.key][:0] = block.sharing
+            block.sharing = None
+        self._postponed.append(block)
 
     def _clear_scripts(self) -> None:
         """Let scripts start that have nothing unfinished before them but calls of the same script."""
@@ -228,11 +254,11 @@ class SlidingWindow:
 
     def _take_ready(self) -> Block | None:
         """Without room, only the first command starts. Nothing else could make room, since its reply goes first."""
-        ready, first = self.order.ready, self.calls[0]
+        ready = self.order.ready
         if self._may_start():
             return ready.popleft()
         for block in ready:
-            if block is first or (block.group is not None and block.group is first.group):
+            if self._is_due_next(block):
                 ready.remove(block)
                 return block
         return None
@@ -263,14 +289,24 @@ class SlidingWindow:
             self._end(block, outcome)
 
     def _submit(self, block: Block, request: Request, now: Instant) -> Outcome | Exception | None:
+        is_first = False
         try:
-            if type(request) is not ReadRequest and block.group is None:  # A barrier that has begun goes on.
+            if type(request) is ReadRequest:
+                if request.commands:
+                    is_first = request.is_first = self._first_read is None and self._is_due_next(block)
+            elif block.group is None:  # A barrier that has begun goes on.
                 self._commands.begin_write(self._caller, block.read_s, now)
             outcome = self._commands.submit(self._caller, request, now, block.end)
         except RefusedError as refused:
             return refused.with_traceback(None)
-        if outcome is None and block.is_open_ended():
-            self._open_ended += 1
+        if outcome is None:
+            if block.is_open_ended():
+                self._open_ended += 1
+            if is_first:
+                self._first_read = block
+        elif outcome.missing_bytes:
+            self._postpone(block)
+            return None
         return outcome
 
     # --- ending -------------------------------------------------------------------------------------
@@ -279,7 +315,15 @@ class SlidingWindow:
         """End a block whose request was in flight."""
         if block.is_open_ended():
             self._open_ended -= 1
-        self._end(block, outcome)
+        if block is self._first_read:
+            self._first_read = None
+        if outcome.missing_bytes and not self._has_dropped:
+            self._postpone(block)
+            self.notify()
+        else:
+            self._end(block, outcome)
+        if self._postponed and not self.calls:
+            self._resume_postponed()
 
     def _end(self, block: Block, outcome: Outcome | Exception) -> None:
         if self._has_dropped:

@@ -6,7 +6,7 @@ from collections.abc import Generator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from zephyr.redis.replies import Array, Error, Listing, Typed, double_text
+from zephyr.redis.replies import Array, Error, Listing, Packed, Typed, double_text
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,6 +26,10 @@ class Pieces:
 
 PIECE_ITEMS_MAX: Final = 1024
 """A reply with more items is *long*, and is encoded piece by piece. The number is even, for pairs."""
+COPIED_BYTES_MAX: Final = 4 << 10
+"""A longer string in a long reply is a piece of its own, and so is not copied."""
+_BYTES_PER_ITEM: Final = 256
+"""A string counts as one more item for so many bytes."""
 NULL_ARRAY: Final = Encoded(b"*-1\r\n", b"_\r\n")
 
 
@@ -92,6 +96,8 @@ def is_long(reply: object) -> bool:
 
 def _count(reply: object) -> int:
     """Count the items at any depth, but not far beyond `PIECE_ITEMS_MAX`."""
+    if type(reply) is bytes:
+        return len(reply) // _BYTES_PER_ITEM
     if type(reply) is list:
         count = len(reply)
         for item in reply:
@@ -103,13 +109,20 @@ def _count(reply: object) -> int:
         return len(reply.items)
     if type(reply) is dict:
         return 2 * len(reply)
-    return PIECE_ITEMS_MAX + 1 if type(reply) is Pieces or type(reply) is Listing else 0
+    return PIECE_ITEMS_MAX + 1 if type(reply) is Pieces or type(reply) is Listing or type(reply) is Packed else 0
 
 
 def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[None, None, None]:
     """Append a reply of any length to a list, with a pause after each piece."""
     if type(reply) is Pieces or type(reply) is Listing:
         pieces += reply.pieces
+    elif type(reply) is Packed:
+        pieces.append(_head(reply.like, reply.count, protocol))
+        for piece in reply.taking():
+            pieces.append(_encode_items(reply.like, piece, protocol))
+            yield
+    elif type(reply) is bytes and len(reply) > COPIED_BYTES_MAX:
+        pieces += [b"$%d\r\n" % len(reply), reply, b"\r\n"]
     elif not is_long(reply):
         pieces.append(encode(reply, protocol))
         yield
@@ -118,7 +131,7 @@ def encode_into(pieces: list[bytes], reply: object, protocol: int) -> Generator[
         pieces.append(_head(reply, len(items), protocol))
         for start in range(0, len(items), PIECE_ITEMS_MAX):
             some = items[start : start + PIECE_ITEMS_MAX]
-            if not is_long(some):
+            if type(reply) is not list or not is_long(some):
                 pieces.append(_encode_items(reply, some, protocol))
                 yield
                 continue

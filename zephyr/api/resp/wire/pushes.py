@@ -7,6 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
+from zephyr.protocol._ledger import Account
 from zephyr.system.clock import monotonic_s
 
 PUSH_OVERHEAD_BYTES: Final = 48
@@ -15,21 +16,37 @@ BEHIND_S: Final = 1.0
 
 
 class Backlogs:
-    """The queues of all subscribers, or monitors. One alone never exceeds the limit, and all together not for long.
+    """The queues of all subscribers, or monitors. One alone never exceeds the ceiling, and all together not for long.
 
-    Their sum overstates the memory, because subscribers share a message. So a burst ends only those that fall behind.
+    So a burst ends only those that fall behind, unless the total of the ledger is used up too.
     """
 
-    def __init__(self, bytes_max: int) -> None:
-        self.bytes_max = bytes_max
+    def __init__(self, account: Account) -> None:
+        self.account = account
         self.size_bytes = 0
+        """The sum of the queues. The account counts a message once, however many subscribers share it."""
         self.since_s: dict[Pushes, float] = {}
         """The queues that are not empty."""
+        self._receivers: dict[int, int] = {}
+        """The identity of a message -> the number of queues that hold it."""
         self._is_check_due = False
 
-    def check_soon(self) -> None:
-        """Note that the sum exceeds the limit."""
-        if not self._is_check_due:
+    def count(self, data: bytes, change: int) -> None:
+        """Note that one more queue holds a message, or with -1 one less."""
+        size_bytes, identity = change * (len(data) + PUSH_OVERHEAD_BYTES), id(data)
+        before = self._receivers.pop(identity, 0)
+        if before + change:
+            self._receivers[identity] = before + change
+        if not (before and before + change):
+            self.account.add(size_bytes)
+        self.size_bytes += size_bytes
+
+    def review(self) -> None:
+        """Give up on subscribers, now or soon, if the queues are too long."""
+        account = self.account
+        while account.total.free_bytes() < 0 and account.used_bytes > account.total.reserve_bytes // 2:
+            max(self.since_s, key=lambda queue: queue.size_bytes).overflow()
+        if self.size_bytes > account.bytes_max and not self._is_check_due:
             self._is_check_due = True
             asyncio.get_running_loop().call_later(BEHIND_S / 4, self._check)
 
@@ -37,10 +54,9 @@ class Backlogs:
         self._is_check_due, until_s = False, monotonic_s() - BEHIND_S
         behind = [queue for queue, since_s in self.since_s.items() if since_s <= until_s]
         for queue in sorted(behind, key=lambda item: -item.size_bytes):
-            if self.size_bytes > self.bytes_max:
+            if self.size_bytes > self.account.bytes_max:
                 queue.overflow()
-        if self.size_bytes > self.bytes_max:
-            self.check_soon()
+        self.review()
 
 
 class Pushes:
@@ -48,45 +64,46 @@ class Pushes:
 
     def __init__(self, backlogs: Backlogs, on_overflow: Callable[[], None]) -> None:
         self.size_bytes = 0
-        """It includes the messages from `take_all` until the next `take`."""
         self.waiting: deque[bytes] = deque()
-        self._taken_bytes = 0
+        self._taken: list[bytes] = []
+        """The messages from `take_all`. They count until the next `take`."""
         self._backlogs = backlogs
         self._on_overflow: Callable[[], None] | None = on_overflow
 
     def draw_on(self, backlogs: Backlogs) -> None:
         """Count against this limit from now on."""
         if backlogs is not self._backlogs:
-            size_bytes, since_s = self.size_bytes, self._backlogs.since_s.get(self, 0.0)
-            self._count(-size_bytes)
+            messages = [*self._taken, *self.waiting]
+            for data in messages:
+                self._count(data, -1)
             self._backlogs = backlogs
-            backlogs.since_s[self] = since_s
-            self._count(size_bytes)
+            for data in messages:
+                self._count(data, 1)
 
     def add(self, data: bytes) -> None:
         """Queue a message, unless the queue is closed."""
         if self._on_overflow is None:
             return
-        backlogs = self._backlogs
-        if not self.size_bytes:
-            backlogs.since_s[self] = monotonic_s()
         self.waiting.append(data)
-        self._count(len(data) + PUSH_OVERHEAD_BYTES)
-        if self.size_bytes > backlogs.bytes_max:
+        self._count(data, 1)
+        if self.size_bytes > self._backlogs.account.bytes_max:
             self.overflow()
-        elif backlogs.size_bytes > backlogs.bytes_max:
-            backlogs.check_soon()
+        else:
+            self._backlogs.review()
 
     def take(self) -> bytes:
         """Return the next message, or nothing. The socket must have taken all earlier ones."""
-        data = self.waiting.popleft() if self.waiting else b""
-        self._count(-self._taken_bytes - (len(data) + PUSH_OVERHEAD_BYTES if data else 0))
-        self._taken_bytes = 0
-        return data
+        while self._taken:
+            self._count(self._taken.pop(), -1)
+        if not self.waiting:
+            return b""
+        self._count(self.waiting[0], -1)
+        return self.waiting.popleft()
 
     def take_all(self) -> list[bytes]:
         """Return all messages, because a reply must follow them."""
-        messages, self._taken_bytes = [*self.waiting], self.size_bytes
+        messages = [*self.waiting]
+        self._taken += messages
         self.waiting.clear()
         return messages
 
@@ -99,12 +116,15 @@ class Pushes:
 
     def close(self) -> None:
         """Drop all messages, also later ones."""
-        self._on_overflow, self._taken_bytes = None, 0
-        self.waiting.clear()
-        self._count(-self.size_bytes)
+        self._on_overflow = None
+        self.take_all()
+        self.take()
 
-    def _count(self, size_bytes: int) -> None:
-        self.size_bytes += size_bytes
-        self._backlogs.size_bytes += size_bytes
+    def _count(self, data: bytes, change: int) -> None:
+        backlogs = self._backlogs
         if not self.size_bytes:
-            self._backlogs.since_s.pop(self, None)
+            backlogs.since_s[self] = monotonic_s()
+        self.size_bytes += change * (len(data) + PUSH_OVERHEAD_BYTES)
+        backlogs.count(data, change)
+        if not self.size_bytes:
+            del backlogs.since_s[self]

@@ -1,0 +1,117 @@
+"""Waiting for memory, on a clock that the test moves."""
+
+import itertools
+from collections import Counter
+
+import pytest
+
+from zephyr.api import _memory_queue, queues
+from zephyr.api._memory_queue import MemoryQueues
+from zephyr.api.queues import BEHIND_TRANSFERS_S_MAX, Stage, Waiter
+from zephyr.api.reservation import Reservation
+from zephyr.config import Settings
+from zephyr.protocol._accounts import MIB
+from zephyr.protocol._ledger import Ledger
+
+SETTINGS = Settings(id="n1", memory=192 * MIB)
+"""One request can have 58 MiB."""
+
+
+class World:
+    now_s = 100.0
+
+    def __init__(self):
+        self.ledger = Ledger(SETTINGS)
+        self.memory = MemoryQueues(self.ledger, Counter(), id)
+
+    def tick(self, seconds=0.0):
+        World.now_s += seconds
+        for queue in self.memory.responses, self.memory.bodies:
+            queue._serve()
+            queue._sweep()
+
+
+class Request:
+    """Takes memory in steps of (account, MiB)."""
+
+    def __init__(self, world, *steps, is_patient=True):
+        self.world, self.steps, self.is_patient = world, [*steps], is_patient
+        self.holder, self.state = Reservation(world.ledger.responses), "running"
+
+    def step(self):
+        if self.state == "running" and not self.steps:
+            self.end("done")
+        elif self.state == "running":
+            name, mebibytes = self.steps.pop(0)
+            queue = getattr(self.world.memory, name)
+            if not queue.account.take(self.holder, int(mebibytes * MIB)):
+                self.state = "waiting"
+                waiter = Waiter(
+                    bool, self.resume, lambda no: self.end(no.problem.name), World.now_s, 2, self.is_patient
+                )
+                queue.claim(Stage.NEW, waiter, self.holder, int(mebibytes * MIB))
+        return self
+
+    def resume(self):
+        self.state = "running"
+
+    def end(self, state):
+        self.state = state
+        self.world.ledger.bodies.release(self.holder)
+        self.holder.release()
+
+
+@pytest.fixture(autouse=True)
+def _clock(monkeypatch):
+    for module in queues, _memory_queue:
+        monkeypatch.setattr(module, "monotonic_s", lambda: World.now_s)
+    monkeypatch.setattr(queues.Queue, "wake", lambda _self: None)
+    monkeypatch.setattr(queues.Queue, "_sweep_later", lambda _self: None)
+    monkeypatch.setattr(queues._Pace, "allowance", lambda _self: 100)
+
+
+@pytest.mark.slow
+def test_no_three_requests_that_grow_wait_for_each_other_and_one_of_them_succeeds():
+    steps = [*itertools.product(["bodies", "responses"], [5, 28])]
+    plans = [*itertools.product(steps, repeat=2), (("responses", 11), ("responses", 46)), (("responses", 57),)]
+    for chosen in itertools.product(plans, repeat=3):
+        world = World()
+        requests = [Request(world, *plan) for plan in chosen]
+        for _ in range(12):  # No time passes, so no deadline ends a wait.
+            states = {request.step().state for request in requests}
+            world.tick()
+        assert {"done"} <= states <= {"done", "overloaded"}, chosen
+        assert (world.ledger.in_use(), world.ledger.total.peak_bytes <= 58 * MIB) == ({}, True), chosen
+
+
+def test_a_request_that_can_never_fit_is_told_so_at_once():
+    world = World()
+    request = Request(world, ("bodies", 9), ("responses", 50)).step().step()
+    world.tick()
+    assert request.state == "answer-too-large"
+
+
+@pytest.mark.parametrize("account", ["bodies", "responses"])
+def test_large_requests_keep_their_order_and_modest_ones_pass(account):
+    world = World()
+    requests = [Request(world, (account, size)).step() for size in (58, 40, 3, 0.5)]
+    assert [request.state for request in requests] == ["running", "waiting", "waiting", "running"]
+    getattr(world.ledger, account).give_back(requests[0].holder, 10 * MIB)
+    world.tick()
+    assert requests[2].state == "waiting"
+    requests[0].step()
+    world.tick()
+    assert [request.state for request in requests[1:3]] == ["running"] * 2
+
+
+@pytest.mark.parametrize(
+    ("is_moving", "is_patient", "waited_s"), [(True, True, BEHIND_TRANSFERS_S_MAX), (True, False, 2), (False, True, 2)]
+)
+def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_moving, is_patient, waited_s):
+    world, began_s = World(), World.now_s
+    Request(world, ("responses", 30)).step()
+    request = Request(world, ("responses", 20), is_patient=is_patient).step()
+    while request.state == "waiting":
+        world.ledger.responses.has_moved = is_moving
+        world.tick(1)
+    assert (request.state, World.now_s - began_s) == ("overloaded", waited_s)

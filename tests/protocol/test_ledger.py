@@ -1,0 +1,47 @@
+"""The ledger: its total fits the formula, and no order of requests exceeds it."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from zephyr.config import Settings
+from zephyr.protocol._accounts import BUFFERS, MIB, excess_bytes
+from zephyr.protocol._ledger import Ledger
+from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
+from zephyr.runtime.memory_guard import PRIVATE_BYTES
+
+
+@given(memory=st.integers(8 * MIB, 1 << 40), value_max=st.integers(1, 64 * MIB))
+def test_the_store_and_all_buffers_fit_the_formula_and_the_largest_requests_fit_the_buffers(memory, value_max):
+    settings = Settings(id="n1", memory=memory, value_max=value_max)
+    ledger, shares = Ledger(settings), memory_shares(settings)
+    planned_bytes = PRIVATE_BYTES + shares.store + shares.ghosts_max * GHOST_BYTES + ledger.total.bytes_max
+    assert planned_bytes <= 100 * MIB + memory * 4 // 3 + excess_bytes(settings)
+    assert not excess_bytes(settings) or value_max > max(3 * MIB, memory // 40)
+    assert ledger.request_bytes_max() >= max(32 * MIB, 16 * MIB + value_max, key_list_bytes_max(settings))
+    assert [*ledger.accounts] == [*BUFFERS]
+
+
+@pytest.mark.parametrize(
+    ("memory_mib", "value_mib", "store_bytes"),
+    [(16, 1, 12_582_912), (64, 1, 60_030_976), (192, 1, 188_743_680), (1024, 16, 972_292_096)],
+)
+def test_the_store_is_as_large_as_in_release_0_4(memory_mib, value_mib, store_bytes):
+    assert memory_shares(Settings(id="n1", memory=memory_mib * MIB, value_max=value_mib * MIB)).store == store_bytes
+
+
+@given(
+    st.lists(st.tuples(st.booleans(), st.sampled_from("abcd"), st.integers(-40, 40), st.sampled_from([20_000, MIB])))
+)
+def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(steps):
+    ledger = Ledger(Settings(id="n1", memory=192 * MIB))
+    for is_body, holder, count, unit in steps:
+        account = ledger.bodies if is_body else ledger.responses
+        (account.take if count > 0 else account.give_back)(holder, abs(count) * unit)
+        assert ledger.total.used_bytes == sum([*ledger.bodies.held.values(), *ledger.responses.held.values()])
+        assert ledger.total.free_bytes() >= ledger.total.reserve_bytes // 2
+        assert account.shared_bytes() <= account.bytes_max
+    for holder in "abcd":
+        ledger.bodies.release(holder)
+        ledger.responses.release(holder)
+    assert (ledger.in_use(), ledger.bodies.leader, ledger.responses.leader) == ({}, None, None)

@@ -1,0 +1,110 @@
+"""Long replies and wide transactions within the ledger."""
+
+import asyncio
+import itertools
+
+import pytest
+from resp_wire import packed, serving
+from test_resp_replies import empty, fill
+from waiting import until
+
+from zephyr.protocol._accounts import MIB
+
+FIELDS = [b"%d" % number for number in range(30)]
+VALUE = bytes(100_000)
+READS = {
+    "a pipeline": ["HVALS a", "HLEN a", "HVALS a", "HVALS b", "HSET a 0 x", "HVALS c", ["HSET", "a", 0, VALUE]],
+    "a transaction": ["MULTI", "HVALS a", "HLEN a", "EXEC", "MULTI", "HGETALL b", "EXEC"],
+    "picks": [["HMGET", name, "none", *FIELDS] for name in "abc"],
+    "sets": ["SUNION s t", "HVALS a", "SINTER s t", "MULTI", "SDIFF s t", "EXEC"],
+}  # fmt: skip
+
+
+@pytest.fixture
+async def served():
+    async with serving(node_settings={"memory": 64 * MIB}) as made:
+        yield made
+
+
+@pytest.fixture
+async def redis(served):
+    """Three hashes of 3 MB, and two sets of half that."""
+    redis = await served.connect()
+    await redis(*(["HSET", name, field, VALUE] for name in "abc" for field in FIELDS))
+    await redis(*(["SADD", name, field + VALUE] for name, at in (("s", 0), ("t", 5)) for field in FIELDS[at : at + 15]))
+    return redis
+
+
+def shrink(ledger, request_bytes):
+    ledger.responses.bytes_max = ledger.total.reserve_bytes = MIB
+    ledger.total.bytes_max, ledger.total.peak_bytes = request_bytes + MIB, 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("case", READS)
+async def test_long_replies_that_fit_only_one_by_one_all_arrive_within_the_total(served, redis, case):
+    commands, ledger = READS[case], served.admission.ledger
+    expected = [await redis(command) for command in commands]
+    shrink(ledger, 5 * MIB)
+    clients = [await served.connect() for _ in range(1 if case == "a pipeline" else 3)]
+    for replies in await asyncio.gather(*(client(*commands) for client in clients)):
+        assert [reply == other or str(reply)[:150] for reply, other in zip(replies, expected, strict=True)] == [
+            True
+        ] * len(commands)
+    assert 2.8 * MIB < ledger.total.peak_bytes <= ledger.total.bytes_max
+    await until(lambda: not ledger.in_use())
+
+
+async def test_a_reply_that_exceeds_the_memory_of_the_node_is_refused_with_the_reason(served, redis):
+    shrink(served.admission.ledger, 2 * MIB)
+    refusal, count = await redis("HGETALL a", "HLEN a")
+    assert (f"needs more than the {2 * MIB} bytes" in refusal, count) == (True, 30)
+    assert served.admission.ledger.total.peak_bytes <= 2 * MIB
+
+
+async def test_draws_in_several_windows_repeat_no_member_and_keep_their_limit(redis):
+    for count in 29, 31:
+        *_, (_, drawn) = await redis("MULTI", "HRANDFIELD a", f"HRANDFIELD a {count} WITHVALUES", "EXEC")
+        assert (len({*drawn[::2]}), drawn[1::2] == [VALUE] * min(count, 30)) == (min(count, 30), True)
+    assert len(await redis("HRANDFIELD a -50 WITHVALUES")) == 100
+    assert "replies for one key exceed" in await redis("HRANDFIELD a -200 WITHVALUES")
+
+
+@pytest.mark.parametrize("place", range(3))
+async def test_a_wide_command_in_a_transaction_runs_in_parts_and_each_key_stays_one_step(served, monkeypatch, place):
+    for module in "_gathering", "transactions":
+        monkeypatch.setattr(f"zephyr.api.resp.run.{module}.KEYS_AT_ONCE_MAX", 4)
+    monkeypatch.setattr("zephyr.api.resp.run.transactions.SHORT_BYTES_MAX", 0)
+    redis, commands, replies = await served.connect(), ["INCR 2"] * 2, [3, 4]
+    await redis(["MSET", *itertools.chain(*zip(FIELDS, FIELDS, strict=True))])
+    commands.insert(place, ["MGET", *FIELDS, 1])
+    replies.insert(place, [*FIELDS[:2], b"%d" % (2 + place), *FIELDS[3:], b"1"])
+    served.asked, served.holding = [], {b"0"}
+    redis.send("MULTI", *commands, "EXEC")
+    await until(served.held)
+    assert served.asked == [b"0", b"3", b"4", b"5"]
+    served.release()
+    assert (await redis.read(5))[-1] == replies
+    assert sorted(served.asked) == sorted(FIELDS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_closed", [False, True])
+@pytest.mark.parametrize(
+    ("account", "command"), [("bodies", ["SET", "a", bytes(40_000)]), ("responses", "GETSET a new")]
+)
+async def test_a_write_that_waited_beyond_its_deadline_needs_an_open_connection(account, command, is_closed):
+    async with serving(request_timeout=0.5) as served:
+        redis, other, budget = await served.connect(), await served.connect(), getattr(served.admission, account)
+        await other(["SET", "a", VALUE])
+        fill(budget)
+        redis.writer.write(packed(command))
+        await until(lambda: budget.waiting)
+        if is_closed:
+            redis.writer.write_eof()
+        for _ in range(60):
+            budget.has_moved = True
+            await asyncio.sleep(0.01)
+        empty(budget)
+        assert ("has closed" in str(await redis.read())) == is_closed
+        assert (await other("GET a") == VALUE) == is_closed
