@@ -1,10 +1,11 @@
-"""Write docs/settings.md, docs/commands.md and the list of Redis commands from the code: `make reference`."""
+"""Write docs/settings.md, docs/commands.md and some tables of other pages from the code: `make reference`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 from tools.reference.commands_page import commands_page
+from tools.reference.memory_rows import with_memory_rows
 from tools.reference.redis_rows import with_command_rows
 from tools.reference.settings_page import settings_page
 
@@ -16,6 +17,7 @@ def generated() -> dict[str, str]:
     return {
         "docs/settings.md": settings_page(),
         "docs/commands.md": commands_page(),
+        "docs/memory.md": with_memory_rows((ROOT / "docs/memory.md").read_text()),
         "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
     }
 
