@@ -265,3 +265,21 @@ def test_the_mixed_workload_keeps_the_guarantees_in_short_slices(monkeypatch):
     monkeypatch.setattr(Decision, "holds_for", lambda *given: verdicts.append(holds_for(*given)) or verdicts[-1])
     assert_green(MixedRun(1))
     assert verdicts.count(True) > 10
+
+
+@pytest.mark.slow
+def test_long_commands_whose_peaks_do_not_fit_together_run_one_after_the_other(scene, monkeypatch):
+    ledger, keys = scene.node(scene.first).ledger, [b"{%b}%d" % (KEY, number) for number in range(3)]
+    peak_bytes = ledger.accounts["work"].bytes_max * 2 // 3
+    monkeypatch.setattr(Decision, "peak_bytes", lambda _self: peak_bytes)
+    results = [scene.begin(scene.outsider, block([b"hset", key, *hset(MORE)[2:]])) for key in keys]
+    assert [scene.end_of(result) for result in results] == [[len(MORE)]] * 3
+    assert peak_bytes <= ledger.total.peak_bytes < 2 * peak_bytes
+    scene.simulation.check_buffers()
+
+
+@pytest.mark.slow
+def test_the_simulator_notices_memory_that_is_not_given_back(scene):
+    scene.node(scene.first).ledger.accounts["work"].add(1)
+    with pytest.raises(AssertionError, match="keeps memory"):
+        scene.simulation.check_buffers()

@@ -95,6 +95,15 @@ class MemoryQueues:
         self._both = [self.responses, self.bodies]
         for queue in self._both:
             queue.account.on_freed, queue.before_sweep = self._wake, self._review
+        ledger.is_draining = self._is_draining
+
+    def _is_draining(self) -> bool:
+        for leader in self._ledger.responses.leader, self._ledger.bodies.leader:
+            if isinstance(leader, Reservation) and not leader.updates:
+                claims = [*self.responses.claims.values(), *self.bodies.claims.values()]
+                if leader.has_unread or not any(claim.holder is leader for claim in claims):
+                    return True
+        return False
 
     def is_short(self, account: ClientAccount) -> bool:
         """Return whether requests wait for memory that the holders of this account could free."""

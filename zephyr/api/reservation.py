@@ -24,6 +24,8 @@ class Reservation:
         self.size_bytes = 0
         self.operations = 0
         """The client's operations that wait for peers, and its replies that are being encoded."""
+        self.updates = 0
+        """The updates among them."""
         self.has_unread = False
         self._account = account
         self._is_closed = False

@@ -140,6 +140,22 @@ class Ledger:
         self.accounts: dict[str, Account] = {"bodies": self.bodies, "responses": self.responses}
         for name, bytes_max in limits.items():
             self.accounts[name] = Account(total, bytes_max)
+        self.is_draining: Callable[[], bool] = bool
+        """Returns whether a large request holds memory that it will give back without any long command."""
+
+    def reserves_work(self, peak_bytes: int) -> bool:
+        """Reserve the estimated peak of a long command, unless that must wait.
+
+        It waits only for memory that comes back without it. So one at a time may overdraw the total, beside requests
+        that may be waiting for it.
+        """
+        total, work = self.total, self.accounts["work"]
+        if work.used_bytes and peak_bytes > work.free_bytes():
+            return False
+        if peak_bytes > total.free_bytes() - total.reserve_bytes // 2 and (work.used_bytes or self.is_draining()):
+            return False
+        work.add(peak_bytes)
+        return True
 
     def request_bytes_max(self) -> int:
         """Return the most that one request can get by waiting for all others."""

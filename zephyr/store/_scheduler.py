@@ -8,7 +8,8 @@ it with `spend`. Most requests end there. What has found no time, or needs furth
     it ends         if the allowance is used up or tasks wait, the node rests, so that its loop can read
 
 So the kinds that have tasks get equal shares, however many tasks each has. Within a kind, the oldest tasks take turns.
-The others wait and give up their progress, which would hold memory.
+The others wait and give up their progress, which would hold memory. A task that needs much of it enters the queue only
+when the ledger has reserved its peak.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from enum import Enum
 from math import inf
 from typing import Any, Final
 
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.model import Instant
 from zephyr.store.slices import SLICE_WORK, Sliced, Work
 
@@ -29,6 +31,8 @@ SHARE_WORK_MIN: Final = SLICE_WORK // 4
 UNNOTICED_WORK_MAX: Final = SLICE_WORK // 4
 """Less work is no reason to end a turn. A node without peers may have no other."""
 REST_S: Final = 0.001
+UNRESERVED_BYTES_MAX: Final = 1 << 20
+"""A task with a lower peak needs no reservation."""
 UNDER_WAY_MAX: Final = 2
 """Limit of the tasks of one kind that keep their progress."""
 
@@ -59,6 +63,10 @@ class Task:
 
     def forget(self) -> None:
         """Drop the progress, so that the next slice is the first again."""
+
+    def peak_bytes(self) -> int:
+        """Estimate the most memory that its further slices need."""
+        return 0
 
 
 class Deferred(Task):
@@ -130,6 +138,7 @@ class Share:
 
     def __init__(self, scheduler: Scheduler) -> None:
         self.tasks: deque[Task] = deque()
+        self.account = scheduler.account
         self.slice_count = 0
         self.lead = 0
         """How much more work it has had than the kind that ran last. An idle kind saves nothing up."""
@@ -152,7 +161,8 @@ class Share:
 class Scheduler:
     """The allowance and the run queue of one node."""
 
-    def __init__(self) -> None:
+    def __init__(self, ledger: Ledger) -> None:
+        self.account = ledger.accounts["work"]
         self.turn = 0
         self.work = 0
         """That of this turn."""
@@ -165,6 +175,10 @@ class Scheduler:
         self._due_s = -inf
         """Monotonic second at which the rest begins or ends. -inf until the turn has ended."""
         self._is_resting = self._is_running = False
+        self._ledger = ledger
+        self._reserved: dict[Task, int] = {}
+        self._unreserved: dict[Task, tuple[Kind, int]] = {}
+        """The tasks that wait for memory, in order, each with its peak."""
 
     def has_time(self) -> bool:
         """Return whether a slice may begin in this turn."""
@@ -180,12 +194,35 @@ class Scheduler:
 
     def add(self, kind: Kind, task: Task) -> None:
         """Let a task run in later turns."""
-        tasks = self.shares[kind].tasks
+        self.task_count += 1
+        self.is_turn_open = True
+        tasks, peak_bytes = self.shares[kind].tasks, task.peak_bytes()
+        if peak_bytes > UNRESERVED_BYTES_MAX and (self._unreserved or not self._reserves(task, peak_bytes)):
+            task.forget()
+            self._unreserved[task] = kind, peak_bytes
+            return
         if len(tasks) >= UNDER_WAY_MAX:
             task.forget()
         tasks.append(task)
-        self.task_count += 1
-        self.is_turn_open = True
+
+    def _reserves(self, task: Task, peak_bytes: int) -> bool:
+        if self._ledger.reserves_work(peak_bytes):
+            self._reserved[task] = peak_bytes
+        return task in self._reserved
+
+    def _end(self, task: Task) -> None:
+        self.task_count -= 1
+        self.account.add(-self._reserved.pop(task, 0))
+
+    def _admit_unreserved(self, now: Instant) -> None:
+        is_next = True
+        for task, (kind, peak_bytes) in [*self._unreserved.items()]:
+            if not task.is_wanted(now):
+                del self._unreserved[task]
+                self._end(task)
+            elif is_next := is_next and self._reserves(task, peak_bytes):
+                del self._unreserved[task]
+                self.shares[kind].tasks.append(task)
 
     def is_busy(self) -> bool:
         """Return whether the node has more work than one turn allows."""
@@ -204,6 +241,7 @@ class Scheduler:
             if self._is_resting:
                 self.turn, self.work, self._is_resting, self._is_running = self.turn + 1, 0, False, True
                 self._drop_unwanted(now)
+                self._admit_unreserved(now)
                 self._run(now)
                 self._is_running = False
             else:
@@ -217,11 +255,13 @@ class Scheduler:
             wanted = [task.is_wanted(now) for task in tasks.copy()]  # That may add tasks.
             if not all(wanted):
                 share.tasks = deque([task for at, task in enumerate(tasks) if at >= len(wanted) or wanted[at]])
-                self.task_count -= len(tasks) - len(share.tasks)
+                for task, is_wanted in zip(tasks, wanted, strict=False):
+                    if not is_wanted:
+                        self._end(task)
 
     def _run(self, now: Instant) -> None:
         """Run tasks until they have had a slice together, or until one pauses."""
-        while self.task_count and self.has_time():
+        while self.task_count > len(self._unreserved) and self.has_time():
             share, work_before = self._next_share(), self.work
             has_ended = share.tasks[0].advance(now)
             task = share.tasks.popleft()
@@ -232,7 +272,7 @@ class Scheduler:
                 share.tasks.insert(UNDER_WAY_MAX - 1, task)
                 share.lead = max(share.lead, SHARE_WORK_MIN)
                 return
-            self.task_count -= 1
+            self._end(task)
 
     def _next_share(self) -> Share:
         first = min([share for share in self.shares.values() if share.tasks], key=lambda share: share.lead)

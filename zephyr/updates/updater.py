@@ -27,6 +27,7 @@ from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES
 from zephyr.store.slices import SLICE_WORK
+from zephyr.updates._peaks import peak_bytes
 from zephyr.updates.http import run_http
 
 if TYPE_CHECKING:
@@ -104,6 +105,13 @@ class Decision:
     def count(self) -> int:
         """Return how many of the updates the round takes."""
         return len(self.outcomes) if self.is_made else len(self._requests)
+
+    def peak_bytes(self) -> int:
+        """Estimate the memory of the update that takes several slices."""
+        body = self._base.body
+        return peak_bytes(
+            self._requests[-1].commands, len(self._base.record) if body is None else body.entries.size_bytes
+        )
 
     def anew(self) -> Decision:
         """Return the same decision before its first slice, when it holds no memory."""

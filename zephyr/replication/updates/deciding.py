@@ -58,5 +58,8 @@ class Deciding(Task):
         self._on_slice(self, now)
         return self.decision.is_made
 
+    def peak_bytes(self) -> int:  # noqa: D102
+        return self.decision.peak_bytes()
+
     def forget(self) -> None:  # noqa: D102
         self.decision = self.decision.anew()

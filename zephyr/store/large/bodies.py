@@ -22,12 +22,15 @@ from zephyr.protocol.keys import Key
 from zephyr.store._scheduler import Share
 from zephyr.store.large.body import Body, Snapshot, empty_body
 from zephyr.store.large.head import (
+    CHANGES_MAX,
     NO_STATE,
     applying,
     base_of,
     body_bytes,
+    changing_bytes,
     is_head,
     is_ranked,
+    pairs_in,
     state_of,
     without_change,
 )
@@ -50,6 +53,8 @@ class _Build:
         self.meter = Meter()
         self.work = Sliced(applying(step, base, self.meter, is_prefix=snapshot is not None))
         self.size_bytes = 0
+        self.decoded_bytes = 0
+        """What it has in the account `work`. A replica must follow its head, so it never waits for that."""
 
 
 class Bodies:
@@ -75,6 +80,7 @@ class Bodies:
         self.loans = Loans(memory_bytes, self._count)
         self.unfreed = Unfreed(self._note_work)
         self._states = States(memory_bytes, self.unfreed)
+        self._work_account = share.account
         self._log = Log(memory_bytes)
         self._backlogs = Backlogs(memory_bytes)
         self._new_bytes = self._unused_bytes = 0
@@ -271,10 +277,14 @@ class Bodies:
         size_bytes = len(build.step) + min(build.meter.replaced_bytes, build.base.entries.size_bytes)
         self._new_bytes += size_bytes - build.size_bytes
         build.size_bytes = size_bytes
+        if build.meter.work and not build.decoded_bytes:
+            build.decoded_bytes = changing_bytes(min(pairs_in(build.step), CHANGES_MAX), len(build.step))
+            self._work_account.add(build.decoded_bytes)
 
     def _end_build(self, key: Key) -> None:
         if self._builds and (build := self._builds.pop(key, None)) is not None:
             self._new_bytes -= build.size_bytes
+            self._work_account.add(-build.decoded_bytes)
 
     def install(self, key: Key, state: bytes, body: Body) -> None:
         """Make a body the latest of its key."""

@@ -36,6 +36,9 @@ _PAIRS_AT: Final = -43
 assert _PAIRS_AT == -STEP_BYTES_MIN
 CHANGES_MAX: Final = 100_000
 """Limit of the pairs that are held decoded while a step is applied."""
+CHANGE_BYTES: Final = 200
+CHANGE_COPIES: Final = 5
+"""A changed member is in several dicts, and its bytes are in keys of the map, in a step and in a head."""
 _NIL: Final = 0xC0
 _BIN_8: Final = 0xC4
 _BIN_32: Final = 0xC6
@@ -78,6 +81,11 @@ def value_bytes(record: bytes) -> int:
 def pairs_in(step: bytes) -> int:
     """Return how many pairs a step has. Each changes one member, except for a cut."""
     return int.from_bytes(step[_PAIRS_AT:_BASE_AT], "big")
+
+
+def changing_bytes(count: int, size_bytes: int) -> int:
+    """Estimate the memory that it takes to change so many members, of this size in all."""
+    return count * CHANGE_BYTES + size_bytes * CHANGE_COPIES
 
 
 def pack_pair(member: bytes, value: bytes | None) -> bytes:

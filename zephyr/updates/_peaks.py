@@ -1,0 +1,36 @@
+"""Estimates of the memory that long commands take at their owner. `tools.sweep.crowd` checks them on real nodes."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from zephyr.redis.blocks import Block, has_brief_replies
+from zephyr.store.large.head import changing_bytes
+
+WORD_BYTES: Final = 48
+"""The memory of a decoded word beyond its length."""
+DUMPED_MEMBER_BYTES: Final = 8
+"""RESTORE brings one member for about so many bytes, at most."""
+LISTED_FACTOR: Final = 3
+"""Members as Python objects, compared with their body."""
+OBJECTS_BYTES_MAX: Final = 32 << 20
+"""The limits of a command, of its work and of its replies keep the Python objects of any block near this."""
+
+
+def decoded_bytes(block: Block, packed_bytes: int) -> int:
+    """Return the memory of commands that have come from a peer in so many bytes."""
+    count = 0
+    for words in block:
+        count += len(words) + 1
+    return packed_bytes + count * WORD_BYTES
+
+
+def peak_bytes(block: Block, body_bytes: int) -> int:
+    """Return the most that a block builds on a collection of this size, without the leaves that the store counts."""
+    count = size_bytes = 0
+    for words in block:
+        words_bytes = sum(map(len, words))
+        count += words_bytes // DUMPED_MEMBER_BYTES if words[0].lower() == b"restore" else len(words)
+        size_bytes += words_bytes
+    listed_bytes = 0 if has_brief_replies(block) else LISTED_FACTOR * body_bytes
+    return max(min(changing_bytes(count, size_bytes) + listed_bytes, OBJECTS_BYTES_MAX), changing_bytes(0, size_bytes))
