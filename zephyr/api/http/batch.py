@@ -10,6 +10,7 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Collection, Mapping
+from io import BytesIO
 from typing import Any, Final
 
 import msgspec
@@ -151,10 +152,13 @@ class JsonBatch:
         """Return the response, once the batch is complete."""
         assert self.batch.is_complete
         results = zip(self.batch.requests, self.batch.results, strict=True)
-        rows = [row or self._result_row(place, *next(results)) for place, row in enumerate(self._rows)] or [b""]
-        rows[0] = b"[" + rows[0]  # The brackets go in before the join, which saves a copy of the whole.
-        rows[-1] += b"]\n"
-        response = responses.page(b",\n".join(rows), b"application/json")
+        body = BytesIO()  # It gives up its bytes without a copy.
+        body.write(b"[")
+        for place, row in enumerate(self._rows):
+            body.write(b",\n" if place else b"")
+            body.write(row or self._result_row(place, *next(results)))
+        body.write(b"]\n")
+        response = responses.page(body.getvalue(), b"application/json")
         response.problems = self._problems or None
         return response
 
