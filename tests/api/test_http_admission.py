@@ -219,3 +219,22 @@ async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_fo
         other.send(put("b"))
         await until(lambda: trickling.send(b"x") or served.closed("slow-body"), "a byte in 5 ms is too little")
         assert [(await client.answer()).status for client in (trickling, other)] == [408, 201]
+
+
+@pytest.mark.slow
+@on_both_loops
+async def test_short_pauses_do_not_add_up_to_fail_a_long_upload_or_the_one_behind_it():
+    async with patient_server() as served:
+        served.admission.bodies.bytes_max, pauses = 1, served.api.commands.pauses
+        slow, behind = await served.connect(), await served.connect()
+        slow.send(put("slow", sent=LARGE - 4))
+        await until(lambda: served.admission.bodies.held, "it holds the memory")
+        behind.send(put("behind"))
+        await until(lambda: served.admission.bodies.waiting, "the other one waits")
+        callers = [connection.caller for connection in served.api.listener.open]
+        for _ in range(3):
+            pauses.caught_up_s = pauses._total_s = pauses._total_s + 40
+            slow.send(b"x")
+            await until(lambda: all(item.arrival_reading_s == pauses.caught_up_s for item in callers), "both pass it")
+        slow.send(b"x")
+        assert [(await client.answer()).status for client in (slow, behind)] == [201, 201]

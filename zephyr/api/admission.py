@@ -29,6 +29,7 @@ from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
 from zephyr.protocol._ledger import ClientAccount, Ledger
 from zephyr.system.clock import monotonic_s
+from zephyr.system.pauses import Pauses
 
 LIGHT_OPERATIONS_MAX: Final = 1024
 HEAVY_OPERATIONS_MAX: Final = 512
@@ -45,10 +46,11 @@ WINDOW_SHARE: Final = 1 / 4
 class Admission:
     """The gates and queues of one node."""
 
-    def __init__(self, settings: Settings, ledger: Ledger, shed: Counter[str]) -> None:
+    def __init__(self, settings: Settings, ledger: Ledger, pauses: Pauses, shed: Counter[str]) -> None:
         """`shed` counts the work that was refused or dropped, by cause."""
         self._shed = shed
-        self._timeout_s = settings.request_timeout
+        self.pauses = pauses
+        self.timeout_s = settings.request_timeout
         self.ledger = ledger
         window_bytes = int(ledger.accounts["peers"].bytes_max * WINDOW_SHARE)
         self.light = Gate(shed, Window(LIGHT_OPERATIONS_MAX, window_bytes), LIGHT_TURN)
@@ -73,7 +75,7 @@ class Admission:
 
     def new_caller(self, token: Token, client: Client | None = None) -> Caller:
         """Return the caller of a new connection."""
-        return Caller(self.light, token, Reservation(self.responses), client, self._timeout_s)
+        return Caller(self, token, client)
 
     def wait_for_room(
         self,
@@ -106,7 +108,7 @@ class Admission:
 
     def patience_s(self, stage: Stage, timeout_s: float | None) -> float:
         """Return how long work may wait in a queue. `timeout_s` is the client's deadline, if it has set one."""
-        return timeout_s or self._timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
+        return timeout_s or self.timeout_s * (RUNNING_PATIENCE if stage is Stage.RUNNING else 1)
 
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
@@ -151,8 +153,8 @@ class Caller:
     """One client connection as the command layer sees it. The front end keeps it up to date for each request."""
 
     __slots__ = (
+        "_admission",
         "_client",
-        "_default_timeout_s",
         "address",
         "arrival_reading_s",
         "authorization",
@@ -164,22 +166,20 @@ class Caller:
         "token",
     )
 
-    def __init__(
-        self, gate: Gate, token: Token, room: Reservation, client: Client | None, default_timeout_s: float
-    ) -> None:
-        self._default_timeout_s = default_timeout_s
+    def __init__(self, admission: Admission, token: Token, client: Client | None) -> None:
+        self._admission = admission
         self.token = token
         self.authorization = ""
         """The HTTP header that proved the token."""
         self.address = ""
         """The client's HOST:PORT."""
-        self.gate = gate
+        self.gate = admission.light
         """The gate of the current request."""
         self.arrival_reading_s = 0.0
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
-        self.room = room
+        self.room = Reservation(admission.responses)
         self.is_closed = False
         self.last_data_s = inf
         """A monotonic second from which its unfinished writes date, if it has closed or was held up for long."""
@@ -197,6 +197,14 @@ class Caller:
     def has_closed(self) -> bool:
         """Return whether the client has ended its direction, and so may have moved on to newer writes."""
         return self._client is None or self._client.has_closed()
+
+    def pass_pauses(self) -> None:
+        """Stop counting old pauses that a long transfer has outlasted. Its write then needs an open connection."""
+        pauses = self._admission.pauses
+        if pauses.caught_up_s > self.arrival_reading_s:
+            now_s = monotonic_s()
+            if pauses.total_s(now_s) - self.arrival_reading_s <= (self.timeout_s or self._admission.timeout_s):
+                self.arrival_reading_s, self.last_data_s = pauses.caught_up_s, min(self.last_data_s, now_s)
 
     def fail(self, error: Exception) -> None:
         """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""
@@ -218,8 +226,12 @@ class Caller:
         since_s = monotonic_s()
 
         def on_resume() -> None:
-            if monotonic_s() - since_s > self._default_timeout_s and self.timeout_s is None:
+            if monotonic_s() - since_s > self._admission.timeout_s and self.timeout_s is None:
                 self.last_data_s = min(self.last_data_s, since_s)
             self.guard(resume)
 
-        return Waiter(self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None)
+        waiter = Waiter(
+            self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
+        )
+        waiter.on_progress = self.pass_pauses
+        return waiter

@@ -285,6 +285,7 @@ class ClientSocket:
             earned_s = limits.transfer_s * size_bytes / held_bytes
             self._paced_s = min(max(self._paced_s, now_s - 2 * limits.hoard_s) + earned_s, now_s + limits.hoard_s / 2)
             account.has_moved = True
+            self.caller.pass_pauses()
 
     def _account(self) -> ClientAccount:
         admission = self.all.commands.admission
