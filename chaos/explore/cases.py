@@ -146,7 +146,7 @@ class Case(NamedTuple):
     idle: tuple[NodeId, ...] = ()
     """Nodes that have not heard a peer's clock lately, and so write to their own replica last."""
     earlier: tuple[NodeId, ...] = ()
-    """Nodes that still use cluster version 3, and so run no short rounds."""
+    """Nodes that still use cluster version 3, and so have no fast path."""
     cluster_version: int = 4
     healing: tuple[NodeId, ...] = ()
     """Nodes that are copying other slots, and so pass updates on instead of waiting for a body."""

@@ -96,7 +96,7 @@ def write_to(need: int, *groups, **fields) -> Played:
 
 
 @pytest.mark.parametrize(("replaced", "calls"), [(4, [("b", REPAIR), ("c", DIGEST)]), (5, [])])
-def test_a_frozen_round_spreads_no_record_that_it_is_about_to_replace(replaced, calls):
+def test_a_recovering_round_spreads_no_record_that_it_is_about_to_replace(replaced, calls):
     read = Played(Prepare, ReadRequest(b"key"), ballot=version(6), replaced=version(replaced))
     assert read.found("a", record(5)) + read.found("b", version(1)) == calls
 

@@ -10,7 +10,7 @@ from zephyr.config import Settings
 from zephyr.protocol.model import Condition, Failure, Outcome, UpdateRequest
 from zephyr.protocol.operations import ForwardUpdate, UpdateOutcome
 from zephyr.protocol.peer import Operation
-from zephyr.replication.updates.rounds import QUEUED_UPDATES_MAX
+from zephyr.replication.updates._queue import QUEUED_UPDATES_MAX
 from zephyr.store.entry import Entry, unpack_entry
 from zephyr.store.record import ValueType, pack_record, type_extension
 from zephyr.updates.codec import decode_outcome, decode_update, encode_outcome, encode_update
@@ -206,7 +206,7 @@ def test_updates_of_one_key_run_in_order_and_a_full_line_takes_nobody():
     (*waiting, refused), [call] = coordinator.begin_all([request] * (QUEUED_UPDATES_MAX + 1), at(1))
     assert refused.failure is Failure.OVERLOADED
     assert [ended.request_id for ended in coordinator.failed(call.call_id, "lost", at(1), sent=False)] == waiting
-    assert not coordinator.updates.rounds.queues
+    assert not coordinator.updates.rounds.current
 
 
 @pytest.mark.parametrize(("version", "operations"), [(1, [Operation.UPDATE] * 3), (2, [Operation.UPDATES])])

@@ -13,7 +13,7 @@ import pytest
 from zephyr.config import Settings
 from zephyr.replication.placement import Placement
 from zephyr.replication.replica import confirms_guess
-from zephyr.replication.updates.frozen import FrozenStep, Proposal
+from zephyr.replication.updates._proposal import Proposal, Recovery
 from zephyr.replication.write_states import (
     RESTAMPS_AGAINST_ROUND_MAX,
     RESTAMPS_MAX,
@@ -194,7 +194,7 @@ def test_every_step_keeps_the_rules(second, need, read_need):
 def test_a_guess_is_given_up_only_after_the_last_answer_and_is_an_ordinary_write_once_it_is_stored(need, is_late):
     for states in combinations_of_states(()):
         answers = Answers(states, placement_of(), need)
-        step = answers.step(Facts(is_guess=True, is_late=is_late))
+        step = answers.step(Facts(is_fast_path=True, is_late=is_late))
         if STORED not in answers.present:
             assert step is (Step.WAIT if ASKED in answers.present else Step.CONFLICT)
         elif OwnerState.DISAGREES in answers.present:
@@ -214,14 +214,14 @@ def test_an_owner_confirms_a_guess_exactly_if_a_read_of_both_would_find_the_same
         assert confirms_guess(*other, *own) == (read(own, other) == read(own)), (own, other)
 
 
-def test_a_frozen_guess_is_written_again_only_over_what_it_has_built_on():
+def test_an_unconfirmed_proposal_is_written_again_only_over_what_it_has_built_on():
     base, ballots = b"2", [b"4"]
     for found, mark in product([b"", *[b"%d" % number for number in range(1, 6)]], [b"", b"1", b"5"]):
         proposal = Proposal(base, b"", [], ballots)
-        proposal.is_guess = True
+        proposal.is_unconfirmed = True
         is_untouched = found in ballots or (found == base and mark < ballots[0])
-        expected = FrozenStep.WRITE_AGAIN if is_untouched else FrozenStep.DOUBT
-        assert proposal.next_step(found, mark, had_no_rival=True) is expected
+        expected = Recovery.WRITE_AGAIN if is_untouched else Recovery.INQUIRE
+        assert proposal.recovery(found, mark, had_no_rival=True) is expected
 
 
 def test_the_order_of_owners_and_of_answers_does_not_matter():
@@ -233,15 +233,15 @@ def test_the_order_of_owners_and_of_answers_does_not_matter():
 
 
 @pytest.mark.parametrize("had_no_rival", [False, True])
-def test_a_frozen_round_neither_repeats_its_updates_nor_undoes_what_came_later(had_no_rival):
+def test_a_recovering_round_neither_repeats_its_updates_nor_undoes_what_came_later(had_no_rival):
     base, ballots = b"2", [b"4", b"6"]
     for found, mark in product([b"", *[b"%d" % number for number in range(1, 8)]], [b"", b"1", b"3", b"5", b"7"]):
-        step = Proposal(base, b"", [], ballots).next_step(found, mark, had_no_rival=had_no_rival)
+        step = Proposal(base, b"", [], ballots).recovery(found, mark, had_no_rival=had_no_rival)
         is_untouched = found in ballots or (found == base and mark < ballots[0])
-        assert (step is FrozenStep.DOUBT) == (not is_untouched and not had_no_rival)
-        if step is FrozenStep.WRITE_AGAIN and found not in ballots:
+        assert (step is Recovery.INQUIRE) == (not is_untouched and not had_no_rival)
+        if step is Recovery.WRITE_AGAIN and found not in ballots:
             assert max(found, mark) < ballots[-1], "nothing newer is overwritten"
-        if step is FrozenStep.SUCCEED:
+        if step is Recovery.SUCCEED:
             assert found > ballots[-1], "only a newer record makes the write needless"
-        if step is FrozenStep.WRITE_TOMBSTONE:
+        if step is Recovery.WRITE_TOMBSTONE:
             assert mark > ballots[-1] > found

@@ -13,7 +13,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.replication import reads
 from zephyr.replication.history import GENERATION_VERSIONS_MAX, AcceptedVersions, History, RecentVersions
 from zephyr.replication.plain_writes import PlainWrite
-from zephyr.replication.updates import lineage, rounds
+from zephyr.replication.updates import _states, lineage
 from zephyr.ring.ring import build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store import flush_marks
@@ -325,7 +325,7 @@ MUTANTS = {
         test_a_token_is_taken_once_and_no_request_fails,
     ),
     "a contested write counts as applied": (
-        rounds, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
+        _states, "is_applied", lambda *_: True, test_an_acknowledged_write_is_not_lost_to_a_round_that_missed_it,
     ),
     "owners forget what rounds built on": (
         History, "note_use", lambda *_: None,
@@ -341,7 +341,7 @@ MUTANTS = {
         History, "is_kept_out", lambda *_: False, test_a_read_does_not_return_a_write_that_promises_keep_out,
     ),
     "a flush looks at versions": (flush_marks, "record_origin", record_version, lambda: FLUSH(KEY, None)),
-    "a frozen round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
+    "a recovering round gives up": (lineage.Inquiry, "excludes_rivals", lambda *_: False, lambda: FLUSH(KEY, "quorum")),
 }  # fmt: skip
 
 

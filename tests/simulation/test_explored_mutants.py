@@ -12,7 +12,7 @@ from zephyr.chaos.explore.run import explore
 from zephyr.chaos.explore.scripts import replay
 from zephyr.replication import replica
 from zephyr.replication.promises import Promises
-from zephyr.replication.updates.phases import AcceptGuess
+from zephyr.replication.updates.phases import FastAccept
 from zephyr.store.large.bodies import Bodies
 from zephyr.store.large.body import Snapshot
 
@@ -30,7 +30,7 @@ CHANGES = {
     **{name: [mutant[:3]] for name, mutant in test_update_rounds.MUTANTS.items()},
     **test_mixed.MUTANTS,
     "a guess is not compared": [(replica, "confirms_guess", lambda *_: True)],
-    "a guess that a peer may have is decided anew": [(AcceptGuess, "may_be_applied", False)],
+    "a guess that a peer may have is decided anew": [(FastAccept, "may_be_applied", False)],
     "a restarted owner has promised nothing": [(Promises, "inherit", lambda *_: None)],
     "an outdated body passes for that of the head": [(Bodies, "find", find_any_revision)],
     "a fetched body loses a member": [(Snapshot, "body", lambda own: FETCHED_BODY(own).changed({b"kept": None}))],
@@ -51,7 +51,7 @@ FOUND_BY = {
     "a restarted owner has promised nothing": ("restarts", "incr incr"),
     "replicas promise nothing": ("duels", "incr incr"),
     "a retry decides again": ("duels", "incr incr"),
-    "a frozen round overwrites anything": ("duels", "incr incr"),
+    "a recovering round overwrites anything": ("duels", "incr incr"),
     "a written round reports a refusal": ("duels", "incr incr"),
     "an unknown update is offered again": ("faults", "incr incr"),
     "ghosts are ignored": ("faults", "incr incr"),
@@ -66,7 +66,7 @@ FOUND_BY = {
 OUT_OF_REACH = {
     "they need a flush, a scan or background repair": [
         "a flush looks at versions", "a flush ignores other clocks", "a flush spares what was updated since it began",
-        "a frozen round gives up", "a scan needs no quorum", "owners find no differences",
+        "a recovering round gives up", "a scan needs no quorum", "owners find no differences",
         "a use report copies a new write",
     ],
     "they need another quorum, or the ETag of an update": [

@@ -14,7 +14,7 @@ from zephyr.replication import write_states
 from zephyr.replication.reads import Read
 from zephyr.replication.replica import Replica
 from zephyr.replication.routes import Routes
-from zephyr.replication.updates.rounds import UpdateQueue
+from zephyr.replication.updates._states import Accepting
 from zephyr.replication.write_states import OwnerState, Step, owners_in
 from zephyr.store.endings import DELETED
 from zephyr.store.large.bodies import Bodies
@@ -177,20 +177,20 @@ def test_a_change_that_is_applied_to_the_wrong_base_is_red(monkeypatch):
 def test_a_copy_whose_node_dies_before_any_owner_has_the_body_may_empty_its_target(monkeypatch):
     as_if_no_owner_held_the_old_key(monkeypatch)
     monkeypatch.setattr(mixed_scenarios, "BURSTS", 0)
-    run, write, ended = MixedRun(4), UpdateQueue._write, []
+    run, write, ended = MixedRun(4), Accepting.begin, []
     simulation = run.simulation
 
-    def write_and_die(queue, proposal, read, now):
-        write(queue, proposal, read, now)
-        if queue.key == b"big/moved/set" and is_head(proposal.record):
-            simulation.at(simulation.now_s + 0.0001, lambda: simulation.crash(queue.rounds.context.id))
+    def write_and_die(state, now):
+        write(state, now)
+        if state.round.queue.key == b"big/moved/set" and is_head(state.proposal.record):
+            simulation.at(simulation.now_s + 0.0001, lambda: simulation.crash(state.read.context.id))
 
     def client():
         yield Call(-1, "redis", "n1", "big/set", (("sfill", "0", "600", "0"),))
         yield Call(-2, "redis", "n1", "big/moved/set", (("set", "old"),))
         ended.append((yield Call(-3, "redis", "n1", "big/set", (("copyover", "big/moved/set"),))))
 
-    monkeypatch.setattr(UpdateQueue, "_write", write_and_die)
+    monkeypatch.setattr(Accepting, "begin", write_and_die)
     run.kinds, run.kills, run._big_burst = [], False, id
     run._stall_and_move = lambda: run._clients.start(client())
     assert violations(run) == []

@@ -8,7 +8,7 @@ from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis._types import strings
 from zephyr.redis.requests import request_for
 from zephyr.replication import writes
-from zephyr.replication.updates.rounds import RETRIES_MAX
+from zephyr.replication.updates._states import RETRIES_MAX
 from zephyr.store.record import ValueType, record_type
 from zephyr.updates import http
 

@@ -42,12 +42,12 @@ def test_the_node_rests_between_slow_scripts_and_runs_other_updates_first(replic
 @pytest.mark.thorough
 def test_the_records_of_rounds_never_fill_a_peers_queue(monkeypatch):
     scene = Scene(memory=256 << 20)
-    keys, rounds, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds, []
+    keys, waits, peaks = keys_of(scene, scene.first, 30), scene.updates(scene.first).rounds.waits, []
     for key in keys:
         assert scene.ask(scene.first, WriteRequest(key, bytes(1_000_000)), 0.05).failure is None
-    release = rounds.release
-    monkeypatch.setattr(rounds, "release", lambda size: (peaks.append(rounds.sent_bytes), release(size)))
+    release = waits.release
+    monkeypatch.setattr(waits, "release", lambda size: (peaks.append(waits.proposals.used_bytes), release(size)))
     outcomes = scene.together(scene.first, *[UpdateRequest(key, "expire", ttl_ms=600_000) for key in keys], wait_s=1)
     assert [outcome.failure for outcome in outcomes] == [None] * 30
     assert 2_000_000 < max(peaks) < scene.node(scene.first).ledger.accounts["peers"].bytes_max / 2
-    assert rounds.sent_bytes == 0
+    assert waits.proposals.used_bytes == 0

@@ -10,11 +10,10 @@ from zephyr.protocol.events import LoopWorked
 from zephyr.protocol.model import UNANSWERED, Condition, Failure, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication import writes
 from zephyr.replication.promises import Promises
-from zephyr.replication.updates import dispatch, fitness
+from zephyr.replication.updates import _states, dispatch, fitness
+from zephyr.replication.updates._proposal import Proposal
 from zephyr.replication.updates.dispatch import Update
 from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
-from zephyr.replication.updates.frozen import Proposal
-from zephyr.replication.updates.rounds import UpdateQueue
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater
@@ -146,7 +145,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     simulation.cuts[slow, rival] = simulation.cuts[rival, slow] = True
     scene.updates(rival).fitness.unfit.update((slow, restarted))
     rounds, other_bytes = scene.updates(slow).rounds, 1 << 40
-    rounds.sent_bytes += other_bytes  # The round waits for room after its first phase.
+    rounds.waits.reserve(other_bytes)  # The round waits for room after its first phase.
     late = scene.begin(slow, increment())
     scene.wait(0.2)
     counts = [scene.finish(rival, increment())]
@@ -156,7 +155,7 @@ def test_an_owner_that_restarts_between_the_phases_lets_no_two_rounds_build_on_o
     simulation.start(restarted)
     scene.wait(0.7)
     assert late not in simulation.outcomes
-    rounds.release(other_bytes)
+    rounds.waits.release(other_bytes)
     scene.begin(slow, ReadRequest(b"another key"))  # It ends the turn.
     scene.wait(2)
     counts = [record_value(outcome.record) for outcome in (*counts, scene.ended(late)) if outcome.failure is None]
@@ -306,7 +305,7 @@ def test_an_owner_is_not_blamed_for_a_quorum_that_another_one_delays():
 
 # --- mutants ------------------------------------------------------------------------------------------
 
-CHOOSE_OWNER, RETRY = Update.choose_owner, UpdateQueue._retry
+CHOOSE_OWNER, RETRY = Update.choose_owner, _states._retry
 
 
 def forward_back(update):
@@ -314,9 +313,9 @@ def forward_back(update):
     return CHOOSE_OWNER(update)
 
 
-def thaw_and_retry(queue, *arguments):
-    queue._freeze(None)
-    RETRY(queue, *arguments)
+def forget_and_retry(round_, *arguments):
+    round_.set_in_doubt(None)
+    RETRY(round_, *arguments)
 
 
 DUEL = test_owners_that_disagree_neither_lose_nor_repeat_an_increment
@@ -327,12 +326,12 @@ MUTANTS = {
         test_waiting_updates_share_a_round_and_only_the_last_etag_matches,
     ),
     "a round takes the default quorum": (
-        UpdateQueue, "_strictest_quorum", lambda *_: None,
+        _states, "_strictest_quorum", lambda *_: None,
         test_a_round_needs_its_strictest_quorum_and_then_fails_for_all,
     ),
     "a written round reports a refusal": (Update, "fail", Update.end, DUEL),
-    "a retry decides again": (UpdateQueue, "_retry", thaw_and_retry, DUEL),
-    "a frozen round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
+    "a retry decides again": (_states, "_retry", forget_and_retry, DUEL),
+    "a recovering round overwrites anything": (Proposal, "follows", lambda *_: True, DUEL),
     "replicas promise nothing": (Promises, "add", lambda *_: None, DUEL),
     "a newer round counts as an overwrite": (writes, "version_is_of_update", lambda _: False, DUEL),
     "a newer put is a conflict": (

@@ -7,7 +7,7 @@ column *acknowledges* is for counting. A write that has met a newer version gets
     ASKED             has not answered yet                                   perhaps
     DEFERRED          is this node, and lets a peer check the version first  perhaps
     FETCHING          has stored a head, and is fetching its body            perhaps
-    DISAGREES         has not confirmed a guess, and has stored nothing      perhaps
+    DISAGREES         has not confirmed the base, and has stored nothing     perhaps
     STAND_IN_ASKED    has missed a sloppy write; a stand-in was asked        perhaps         yes
     STORED            has the record, or has accepted it before              yes
     NEWER_WRITE       has seen a newer plain write instead                   yes
@@ -65,7 +65,7 @@ class Step(Enum):
     CONFLICT = auto()
     """End the write of a round, which reads the key again."""
     INSIST = auto()
-    """Send the record without a condition to the owners in `DISAGREES`, because another one has confirmed the guess."""
+    """Send the record without a condition to the owners in `DISAGREES`, because another one has confirmed the base."""
     REPAIR = auto()
     """Send the record again to the owners in `NEWER_ROUND`, as a repair, which overrides promises."""
     RESTAMP = auto()
@@ -85,7 +85,7 @@ class Facts:
         self,
         *,
         is_plain: bool = False,
-        is_guess: bool = False,
+        is_fast_path: bool = False,
         is_late: bool = False,
         ring_may_help: bool = True,
         can_hand_over: bool = False,
@@ -97,8 +97,8 @@ class Facts:
     ) -> None:
         self.is_plain = is_plain
         """Whether this is a plain write, and not that of a round."""
-        self.is_guess = is_guess
-        """Whether this is the write of a short round, which has read only this node's replica."""
+        self.is_fast_path = is_fast_path
+        """Whether this is the write of the fast path, which has read only this node's replica."""
         self.is_late = is_late
         """Whether the deadline has passed."""
         self.ring_may_help = ring_may_help
@@ -119,7 +119,7 @@ class Facts:
 
 def next_step(states: States, placement: Placement, need: int, second_need: int, facts: Facts) -> Step:
     """Return the next step of a write that needs this many acknowledgements from the first and the second group."""
-    if facts.is_guess and OwnerState.STORED not in states.values():
+    if facts.is_fast_path and OwnerState.STORED not in states.values():
         # An owner that has yet to answer may have stored it. Only its refusal lets the round decide anew.
         return Step.WAIT if OwnerState.ASKED in states.values() else Step.CONFLICT
     counted = _count(states, placement.owners, need)
@@ -129,7 +129,7 @@ def next_step(states: States, placement: Placement, need: int, second_need: int,
             counted = Step.AWAIT_RING if facts.ring_may_help else Step.FAIL
         elif second is Step.WAIT:
             counted = Step.WAIT
-    if facts.is_guess and OwnerState.DISAGREES in states.values():
+    if facts.is_fast_path and OwnerState.DISAGREES in states.values():
         return Step.INSIST
     if not is_overtaken(states, facts.is_plain):
         return counted

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.protocol.model import Instant
+from zephyr.replication.updates._queue import QueuedUpdate, in_time
 from zephyr.store._scheduler import Task
 from zephyr.updates.updater import Decision
 
@@ -24,7 +25,7 @@ SHORT_TURNS_MAX: Final = 3
 EXTRA_S: Final = 30.0
 """The most by which long rounds move the deadline of an update."""
 WRITE_FACTOR: Final = 3
-"""The write gets this many times as long as the slices took, because each replica needs as many for the step."""
+"""The write gets this many times as long as the slices took, because each replica needs as many for the delta."""
 
 
 class Deciding(Task):
@@ -63,3 +64,23 @@ class Deciding(Task):
 
     def forget(self) -> None:  # noqa: D102
         self.decision = self.decision.anew()
+
+
+class Overtime:
+    """The time that a long round needs beyond the deadlines of its key's updates, as of its last turn."""
+
+    def __init__(self, began_s: float, request_timeout_s: float, now: Instant) -> None:
+        self._took_s = now.monotonic_s - began_s
+        self._request_timeout_s = request_timeout_s
+        self._busy_until_s = now.monotonic_s
+
+    def add_write(self) -> None:
+        """Allow for the second phase, after the last slice."""
+        self._busy_until_s += WRITE_FACTOR * self._took_s
+
+    def grant(self, updates: list[QueuedUpdate], now: Instant) -> list[QueuedUpdate]:
+        """Give updates that time, and their own after it. Return those that still wait."""
+        until_s = max(self._busy_until_s, now.monotonic_s) + self._request_timeout_s
+        for update in in_time(updates, now):
+            update.prolong(until_s, self._took_s, now)
+        return in_time(updates, now)

@@ -4,8 +4,8 @@ A round asks this about contested plain writes. The *origin* of the record that 
 (`zephyr.store.record`); docs/write-protocol.md has the cases.
 
 If a newer plain write, a ghost or a flush hides that, the round makes an *inquiry*. A round that succeeded has written
-to a majority, so an owner that answered this round's read remembers it. A frozen round makes an inquiry too, to learn
-whether another node has run a round.
+to a majority, so an owner that answered this round's read remembers it. A recovering round makes an inquiry too, to
+learn whether another node has run a round.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The two phases of a round (docs/write-protocol.md). `zephyr.replication.updates.rounds` runs them.
+"""The two phases of a round (docs/write-protocol.md). `zephyr.replication.updates._states` runs them.
 
-A *short round* saves a round trip. `Prepare.guess` asks only this node's replica, and `AcceptGuess` has each peer do
-both phases in one call.
+The *fast path* saves a round trip. `Prepare.read_locally` asks only this node's replica, and `FastAccept` has each peer
+do both phases in one call.
 
 A head without its body counts for neither phase (`zephyr.store.large`), so both wait for owners that are fetching one.
 """
@@ -24,7 +24,7 @@ from zephyr.protocol.operations import (
     call_of,
 )
 from zephyr.protocol.peer import Operation, Status
-from zephyr.replication.jobs import BODY_PAUSE_S, OTHER_RING_PAUSE_S, UNCONFIRMED, Context, refused
+from zephyr.replication.jobs import BODY_PAUSE_S, UNCONFIRMED, Context, Job, refused
 from zephyr.replication.placement import Placement
 from zephyr.replication.reads import NO_VERSION, Read
 from zephyr.replication.updates.fitness import SLOW_S
@@ -56,12 +56,12 @@ class Prepare(Read):
         self.ballot = ballot
         """The version that the round's record will have."""
         self._replaced = replaced
-        """Records up to this version need no repair, because a frozen round is about to write over them."""
-        self.is_guess = False
+        """Records up to this version need no repair, because an in-doubt proposal is about to replace them."""
+        self.is_local = False
         """Whether only this node's replica was asked."""
-        self._guessed_ending = b""
+        self._local_ending = b""
 
-    def guess(self, placement: Placement, now: Instant) -> bool:
+    def read_locally(self, placement: Placement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
         replica = self.context.replica
         found = replica.serve_read(ReadRecord(self.request.key, self.ballot), replica.version, now)
@@ -69,21 +69,21 @@ class Prepare(Read):
             return False
         entry, mark = found.entry or b"", found.mark
         if len(mark) > VERSION_BYTES:
-            mark, self._guessed_ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
+            mark, self._local_ending = mark[:VERSION_BYTES], mark[VERSION_BYTES:]
         if is_head(entry) or replica.store.may_be_evicted(mark):  # A read would search all owners for the last copy.
             return False
-        self.placement, self.best, self.mark, self.is_guess = placement, entry, mark, True
+        self.placement, self.best, self.mark, self.is_local = placement, entry, mark, True
         return True
 
     def begin(self, now: Instant) -> None:
-        """Ask a quorum, also after a guess."""
-        if self.is_guess:
-            self.best, self.mark, self.is_guess = b"", NO_VERSION, False
+        """Ask a quorum, also after a local read."""
+        if self.is_local:
+            self.best, self.mark, self.is_local = b"", NO_VERSION, False
         Read.begin(self, now)
 
     def ending(self) -> bytes:
-        """Take this node's word for a guess, which stands only if a peer knows nothing newer."""
-        return self._guessed_ending if self.is_guess else Read.ending(self)
+        """Take this node's word for a local read, which stands only if a peer knows nothing newer."""
+        return self._local_ending if self.is_local else Read.ending(self)
 
     def promisers(self) -> list[NodeId]:
         """Return the owners whose promises count."""
@@ -176,8 +176,8 @@ class Accept(Write):
         else:
             Write.take_step(self, step, facts, now)
 
-    def wait(self, now: Instant, fallback: Outcome | None = None, pause_s: float = OTHER_RING_PAUSE_S) -> None:  # noqa: ARG002
-        """End instead of waiting for the next ring, whose owners have promised nothing."""
+    def on_unsettled_ring(self, now: Instant, fallback: Outcome | None = None) -> None:
+        """Report a conflict, because the owners of the next ring have promised nothing."""
         self.end_attempt()
         self.awaits_ring = True
         detail = "the key's owners are changing" if fallback is None else fallback.detail
@@ -192,7 +192,7 @@ class Accept(Write):
             self.fail(self.failed(Failure.UNKNOWN, f"{self.progress()}; {fetching[0]} is catching up"), now)
         else:
             self.state, self._pause_s = "asking", min(2 * self._pause_s, BODY_PAUSE_MAX_S)
-            head = without_change(self.record)  # They have the change, which may be megabytes.
+            head = without_change(self.record)  # They have the delta, which may be megabytes.
             for owner in fetching:
                 self.states[owner] = OwnerState.ASKED
                 if owner == self.context.id:
@@ -202,8 +202,8 @@ class Accept(Write):
             self.advance(now)
 
 
-class AcceptGuess(Accept):
-    """The write of a short round. This node and any peer that confirms the guess are the quorum of the first phase.
+class FastAccept(Accept):
+    """The write of the fast path. This node and any peer that confirms its base are the quorum of the first phase.
 
     Until then, this node does not store the record. So nobody has it if all peers refuse.
     """
@@ -222,21 +222,23 @@ class AcceptGuess(Accept):
         return _WRITE_GUESS, (self.request.key, self.record, self._base, self._mark)
 
     def facts(self, now: Instant) -> Facts:
-        """Say that the record is a guess."""
+        """Say that only this node was read."""
         facts = Write.facts(self, now)
-        facts.is_guess = True
+        facts.is_fast_path = True
         return facts
 
-    def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
+    def on_refusal(self, node_id: NodeId, refusal: Refusal, now: Instant) -> None:
         """Let no other ring end the wait for the last peer, whose answer tells whether anyone has the record."""
-        if not self.is_confirmed and isinstance(reply, Refusal) and reply.status == Status.OTHER_RING:
-            self.context.note_other_ring(node_id, reply, now)
-            reply = Refusal(Status.OTHER_BASE)
-        Write.on_answer(self, node_id, reply, now)
+        if self.states[node_id] is OwnerState.DISAGREES:
+            self.advance(now)
+        else:
+            Job.on_refusal(self, node_id, refusal, now)
 
     def take(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Record an answer. An owner that disagrees after the round has ended gets the record too."""
-        if isinstance(reply, Refusal) and reply.status == Status.OTHER_BASE:
+        if isinstance(reply, Refusal) and self._is_disagreement(reply):
+            if reply.status == Status.OTHER_RING:
+                self.context.note_other_ring(node_id, reply, now)
             self.note(node_id, OwnerState.DISAGREES)
             if self.state == "tail":
                 self._insist(now)
@@ -254,13 +256,16 @@ class AcceptGuess(Accept):
         else:
             Accept.take_step(self, step, facts, now)
 
+    def _is_disagreement(self, refusal: Refusal) -> bool:
+        return refusal.status == Status.OTHER_BASE or (refusal.status == Status.OTHER_RING and not self.is_confirmed)
+
     def _insist(self, now: Instant) -> None:
         for owner in owners_in(OwnerState.DISAGREES, self.states):
             self.states[owner] = OwnerState.ASKED
             self.ask(owner, Write.call(self), len(self.request.key) + len(self.record), now)
 
     def wake(self, now: Instant) -> None:
-        """Go on waiting for a peer that is only late. No further round guesses until it answers."""
+        """Go on waiting for a peer that is only late. The fast path is closed until it answers."""
         self.context.routes.latencies.overdue.update(self.waiting)
         if self.state != "asking" or now.monotonic_s >= self.deadline_s:
             Accept.wake(self, now)

@@ -1,0 +1,64 @@
+"""A proposal, and how a round recovers it after it has read the key again (docs/write-protocol.md).
+
+A proposal is *in doubt* from the moment at which its record is sent, because others may build on that. Its updates and
+their outcomes then stay as they are. The round drops it only if every owner is known to have refused each copy.
+"""
+
+from __future__ import annotations
+
+from enum import Enum, auto
+
+from zephyr.protocol.model import Outcome, Version
+from zephyr.store.record import VERSION_BYTES
+
+
+class Recovery(Enum):
+    """What a round does about its in-doubt proposal."""
+
+    WRITE_AGAIN = auto()
+    WRITE_TOMBSTONE = auto()
+    SUCCEED = auto()
+    INQUIRE = auto()
+    """Ask the owners whether there was a rival. If that has been done, end all updates as unknown."""
+
+
+class Proposal:
+    """What a round has decided."""
+
+    def __init__(self, base: Version, record: bytes, outcomes: list[Outcome], ballots: list[Version]) -> None:
+        self.base = base
+        """Version of the record that it built on. Empty for an absent key."""
+        self.record = record
+        self.outcomes = outcomes
+        self.ballots = ballots
+        """The ballots under which a replica may have the record, in ascending order."""
+        self.is_unconfirmed = False
+        """Whether it is unknown if any quorum had the base. The record may then have missed an acknowledged write."""
+
+    def add_ballot(self, ballot: Version) -> None:
+        """Get ready for a write under this ballot. The record has the first one already."""
+        if self.ballots:
+            for outcome in self.outcomes:
+                if outcome.version == self.record[:VERSION_BYTES]:
+                    outcome.version = ballot
+            self.record = ballot + self.record[VERSION_BYTES:]
+        self.ballots.append(ballot)
+
+    def recovery(self, found: Version, mark: Version, *, had_no_rival: bool) -> Recovery:
+        """Return what to do after a read that has found this version, and this highest mark of a ghost or a flush.
+
+        `had_no_rival`: it is certain that no other node has run a round of the key since the first ballot.
+        """
+        if self.follows(found, mark):
+            return Recovery.WRITE_AGAIN
+        if self.is_unconfirmed or not had_no_rival:
+            return Recovery.INQUIRE  # A rival may have built on the record, or may have overwritten it unseen.
+        if found > self.ballots[-1]:
+            return Recovery.SUCCEED  # That is a plain write, which counts as having come just after the round.
+        if mark > self.ballots[-1]:
+            return Recovery.WRITE_TOMBSTONE  # Likewise, but it is gone, and no older copy may return.
+        return Recovery.WRITE_AGAIN
+
+    def follows(self, found: Version, mark: Version) -> bool:
+        """Return whether the key has this record, or still the one that it built on."""
+        return found in self.ballots or (found == self.base and mark < min(self.ballots))

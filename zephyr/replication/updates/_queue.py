@@ -1,0 +1,100 @@
+"""The queue of a key: the *batch* of updates that its round has taken, and those that wait for the next round."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from zephyr.protocol.keys import Key
+from zephyr.protocol.limits import ARRAY_ITEMS_MAX
+from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest
+from zephyr.replication.jobs import Context, Job
+from zephyr.replication.placement import Placement
+from zephyr.updates.codec import is_lending
+
+QUEUED_UPDATES_MAX: Final = 1000
+"""Limit of updates of one key that wait or run."""
+assert QUEUED_UPDATES_MAX <= ARRAY_ITEMS_MAX, "one inquiry can name them all"
+
+
+class QueuedUpdate(Job[UpdateRequest]):
+    """An update as its queue sees it."""
+
+    def __init__(
+        self,
+        context: Context,
+        request: UpdateRequest,
+        slot: int,
+        deadline_s: float,
+        done: Callable[[Any, Outcome, Instant], None] | None,
+    ) -> None:
+        super().__init__(context, request, slot, deadline_s, done)
+        self.may_be_applied = False
+        """Whether the update is part of an in-doubt proposal."""
+
+    def fail(self, outcome: Outcome, now: Instant) -> None:
+        """Report an unknown outcome, whatever the cause, once the update's round has written."""
+        if self.may_be_applied:
+            outcome.failure = Failure.UNKNOWN
+        self.end(outcome, now)
+
+    def pass_on(self, _now: Instant) -> None:
+        """Let another node run the update, because this one lacks the body of its key, or loses to another."""
+        raise NotImplementedError
+
+    def prolong(self, _until_s: float, _took_s: float, _now: Instant) -> None:
+        """Wait until that monotonic second for a long round, or return to the coordinator for more time."""
+        raise NotImplementedError
+
+
+class UpdateQueue:
+    """The updates of one key at this node, in the order of their arrival."""
+
+    def __init__(self, first: QueuedUpdate) -> None:
+        self.key: Key = first.request.key
+        self.slot = first.slot
+        self.batch: list[QueuedUpdate] = []
+        self.waiting = [first]
+
+    def is_full(self) -> bool:
+        """Return whether a further update must be refused."""
+        return len(self.batch) + len(self.waiting) >= QUEUED_UPDATES_MAX
+
+    def take_all(self) -> list[QueuedUpdate]:
+        """Empty the queue, and return its updates."""
+        updates, self.batch, self.waiting = self.batch + self.waiting, [], []
+        return updates
+
+    def gather(self, placement: Placement, now: Instant) -> None:
+        """Make the batch as long as possible. Updates whose owners have changed are admitted and dispatched again."""
+        for update in in_time(self.take_all(), now):
+            if update.placement is placement:
+                self.waiting.append(update)
+            else:
+                update.start(now)
+        self.batch, self.waiting = self.waiting, []
+        self.shorten_batch(_sharing_a_round(self.batch))
+
+    def shorten_batch(self, count: int) -> None:
+        """Leave all but the first updates to the next round."""
+        if count < len(self.batch):
+            self.batch, self.waiting = self.batch[:count], self.batch[count:] + self.waiting
+
+
+def _sharing_a_round(updates: list[QueuedUpdate]) -> int:
+    """Return how many updates a round may take. LEND must not follow a change, whose revision has no name yet."""
+    for at in range(1, len(updates)):
+        if is_lending(updates[at].request) and not is_lending(updates[at - 1].request):
+            return at
+    return len(updates)
+
+
+def in_time(updates: list[QueuedUpdate], now: Instant) -> list[QueuedUpdate]:
+    """End the overdue updates, whose timers may be late. Return those whose clients still wait."""
+    left = []
+    for update in updates:
+        if update.outcome is None and now.monotonic_s < update.deadline_s:
+            left.append(update)
+        elif update.outcome is None:
+            update.wake(now)
+    return left
