@@ -18,13 +18,12 @@ from zephyr.protocol.model import NodeId
 
 
 class Cast(NamedTuple):
-    """The coordinators of a case, as in `Case`."""
+    """The coordinators of a case, as in `Case`. Its `repr` chooses the variants that a run takes."""
 
     coordinators: tuple[NodeId, ...]
     doubters: tuple[NodeId, ...] = ()
     idle: tuple[NodeId, ...] = ()
     earlier: tuple[NodeId, ...] = ()
-    healing: tuple[NodeId, ...] = ()
 
 
 class Part(NamedTuple):
@@ -57,11 +56,7 @@ class Part(NamedTuple):
                 cast, coordinators, clocks = orders[(variant + 5 * number) % len(orders)]
                 start = starts[(variant % len(orders) + variant // len(orders) + number) % len(starts)]
                 operations = tuple(zip(names, coordinators, strict=True))
-                cases.append(
-                    Case(
-                        operations, start, clocks, cast.doubters, cast.idle, cast.earlier, cluster_version, cast.healing
-                    )
-                )
+                cases.append(Case(operations, start, clocks, cast.doubters, cast.idle, cast.earlier, cluster_version))
         return cases + [parse_case(text)._replace(cluster_version=cluster_version) for text in self.always]
 
 
@@ -96,7 +91,7 @@ _TRIPLES = (
 )
 _LARGE = (
     Cast(("n1", "n4")),
-    Cast(("n1", "n2"), healing=("n1",)),
+    Cast(("n1", "n2")),
     Cast(("n1", "n2"), doubters=("n2",)),
 )
 _KEPT_OUT = "set at n4, set at n1, get at n3; just promised; clocks n4 n3 n1"
@@ -110,6 +105,8 @@ _LOST_ANSWER = "incr at n1, incr at n4; present; clocks n4 n1; doubters n4"
 _WITHOUT_BODY = (
     "hincr at n1, hdel at n2; large, n1 missed two deltas",
     "hincr at n1, hincr at n2; large, n1 lacks the body; healing n1",
+    "hincr at n2, delete at n1; large, n1 missed two deltas; healing n1",
+    "hdel at n4, hgetall at n1; large, evicted at n1; healing n1",
 )
 """The first owner has an outdated body, and fetches the right one; or it passes its own and a peer's update on."""
 
@@ -120,5 +117,5 @@ PARTS = {
     "restarts": Part(_DUELS, 2, Bounds(2, 30, ("restart",), may_overtake=True), ("incr", "cas"), (_FORGOTTEN,)),
     "triples": Part(_TRIPLES, 4, Bounds(2, 30, may_overtake=True), ("set", "incr", "cas", "get"), (_KEPT_OUT,)),
     "large": Part(_LARGE, 2, Bounds(2, 30, may_overtake=True), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
-    "bodies": Part(_LARGE, 3, Bounds(0, 30, FAULTS), LARGE_NAMES, (), (*LARGE_STARTS,)),
+    "bodies": Part(_LARGE, 2, Bounds(0, 30, FAULTS), LARGE_NAMES, _WITHOUT_BODY, (*LARGE_STARTS,)),
 }
