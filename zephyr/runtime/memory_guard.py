@@ -50,7 +50,7 @@ GAPS_SHARE_MIN = 1 / 4
 """Compaction is worth its time if this share of `--memory` is resident, and not accounted for."""
 CALM_PERIOD_S = 0.1
 PRESSED_PERIOD_S = 0.02
-"""Time between two measurements, below and above the soft limit."""
+"""Time between two measurements, far from and near the soft limit."""
 TRIM_TIME_SHARE = 1 / 20
 TRIM_GROWTH_BYTES = 4 << 20
 """Trimming takes at most this share of the time, unless the process has grown by this much since."""
@@ -115,7 +115,7 @@ class MemoryGuard:
         """The highest use of the ledger between two measurements, with their monotonic seconds."""
         self._limits = resident_limits(settings, process_limit_bytes() // processes)
         self._gaps_bytes_min = settings.memory * GAPS_SHARE_MIN
-        self._lasting_bytes = self._trimmed_bytes = 0
+        self._lasting_bytes = self._passing_bytes = self._trimmed_bytes = 0
         self._trim_at_s = 0.0
         self._restored_bytes = 0
         """The most memory that a state file has taken since the last trim."""
@@ -134,7 +134,8 @@ class MemoryGuard:
                 await self._compact(gaps_bytes)
                 rest_s = min(2 * rest_s, REST_MAX_S) if self._adjust() else REST_MIN_S
                 compact_at_s = monotonic_s() + rest_s
-            await asyncio.sleep(PRESSED_PERIOD_S if is_pressed else CALM_PERIOD_S)
+            is_near = self._lasting_bytes + 2 * self._passing_bytes > self._limits.soft_bytes
+            await asyncio.sleep(PRESSED_PERIOD_S if is_near else CALM_PERIOD_S)
 
     def _return_restored(self) -> None:
         left_bytes = self._store.memory.restored_bytes
@@ -147,8 +148,9 @@ class MemoryGuard:
     def _adjust(self) -> bool:
         """Set the limits of the store and of the buffers. Return whether the process is above its soft limit."""
         store, total, limits = self._store, self._total, self._limits
+        self._passing_bytes = self._recent_peak_bytes()
         if (private_bytes := self._measure()) is not None:
-            self._lasting_bytes = max(PRIVATE_BYTES + store.bytes_used, private_bytes - self._passing_bytes())
+            self._lasting_bytes = max(PRIVATE_BYTES + store.bytes_used, private_bytes - self._passing_bytes)
         limit_bytes = int(store.bytes_max * limits.store_share(self._lasting_bytes))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, max(0, total.used_bytes - total.planned_bytes))
@@ -158,9 +160,9 @@ class MemoryGuard:
         return self._lasting_bytes > limits.soft_bytes
 
     def _measure(self) -> int | None:
-        """Return the private size. Above the soft limit, that is after a trim."""
+        """Return the private size. If another such peak would take it above the soft limit, that is after a trim."""
         private_bytes, began_s = heap.private_bytes(), monotonic_s()
-        if private_bytes is None or private_bytes <= self._limits.soft_bytes:
+        if private_bytes is None or private_bytes + self._passing_bytes <= self._limits.soft_bytes:
             return private_bytes
         if private_bytes > self._trimmed_bytes + TRIM_GROWTH_BYTES or began_s >= self._trim_at_s:
             heap.trim()
@@ -168,7 +170,7 @@ class MemoryGuard:
             private_bytes = self._trimmed_bytes = heap.private_bytes() or private_bytes
         return private_bytes
 
-    def _passing_bytes(self) -> int:
+    def _recent_peak_bytes(self) -> int:
         total, peaks, now_s = self._total, self._peaks, monotonic_s()
         peaks.append((now_s, total.peak_bytes))
         total.peak_bytes = total.used_bytes
