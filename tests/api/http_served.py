@@ -300,8 +300,8 @@ def a_member() -> Member:
     return Member("n1", "127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3", epoch=1)
 
 
-def _a_new_node(settings: Settings) -> Node:
-    return Node(replace(settings, etcd=()), a_member(), random.Random(1), _before(now(), START_STEPS))
+def _a_new_node(settings: Settings, ledger=None) -> Node:
+    return Node(replace(settings, etcd=()), a_member(), random.Random(1), _before(now(), START_STEPS), ledger)
 
 
 def _before(moment: Instant, steps: int) -> Instant:
@@ -322,9 +322,9 @@ def _catch_up(node: Node, moment: Instant) -> None:
         node.handle(TimerFired(), moment)
 
 
-def a_lonely_node(memory: int = 1 << 24, **values: Any) -> Node:
+def a_lonely_node(memory: int = 1 << 24, ledger=None, **values: Any) -> Node:
     """A real node without etcd or peers: it owns everything."""
-    node = _a_new_node(Settings(id="n1", memory=memory, **values))
+    node = _a_new_node(Settings(id="n1", memory=memory, **values), ledger)
     _start(node)
     return node
 

@@ -12,6 +12,7 @@ from waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.resp.server import RedisApi
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings, parse_address
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Effect, TimerFired
 from zephyr.protocol.model import Outcome
 from zephyr.runtime.driver import Driver
@@ -83,9 +84,12 @@ class Served:
     def __init__(self, stack, limits, settings, node_settings):
         self._stack, self._held = stack, []
         self.asked, self.holding, self.failing = [], set(), {}
-        self.node, self._driver = a_lonely_node(redis=settings.redis, **node_settings), Driver()
+        ledger = Ledger(settings)
+        self.node, self._driver = a_lonely_node(ledger=ledger, redis=settings.redis, **node_settings), Driver()
         ignored = dict.fromkeys({*get_args(Effect)} - {CompleteRequest, CompleteSurvey}, id)
-        self.http = HttpApi(settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits)
+        self.http = HttpApi(
+            settings, backend=self, dispatch=id, now=now, metrics=Metrics(), limits=limits, ledger=ledger
+        )
         self.api = RedisApi(self.http.listener)
         self._driver.attach(self.node, ignored | self.api.adapters(), flush_peers=int, drain_gossip=int)
         self._driver.dispatch(TimerFired())

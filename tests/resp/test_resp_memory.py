@@ -2,13 +2,15 @@
 
 import asyncio
 import itertools
+from dataclasses import replace
 
 import pytest
-from resp_wire import packed, serving
+from resp_wire import PATIENT, packed, serving
 from test_resp_replies import empty, fill
 from waiting import until
 
 from zephyr.protocol._accounts import MIB
+from zephyr.protocol.model import Failure
 
 FIELDS = [b"%d" % number for number in range(30)]
 VALUE = bytes(100_000)
@@ -108,3 +110,70 @@ async def test_a_write_that_waited_beyond_its_deadline_needs_an_open_connection(
         empty(budget)
         assert ("has closed" in str(await redis.read())) == is_closed
         assert (await other("GET a") == VALUE) == is_closed
+
+
+@pytest.mark.slow
+async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client():
+    async with serving(request_timeout=0.5) as served:
+        redis, other, budget = await served.connect(), await served.connect(), served.admission.responses
+        await redis("MULTI", *["SET x old"] * 3000)
+        fill(budget)
+        redis.send("EXEC")
+        redis.writer.write_eof()
+        await until(lambda: budget.waiting)
+        await asyncio.sleep(0.6)
+        assert await other("SET x new") == "+OK"
+        empty(budget)
+        assert ("has closed" in await redis.read(), await other("GET x")) == (True, b"new")
+
+
+@pytest.mark.parametrize("command", ["SET a 1", "MSET a 1 b 1", "INCR a"])
+async def test_no_write_of_an_overdue_and_closed_client_begins_but_it_is_fresh_again_once_it_has_caught_up(command):
+    async with serving() as served:
+        redis = await served.connect()
+        await redis("PING")
+        [connection] = served.api.listener.open
+        connection.caller.is_overdue = True
+        redis.writer.write(packed("PING") + packed(command)[:5])
+        assert (await redis.read(), connection.caller.is_overdue) == ("+PONG", False)
+        connection.caller.is_overdue = True
+        redis.writer.write(packed(command)[5:])
+        redis.writer.write_eof()
+        assert ("has closed" in await redis.read(), served.asked) == (True, [])
+
+
+async def test_a_key_gets_all_its_commands_of_a_transaction_when_the_other_keys_of_one_fail(served):
+    redis, names = await served.connect(), [b"%d" % number for number in range(1500)]
+    served.failing = dict.fromkeys(names, Failure.UNAVAILABLE)
+    replies = await redis("RPUSH x old", "MULTI", ["DEL", *names, "x"], "RPUSH x new", "EXEC", "LRANGE x 0 -1")
+    assert ("outcome unknown" in replies[-2][0], replies[-1]) == (True, [b"new"])
+
+
+@pytest.mark.slow
+async def test_a_long_transaction_gives_back_the_parts_that_have_run(served):
+    shrink(served.admission.ledger, 4 * MIB)
+    commands = [*(["SET", name, VALUE] for name in FIELDS), *["INCR n"] * 3000]
+    assert (await (await served.connect())("MULTI", *commands, "EXEC"))[-1][-1] == 3000
+
+
+@pytest.mark.slow
+async def test_a_transaction_that_trickles_loses_the_memory_that_another_client_waits_for():
+    async with serving(replace(PATIENT, hoard_s=0.3)) as served:
+        served.admission.bodies.bytes_max = 1
+        trickling, other = await served.connect(), await served.connect()
+        await trickling("MULTI", ["SET", "a", 10 * VALUE])
+        other.send(["SET", "b", VALUE])
+        await until(lambda: trickling.send("PING") or "slow-body" in served.metrics())
+        assert await other.read() == "+OK"
+
+
+@pytest.mark.slow
+async def test_a_client_that_does_not_read_loses_the_memory_that_a_long_update_waits_for():
+    async with serving(replace(PATIENT, hoard_s=0.3), node_settings={"memory": 64 * MIB}) as served:
+        redis, stalled, ledger = await served.connect(), await served.connect(4096), served.admission.ledger
+        await redis(["SET", "a", 10 * VALUE])
+        shrink(ledger, 12 * MIB)
+        stalled.send(["MGET", *["a"] * 10])
+        await until(lambda: any(connection.unread_bytes for connection in served.api.listener.open))
+        assert await redis(["SADD", "s", *range(20_000)]) == 20_000
+        assert "slow-reader" in served.metrics()

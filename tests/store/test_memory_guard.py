@@ -72,3 +72,10 @@ async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkey
         await asyncio.sleep(0)
     guard.cancel()
     assert trimmed_at == [20, 0]
+
+
+@pytest.mark.parametrize("memory_mib", [16, 1536, 4096])
+def test_a_process_at_its_limit_still_has_memory_for_a_transaction(monkeypatch, memory_mib):
+    process = Process(monkeypatch, Settings(memory=memory_mib * MIB))
+    assert process.is_lowered_at(1024)
+    assert process.ledger.request_bytes_max() >= 32 * MIB

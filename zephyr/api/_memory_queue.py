@@ -108,6 +108,8 @@ class MemoryQueues:
     def is_short(self, account: ClientAccount) -> bool:
         """Return whether requests wait for memory that the holders of this account could free."""
         total = self._ledger.total
+        if self._ledger.waiting_tasks and not self._ledger.accounts["work"].used_bytes:
+            return True
         free_bytes = total.free_bytes() - total.reserve_bytes
         return account.waiting > 0 or any(
             claim.size_bytes > free_bytes for queue in self._both for claim in queue.claims.values()
@@ -145,9 +147,13 @@ class MemoryQueues:
         stuck: dict[object, int] = {claim.holder: self._held_bytes(claim.holder) for _, claim in claims}
         bytes_max = self._ledger.request_bytes_max()
         for _, claim in claims:
-            if stuck[claim.holder] + claim.size_bytes > bytes_max:
+            if (beyond_bytes := stuck[claim.holder] + claim.size_bytes - bytes_max) > 0:
+                total = self._ledger.total
+                is_passing = beyond_bytes <= total.planned_bytes - total.bytes_max
                 detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
-                self._refuse(claim.holder, RefusedError(errors.ANSWER_TOO_LARGE, detail))
+                self._refuse(
+                    claim.holder, RefusedError(errors.OVERLOADED if is_passing else errors.ANSWER_TOO_LARGE, detail)
+                )
                 return
         left_bytes = bytes_max - sum(stuck.values())
         half_served = [(account, claim) for account, claim in claims if stuck[claim.holder]]

@@ -160,6 +160,7 @@ class Caller:
         "authorization",
         "gate",
         "is_closed",
+        "is_overdue",
         "last_data_s",
         "room",
         "timeout_s",
@@ -182,7 +183,9 @@ class Caller:
         self.room = Reservation(admission.responses)
         self.is_closed = False
         self.last_data_s = inf
-        """A monotonic second from which its unfinished writes date, if it has closed or was held up for long."""
+        """Once the client has closed: a monotonic second after which none of its data has arrived."""
+        self.is_overdue = False
+        """Whether it was held up beyond its deadline. Until it has caught up, its writes need an open connection."""
         self._client = client
 
     def close(self) -> None:
@@ -204,7 +207,7 @@ class Caller:
         if pauses.caught_up_s > self.arrival_reading_s:
             now_s = monotonic_s()
             if pauses.total_s(now_s) - self.arrival_reading_s <= (self.timeout_s or self._admission.timeout_s):
-                self.arrival_reading_s, self.last_data_s = pauses.caught_up_s, min(self.last_data_s, now_s)
+                self.arrival_reading_s, self.is_overdue = pauses.caught_up_s, True
 
     def fail(self, error: Exception) -> None:
         """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""
@@ -226,8 +229,7 @@ class Caller:
         since_s = monotonic_s()
 
         def on_resume() -> None:
-            if monotonic_s() - since_s > self._admission.timeout_s and self.timeout_s is None:
-                self.last_data_s = min(self.last_data_s, since_s)
+            self.is_overdue |= monotonic_s() - since_s > timeout_s
             self.guard(resume)
 
         waiter = Waiter(

@@ -208,6 +208,8 @@ class ClientSocket:
         """Second of the loop at which the step began, and at which the client last made progress in it."""
         self._paced_s = self.since_s
         """Until this second of the loop, the client has kept the pace of `ClientLimits.transfer_s`."""
+        self.body_lag_s = 0.0
+        """How far its body is behind that pace. A transaction keeps this from one command to the next."""
         self._unsent_bytes = 0
         """What it had not received at the last check, including the data in the kernel."""
         self.is_half_closed = False
@@ -274,7 +276,7 @@ class ClientSocket:
         self.step = step
         self.since_s = self._moved_s = self.loop.time()
         if step != "idle":  # The timer is never further ahead than the idle timeout.
-            self._paced_s = self.since_s
+            self._paced_s = self.since_s - (self.body_lag_s if step == "body" else 0.0)
             self._arm(self.since_s)
 
     def moved(self, size_bytes: int) -> None:
@@ -284,6 +286,8 @@ class ClientSocket:
         if held_bytes := account.held.get(self.caller.room, 0):
             earned_s = limits.transfer_s * size_bytes / held_bytes
             self._paced_s = min(max(self._paced_s, now_s - 2 * limits.hoard_s) + earned_s, now_s + limits.hoard_s / 2)
+            if self.step == "body":
+                self.body_lag_s = now_s - self._paced_s
             account.has_moved = True
             self.caller.pass_pauses()
 

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from zephyr.config import Settings
 from zephyr.protocol.limits import (
+    BUFFER_SHARE,
     CLIENT_BATCH_BYTES_MAX,
     CLIENT_BATCH_VALUES_BYTES_MAX,
     GHOST_BYTES,
@@ -27,9 +28,9 @@ MIB: Final = 1 << 20
 GAPS_SHARE: Final = 1 / 16
 """Share of `--memory` for the gaps that the allocator leaves in a full store."""
 RESERVE_BYTES_MIN: Final = 12 * MIB
-"""The end of the total, which large requests leave to all other traffic. It comes out of `PROCESS_BYTES`."""
+"""This much of the total comes out of `PROCESS_BYTES`."""
 TOTAL_BYTES_MIN: Final = 48 * MIB
-"""It holds the largest transaction. Nearly half of `PROCESS_BYTES` is code, which the system can read again."""
+"""It holds the commands of any transaction. Nearly half of `PROCESS_BYTES` is code, which the system can drop."""
 LARGEST_VALUES_IN_TOTAL: Final = 12
 """Four values on their way in, with their copies for two peers."""
 
@@ -94,9 +95,15 @@ def total_bytes_of(settings: Settings) -> int:
     return _left_bytes(settings) + excess_bytes(settings)
 
 
+def reserve_bytes_of(settings: Settings) -> int:
+    """Return the end of the total that large requests leave to all other traffic."""
+    return max(RESERVE_BYTES_MIN, buffer_bytes(settings))
+
+
 def least_total_bytes(settings: Settings) -> int:
     """Return the total that requests within the fixed limits need."""
-    return max(TOTAL_BYTES_MIN, LARGEST_VALUES_IN_TOTAL * frame_bytes_max(settings.value_max))
+    usual_bytes = TOTAL_BYTES_MIN + max(0, int(settings.memory * BUFFER_SHARE) - RESERVE_BYTES_MIN)
+    return max(usual_bytes, LARGEST_VALUES_IN_TOTAL * frame_bytes_max(settings.value_max))
 
 
 def excess_bytes(settings: Settings) -> int:

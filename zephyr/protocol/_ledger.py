@@ -15,8 +15,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.config import Settings
-from zephyr.protocol._accounts import RESERVE_BYTES_MIN, ceilings, total_bytes_of
-from zephyr.protocol.limits import buffer_bytes
+from zephyr.protocol._accounts import ceilings, reserve_bytes_of, total_bytes_of
 
 MODEST_PART: Final = 4
 """One in this many bytes of a client account is only for modest holders."""
@@ -31,7 +30,7 @@ class Total:
         self.planned_bytes = total_bytes_of(settings)
         self.bytes_max = self.planned_bytes
         """The memory guard adds what the store does not use, and takes what the allocator holds back."""
-        self.reserve_bytes = max(RESERVE_BYTES_MIN, buffer_bytes(settings))
+        self.reserve_bytes = reserve_bytes_of(settings)
         self.used_bytes = 0
         self.peak_bytes = 0
         """The highest use since the guard has last looked."""
@@ -140,6 +139,8 @@ class Ledger:
         self.accounts: dict[str, Account] = {"bodies": self.bodies, "responses": self.responses}
         for name, bytes_max in limits.items():
             self.accounts[name] = Account(total, bytes_max)
+        self.waiting_tasks = 0
+        """The long commands that wait for their peaks."""
         self.is_draining: Callable[[], bool] = bool
         """Returns whether a large request holds memory that it will give back without any long command."""
 

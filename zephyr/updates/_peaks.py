@@ -13,8 +13,9 @@ DUMPED_MEMBER_BYTES: Final = 8
 """RESTORE brings one member for about so many bytes, at most."""
 LISTED_FACTOR: Final = 3
 """Members as Python objects, compared with their body."""
-OBJECTS_BYTES_MAX: Final = 32 << 20
+OBJECTS_BYTES_MAX: Final = 40 << 20
 """The limits of a command, of its work and of its replies keep the Python objects of any block near this."""
+_POPS: Final = (b"spop", b"zpopmin", b"zpopmax")
 
 
 def decoded_bytes(block: Block, packed_bytes: int) -> int:
@@ -25,8 +26,12 @@ def decoded_bytes(block: Block, packed_bytes: int) -> int:
     return packed_bytes + count * WORD_BYTES
 
 
-def peak_bytes(block: Block, body_bytes: int) -> int:
+def peak_bytes(block: Block, body_bytes: int, member_count: int) -> int:
     """Return the most that a block builds on a collection of this size, without the leaves that the store counts."""
+    first = block[0] if len(block) == 1 else ()
+    if len(first) == 3 and first[0].lower() in _POPS and first[2].isdigit() and len(first[2]) < 10 and member_count:
+        popped = min(int(first[2]), member_count)
+        return min(changing_bytes(popped, body_bytes * popped // member_count), OBJECTS_BYTES_MAX)
     count = size_bytes = 0
     for words in block:
         words_bytes = sum(map(len, words))

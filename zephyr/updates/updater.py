@@ -108,10 +108,10 @@ class Decision:
 
     def peak_bytes(self) -> int:
         """Estimate the memory of the update that takes several slices."""
-        body = self._base.body
-        return peak_bytes(
-            self._requests[-1].commands, len(self._base.record) if body is None else body.entries.size_bytes
-        )
+        body, block = self._base.body, self._requests[-1].commands
+        if body is None:
+            return peak_bytes(block, len(self._base.record), 0)
+        return peak_bytes(block, body.entries.size_bytes, body.count)
 
     def anew(self) -> Decision:
         """Return the same decision before its first slice, when it holds no memory."""

@@ -36,7 +36,7 @@ _PAIRS_AT: Final = -43
 assert _PAIRS_AT == -STEP_BYTES_MIN
 CHANGES_MAX: Final = 100_000
 """Limit of the pairs that are held decoded while a step is applied."""
-CHANGE_BYTES: Final = 200
+CHANGE_BYTES: Final = 220
 CHANGE_COPIES: Final = 5
 """A changed member is in several dicts, and its bytes are in keys of the map, in a step and in a head."""
 _NIL: Final = 0xC0

@@ -107,6 +107,7 @@ class Gathering(Group):
         session, pending = self._session, Pending(command, self.bytes_max)
         reused = self.reused if command.count > KEYS_AT_ONCE_MAX else None
         complete: dict[Key, Share] = {}
+        has_given_up = False
         if reused is not None and not command.spec.may_write:
             await session.commands.admission.reserve(session.caller, command.count * KEY_REPLY_BYTES)
         for name, words in command.shares():
@@ -115,9 +116,14 @@ class Gathering(Group):
                 await self._run([*complete.values()])
                 complete = {}
                 pending.collect()
-                if pending.served == served:  # Each further part would wait for its deadlines too.
+                has_given_up = pending.served == served  # Each further part would wait for its deadlines too.
+                if has_given_up and not reused:
                     break
             key, shares = session.key(name), self.shares if reused is None or name in reused else complete
+            if session.pace.is_over():
+                await session.pace.turn()
+            if has_given_up and shares is complete:
+                continue
             share = shares.get(key)
             if share is None:
                 share = shares[key] = Share(key, command.spec, [])
@@ -125,8 +131,6 @@ class Gathering(Group):
             pending.places.append(len(share.commands))
             share.commands.append(words)
             share.has_script |= command.spec.kind is Kind.SCRIPT
-            if session.pace.is_over():
-                await session.pace.turn()
         if complete:
             await self._run([*complete.values()])
             pending.collect()

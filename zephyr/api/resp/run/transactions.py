@@ -148,6 +148,7 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
         replies = await run.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
         replies = _counted(session, part, [run.failed(error)] * len(part))
+    session.commands.admission.bodies.give_back(session.caller.room, part_bytes(part) if parts else 0)
     pieces = [head]
     for reply in replies:
         await session.pace.run(encode_into(pieces, reply, session.protocol))
@@ -190,8 +191,12 @@ class _Run:
         elif any(command.spec.kind is Kind.KEYS and len({*command.names()}) > 1 for command in commands):
             raise CommandError(_NOT_WATCHABLE)
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
-        if size_bytes > PART_BYTES_USUAL:  # A usual part never waits for others in the middle of its transaction.
+        # A usual part never waits for others in the middle of its transaction.
+        if size_bytes > PART_BYTES_USUAL and not session.caller.room.take(size_bytes):
+            since_s = session.commands.now().monotonic_s
             await session.commands.admission.reserve(session.caller, size_bytes)
+            if any(command.spec.may_write for command in commands):
+                session.commands.begin_write(session.caller, since_s, session.commands.now())
 
     async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""
