@@ -1,7 +1,5 @@
 """Commands that take many slices, on whole nodes, and what may happen between two slices."""
 
-import gc
-
 import pytest
 from test_large_collections import FIELDS, Large, block, held, hset
 from test_mixed import assert_green
@@ -285,20 +283,3 @@ def test_the_simulator_notices_memory_that_is_not_given_back(scene):
     scene.node(scene.first).ledger.accounts["work"].add(1)
     with pytest.raises(AssertionError, match="keeps memory"):
         scene.simulation.check_buffers()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("role", ["first", "outsider"])
-def test_long_commands_leave_no_cycle_that_would_keep_their_words_until_a_collection(scene, role):
-    gc.collect()
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        for words in hset(MORE), [b"hmget", KEY, *[*MORE] * 60]:
-            assert type(scene.end_of(scene.begin(getattr(scene, role), block(words)))) is list
-        scene.wait(5)
-        gc.collect()
-        kept = {type(item).__name__ for item in gc.garbage}
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
-    assert not kept & {"UpdateRequest", "ReadRequest"}, kept

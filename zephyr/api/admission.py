@@ -87,11 +87,7 @@ class Admission:
     ) -> None:
         """Queue for the room that `Reservation.take` did not give."""
         stage = Stage.RUNNING if caller.gate is self.heavy else Stage.NEW
-
-        def granted() -> None:
-            caller.room.note(size_bytes)
-            resume()
-
+        granted = partial(_granted, caller.room, size_bytes, resume)
         waiter = caller.waiter(granted, refuse, self.patience_s(stage, timeout_s))
         self.memory.responses.claim(stage, waiter, caller.room, size_bytes)
 
@@ -131,6 +127,11 @@ class Admission:
             "zephyr_queued_requests": {name: queue.waiting for name, queue in self._queues.items()},
             "zephyr_queue_delay_seconds": {name: queue.delay_s(now_s) for name, queue in self._queues.items()},
         }
+
+
+def _granted(room: Reservation, size_bytes: int, resume: Callable[[], None]) -> None:
+    room.note(size_bytes)
+    resume()
 
 
 class Client(Protocol):
@@ -227,13 +228,13 @@ class Caller:
     def waiter(self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float) -> Waiter:
         """Return work of this caller that begins to wait now."""
         since_s = monotonic_s()
-
-        def on_resume() -> None:
-            self.is_overdue |= monotonic_s() - since_s > timeout_s
-            self.guard(resume)
-
+        on_resume = partial(self._resume, since_s + timeout_s, resume)
         waiter = Waiter(
             self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
         )
         waiter.on_progress = self.pass_pauses
         return waiter
+
+    def _resume(self, deadline_s: float, resume: Callable[[], None]) -> None:
+        self.is_overdue |= monotonic_s() > deadline_s
+        self.guard(resume)

@@ -11,6 +11,7 @@ call counts as failed until the transfer calls `accept`.
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import Final, NamedTuple
 
@@ -82,15 +83,7 @@ class PacedCaller:
 
     def call(self, node_id: NodeId, request: Message, take: OnAnswered, now: Instant, size_bytes: int = 0) -> SendPeer:
         """Send a request, instead of any open one. `take` gets its answer, and may raise ValidationError."""
-
-        def on_answered(event: PeerAnswered, later: Instant) -> list[Effect] | None:
-            if event.call_id != self._call_id:
-                return None
-            self._call_id, self.due_s = 0, later.monotonic_s + self._pace.retry_s
-            try:
-                return take(event, later)
-            except ValidationError:
-                return None
+        on_answered = partial(self._on_answered, take)
 
         self.asked_s, self.due_s = now.monotonic_s, now.monotonic_s + self._pace.timeout_s + transfer_s(size_bytes)
         self._silent_from_s = min(self._silent_from_s, self.due_s)
@@ -98,6 +91,15 @@ class PacedCaller:
         call = self._calls.open(node_id, request, self.due_s, on_answered, is_control=self._pace.is_control)
         self._call_id = call.call_id
         return call
+
+    def _on_answered(self, take: OnAnswered, event: PeerAnswered, now: Instant) -> list[Effect] | None:
+        if event.call_id != self._call_id:
+            return None
+        self._call_id, self.due_s = 0, now.monotonic_s + self._pace.retry_s
+        try:
+            return take(event, now)
+        except ValidationError:
+            return None
 
     def accept(self, now: Instant, pause_s: float = 0.0) -> None:
         """Count the last call as a success, and pause for at least this long."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any
 
 from zephyr.api import errors
@@ -234,16 +235,15 @@ class Session:
 
     def spawn(self, work: Coroutine[Any, Any, Any], done: Callable[[asyncio.Task[Any]], None]) -> asyncio.Task[Any]:
         """Start a task for this client. `done` is called when it ends, unless it is cancelled."""
-        task, tasks = asyncio.get_running_loop().create_task(work), self.api.listener.tasks
-
-        def end(ended: asyncio.Task[Any]) -> None:
-            tasks.discard(ended)
-            if not ended.cancelled():
-                self.caller.guard(done, ended)
-
-        tasks.add(task)
-        task.add_done_callback(end)
+        task = asyncio.get_running_loop().create_task(work)
+        self.api.listener.tasks.add(task)
+        task.add_done_callback(partial(self._on_task_ended, done))
         return task
+
+    def _on_task_ended(self, done: Callable[[asyncio.Task[Any]], None], task: asyncio.Task[Any]) -> None:
+        self.api.listener.tasks.discard(task)
+        if not task.cancelled():
+            self.caller.guard(done, task)
 
     async def pass_heavy_gate(self, stage: Stage) -> None:
         """Wait for a turn among batches and scans. Raises `RefusedError`."""

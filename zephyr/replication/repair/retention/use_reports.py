@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Container
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -93,17 +94,19 @@ class UseReports:
             self._outboxes.pop(node_id).caller.cancel()
             return []
         request = _next_report(outbox.used) if outbox.used else self._next_copies(outbox.missing, now)
-
-        def take(event: PeerAnswered, later: Instant) -> list[Effect]:
-            if isinstance(request, ReportUses):
-                reply = reply_of(event, MissingKeys)
-                if not isinstance(reply, MissingKeys):
-                    return []
-                outbox.missing.extend(reply.keys)
-            outbox.caller.accept(later)
-            return self._send(node_id, outbox, later)
-
+        take = partial(self._take, node_id, outbox, is_report=isinstance(request, ReportUses))
         return [outbox.caller.call(node_id, request, take, now, self._rebalancing.value_max)]
+
+    def _take(
+        self, node_id: NodeId, outbox: _Outbox, event: PeerAnswered, now: Instant, *, is_report: bool
+    ) -> list[Effect]:
+        if is_report:
+            reply = reply_of(event, MissingKeys)
+            if not isinstance(reply, MissingKeys):
+                return []
+            outbox.missing.extend(reply.keys)
+        outbox.caller.accept(now)
+        return self._send(node_id, outbox, now)
 
     def _next_copies(self, keys: deque[Key], now: Instant) -> RestoreCopies:
         page, unix_ms = Page(), self._transfers.clock.now_unix_ms(now.unix_ms)
