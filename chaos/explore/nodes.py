@@ -218,7 +218,7 @@ class Shell:
             elif isinstance(effect, SendPeer):
                 route = self._setup.node_id, effect.node_id, effect.call_id + self._first_call_id
                 call = self._memo.message(*route, False, int(effect.operation), effect.arguments)
-                if call.code == Operation.UPDATE and call.fields[0] != KEY:
+                if call.code == Operation.BUSY or (call.code == Operation.UPDATE and call.fields[0] != KEY):
                     # A probe of an owner's fitness ends without a verdict. `Setup.unfit` stands for a bad one.
                     self._receive(self._memo.answer(call, UNSENT, ("no probes",)), now)
                 else:
