@@ -1,0 +1,138 @@
+"""The owner's side of reads of large collections: it runs their parts, for this node and for its peers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from zephyr.protocol import features
+from zephyr.protocol.calls import Later, Services
+from zephyr.protocol.keys import Key
+from zephyr.protocol.model import Instant, RingVersion
+from zephyr.protocol.operations import BodyReplies, ReadBody, Refusal, bad_request
+from zephyr.protocol.peer import Status
+from zephyr.replication.jobs import Context
+from zephyr.replication.large.sources import NO_BODY
+from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.store._scheduler import Deferred, Kind, Task
+from zephyr.store.large.body import Body
+from zephyr.store.large.head import is_head, state_of
+from zephyr.store.record import record_is_valid
+from zephyr.store.slices import Meter, Sliced
+from zephyr.updates.large_reads import Part, Reading, reading_for
+
+TASKS_MAX: Final = REQUESTS_MAX
+"""Limit of the parts that wait for their slices."""
+TOO_MANY: Final = "too many long reads of large collections are waiting"
+
+
+class PartTask(Task):
+    """One part of a reading, on a body of this node."""
+
+    def __init__(self, context: Context, reading: Reading, body: Body, now_unix_ms: int) -> None:
+        self._scheduler = context.scheduler
+        self._windows_picks = context.calls.has(features.WINDOWED_PICKS)
+        self.reading = reading
+        self.body = body
+        self.work = 0
+        """That of the last slice. 0 before the first."""
+        self._meter = Meter()
+        self.on_turn: Callable[[Instant], bool] = _always
+        """Returns whether the part is still wanted."""
+        self.on_part: Callable[[Part, Instant], None] | None = None
+        self._now_unix_ms = now_unix_ms
+        self._sliced: Sliced[Part] | None = None
+
+    def next_slice(self) -> Part | None:
+        """Run a slice. Return the part after the last."""
+        meter, work_before = self._meter, self._meter.work
+        sliced = self._sliced = self._sliced or Sliced(
+            self.reading.next_part(self.body, self._now_unix_ms, meter, windows_picks=self._windows_picks)
+        )
+        has_ended = sliced.advance()
+        self.work = meter.work - work_before
+        self._scheduler.spend(self.work)
+        return sliced.result() if has_ended else None
+
+    def is_wanted(self, now: Instant) -> bool:
+        return self.on_turn(now)
+
+    def advance(self, now: Instant) -> bool:
+        part = self.next_slice()
+        if part is not None and self.on_part is not None:
+            self.on_part(part, now)
+        return part is not None
+
+    def forget(self) -> None:
+        self._meter, self._sliced = Meter(), None
+
+
+def _always(_now: Instant) -> bool:
+    return True
+
+
+class Parts:
+    """The parts that run at one node."""
+
+    def __init__(self, context: Context) -> None:
+        self.context = context
+        self._bodies = context.replica.store.bodies
+        self._scheduler = context.scheduler
+
+    def offer(self, services: Services) -> None:
+        """Register the operation that reads a body."""
+        services.add(ReadBody, self._serve, partial(self._serve, is_in_batch=True))
+
+    def _begin(self, task: PartTask, now: Instant) -> None:
+        if task.is_wanted(now) and not task.advance(now):
+            self._scheduler.add(Kind.LONG_READS, task)
+
+    def task(self, key: Key, reading: Reading, now: Instant) -> PartTask | None:
+        """Return the task that runs the next part of a reading here, or None without the body."""
+        body = self._bodies.find(key, state_of(reading.head))
+        return (
+            None if body is None else PartTask(self.context, reading, body, self.context.clock.now_unix_ms(now.unix_ms))
+        )
+
+    def first_slice(self, task: PartTask) -> Part | None:
+        """Return the part, if the turn has time for a slice and that completes it."""
+        return task.next_slice() if self._scheduler.has_time() else None
+
+    def continues(self, task: PartTask) -> bool:
+        """Let a task have further slices. Return False if too many wait."""
+        if self._scheduler.task_count >= TASKS_MAX:
+            return False
+        self.pin(task.reading)
+        if task.work:
+            self._scheduler.add(Kind.LONG_READS, task)
+        else:
+            self._scheduler.add(Kind.READS, Deferred(partial(self._begin, task)))
+        return True
+
+    def pin(self, reading: Reading) -> None:
+        """Keep and count the body for the next slice or part of a reading."""
+        self._bodies.pin(state_of(reading.head))
+
+    def _serve(
+        self, message: ReadBody, _version: RingVersion, now: Instant, *, is_in_batch: bool = False
+    ) -> BodyReplies | Refusal | Later[int]:
+        if not (record_is_valid(message.head) and is_head(message.head)):
+            return bad_request("not a head")
+        context = self.context
+        task = self.task(message.key, reading_for(message, context.settings.value_max), now)
+        if task is None:
+            return NO_BODY
+        part = self.first_slice(task)
+        if part is not None:
+            return self._answer(task.reading, part)
+        if is_in_batch:
+            return Refusal(Status.ALONE)
+        ticket, answer = context.calls.next_id(), partial(self._answer, task.reading)
+        task.on_part = lambda last, _now: context.requests.answer_later(ticket, answer(last))
+        return Later(ticket) if self.continues(task) else Refusal(Status.OVERLOADED, (TOO_MANY,))
+
+    def _answer(self, reading: Reading, part: Part) -> BodyReplies:
+        if not reading.is_last(part):
+            self.pin(reading)
+        return part.message()
