@@ -180,6 +180,9 @@ VERSION_4 = {
     ),
 }
 VERSION_5 = {
+    "read body of a busy owner": (op.ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1"), op.Refusal(Status.BUSY)),
+    "read body in a queue": (op.ReadBody(KEY, HEAD, b"\x90", 5, 0, "n1", 8), op.BodyReplies(b"\x90")),
+    "await parts": (op.AwaitParts("n1", (8).to_bytes(8), 9), op.QueuedParts((8).to_bytes(8))),
     "busy": (op.AskBusy(), op.BusyReport(is_busy=True)),
     "update without room": (
         op.ForwardUpdate(KEY, "commands", (), msgpack.packb([[b"getdel", KEY]]), b"", None, 0, None, 1500, b"", 0, 512),

@@ -1,13 +1,18 @@
-"""An owner that is busy says so, and is neither judged unfit nor hedged against."""
+"""An owner that is busy says so, and is neither judged unfit nor hedged against. It works only for those who wait."""
 
 import pytest
-from test_update_rounds import Scene, increment, passed_over
+from test_large_collections import FIELDS, Large, block
+from test_update_rounds import KEY, Scene, increment, passed_over
 
+from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
+from zephyr.replication.large import body_reads
 from zephyr.replication.repair.restore import Restore
-from zephyr.store import _scheduler
+from zephyr.store import _scheduler, slices
 from zephyr.store._scheduler import Kind, Worker
 
 pytestmark = pytest.mark.slow
+anywhere = pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
+NAMES = [*FIELDS][:50]
 
 
 def keep_busy(scene, monkeypatch):
@@ -58,3 +63,98 @@ def test_a_busy_owner_that_reaches_no_replica_is_passed_over(monkeypatch):
     scene.begin(scene.outsider, increment())
     scene.wait(6)
     assert scene.unfit() == [scene.first]
+
+
+class Burst(Large):
+    """Each read takes many slices, and each turn takes 40 ms."""
+
+    def __init__(self, monkeypatch, role="outsider", count=40, version=CLUSTER_VERSION_MAX):
+        super().__init__()
+        monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
+        monkeypatch.setattr(_scheduler, "REST_S", 0.02)
+        for node_id in self.simulation.nodes:
+            self.node(node_id).calls.cluster_version = lambda: version
+        self.coordinator = getattr(self, role)
+        self.results = [self.begin(self.coordinator, block([b"hmget", KEY, *NAMES])) for _ in range(count)]
+        self.wait(0.5)
+
+    def working(self):
+        return [owner for owner in self.owners(KEY) if self.node(owner).store.scheduler.task_count]
+
+    def open_count(self):
+        return sum(result not in self.simulation.outcomes for result in self.results)
+
+    def failures(self):
+        for _ in range(60):
+            self.wait(0.5 if self.open_count() else 0)
+        outcomes = [*map(self.ended, self.results)]
+        assert all(item.failure or item.replies == [[FIELDS[name] for name in NAMES]] for item in outcomes)
+        return {(item.failure, item.detail) for item in outcomes if item.failure}
+
+    def abandon(self, results, *, is_certain):
+        for _, request_id in results:
+            self.node(self.coordinator).abandon(request_id, self.simulation.instant(), is_certain=is_certain)
+        self.begin(self.coordinator, ReadRequest(b"other"))  # It ends the turn.
+        self.wait(0.3)
+
+
+@anywhere
+def test_a_burst_of_long_reads_runs_at_one_owner_and_outlasts_the_timeout(monkeypatch, role):
+    scene = Burst(monkeypatch, role)
+    assert len(scene.working()) == 1
+    scene.wait(2.5)
+    assert len(scene.working()) == 1
+    assert scene.run(scene.coordinator, [b"hget", KEY, b"field-1"]) == [FIELDS[b"field-1"]]
+    assert scene.failures() == set()
+
+
+@anywhere
+def test_reads_that_wait_too_long_are_overloaded_and_their_work_ends(monkeypatch, role):
+    monkeypatch.setattr(body_reads, "QUEUED_EXTRA_S", 0.5)
+    scene = Burst(monkeypatch, role)
+    busy = scene.working()[0]
+    scene.wait(2.4)
+    assert (scene.open_count(), scene.working()) == (0, [])
+    assert scene.failures() == {(Failure.OVERLOADED, f"{busy} has too much long work to run this read in time")}
+
+
+@anywhere
+def test_the_work_of_abandoned_reads_ends_and_the_others_go_on(monkeypatch, role):
+    scene = Burst(monkeypatch, role)
+    scene.abandon(scene.results[:-1], is_certain=True)
+    scene.wait(0.7)
+    assert scene.working() == []
+    assert scene.ended(scene.results[-1]).failure is None
+
+
+def test_a_client_that_may_have_gone_gets_no_more_than_the_timeout(monkeypatch):
+    scene = Burst(monkeypatch)
+    scene.abandon(scene.results, is_certain=False)
+    scene.wait(1.3)
+    assert scene.working()
+    scene.abandon(scene.results, is_certain=False)
+    assert (scene.open_count(), scene.working()) == (0, [])
+
+
+def test_an_owner_drops_the_reads_of_a_coordinator_that_has_died(monkeypatch):
+    scene = Burst(monkeypatch)
+    scene.simulation.crash(scene.outsider)
+    scene.wait(2.3)
+    assert scene.working() == []
+
+
+def test_reads_move_on_from_a_busy_owner_that_falls_silent(monkeypatch):
+    scene = Burst(monkeypatch, count=20)
+    [busy] = scene.working()
+    scene.simulation.pause(busy, 1.5)
+    scene.wait(1.8)
+    assert scene.working()
+    assert busy not in scene.working()
+    assert scene.failures() == set()
+
+
+def test_before_cluster_version_5_the_work_ends_with_the_timeout(monkeypatch):
+    scene = Burst(monkeypatch, version=4)
+    scene.wait(2)
+    assert (scene.open_count(), scene.working()) == (0, [])
+    assert not any("fetching" in detail for _, detail in scene.failures())

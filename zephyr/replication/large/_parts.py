@@ -1,16 +1,22 @@
-"""The owner's side of reads of large collections: it runs their parts, for this node and for its peers."""
+"""The owner's side of reads of large collections: it runs their parts, for this node and for its peers.
+
+A peer's part stays in the run queue for a lease, which its heartbeats renew (`_awaited_parts`). A peer before cluster
+version 5 sends none, and the first lease lasts as long as it waits.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from math import inf
 from typing import Final
 
 from zephyr.protocol import features
 from zephyr.protocol.calls import Later, Services
+from zephyr.protocol.events import AnswerPeer
 from zephyr.protocol.keys import Key
-from zephyr.protocol.model import Instant, RingVersion
-from zephyr.protocol.operations import BodyReplies, ReadBody, Refusal, bad_request
+from zephyr.protocol.model import Instant, NodeId, RingVersion
+from zephyr.protocol.operations import AwaitParts, BodyReplies, QueuedParts, ReadBody, Refusal, bad_request
 from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context
 from zephyr.replication.large.sources import NO_BODY
@@ -22,9 +28,38 @@ from zephyr.store.record import record_is_valid
 from zephyr.store.slices import Meter, Sliced
 from zephyr.updates.large_reads import Part, Reading, reading_for
 
+WORD_S: Final = 20e-6
+"""Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
+DEADLINE_FACTOR: Final = 10
+LEASE_MIN_S: Final = 1.0
+ID_BYTES: Final = 8
 TASKS_MAX: Final = REQUESTS_MAX
 """Limit of the parts that wait for their slices."""
 TOO_MANY: Final = "too many long reads of large collections are waiting"
+
+
+def work_s(reading: Reading) -> float:
+    """Return the time that the next part may take because its commands are long."""
+    return WORD_S * max([len(words) for words in reading.next_commands()], default=0)
+
+
+def pack_ids(ids: list[int]) -> bytes:
+    """Encode the ids of parts. They may be more than an array of a frame holds."""
+    return b"".join([part_id.to_bytes(ID_BYTES, "big") for part_id in ids])
+
+
+def unpack_ids(packed: bytes) -> list[int]:
+    """Decode them."""
+    return [int.from_bytes(packed[at : at + ID_BYTES], "big") for at in range(0, len(packed), ID_BYTES)]
+
+
+class _Lease:
+    """For how long a peer's part may stay in the run queue."""
+
+    def __init__(self, caller: NodeId, part_id: int, until_s: float) -> None:
+        self.caller = caller
+        self.part_id = part_id
+        self.until_s = until_s
 
 
 class PartTask(Task):
@@ -79,9 +114,13 @@ class Parts:
         self.context = context
         self._bodies = context.replica.store.bodies
         self._scheduler = context.scheduler
+        self._lease_s = max(context.settings.request_timeout, LEASE_MIN_S)
+        self._leases: dict[int, _Lease] = {}
+        """By the ticket of the answer."""
 
     def offer(self, services: Services) -> None:
-        """Register the operation that reads a body."""
+        """Register the operations that read a body."""
+        services.add(AwaitParts, self._renew_leases)
         services.add(ReadBody, self._serve, partial(self._serve, is_in_batch=True))
 
     def _begin(self, task: PartTask, now: Instant) -> None:
@@ -126,11 +165,39 @@ class Parts:
         part = self.first_slice(task)
         if part is not None:
             return self._answer(task.reading, part)
+        if message.caller and not message.part_id:
+            return Refusal(Status.BUSY)
         if is_in_batch:
             return Refusal(Status.ALONE)
-        ticket, answer = context.calls.next_id(), partial(self._answer, task.reading)
-        task.on_part = lambda last, _now: context.requests.answer_later(ticket, answer(last))
-        return Later(ticket) if self.continues(task) else Refusal(Status.OVERLOADED, (TOO_MANY,))
+        if not self.continues(task):
+            return Refusal(Status.OVERLOADED, (TOO_MANY,))
+        ticket, lease_s = context.calls.next_id(), self._lease_s + DEADLINE_FACTOR * work_s(task.reading)
+        self._leases[ticket] = _Lease(message.caller, message.part_id, now.monotonic_s + lease_s)
+        task.on_turn, task.on_part = partial(self._keeps, ticket), partial(self._answer_later, ticket, task.reading)
+        return Later(ticket)
+
+    def _keeps(self, ticket: int, now: Instant) -> bool:
+        """Return whether a part still has its lease. Otherwise refuse it."""
+        if now.monotonic_s < self._leases[ticket].until_s:
+            return True
+        del self._leases[ticket]
+        self.context.requests.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))
+        return False
+
+    def _renew_leases(self, message: AwaitParts, _version: RingVersion, now: Instant) -> QueuedParts:
+        awaited = set(unpack_ids(message.ids))
+        kept: list[int] = []
+        for lease in self._leases.values():
+            if lease.caller == message.caller and lease.part_id in awaited:
+                lease.until_s = max(lease.until_s, now.monotonic_s + self._lease_s)
+                kept.append(lease.part_id)
+            elif lease.caller == message.caller and lease.part_id < message.end_id:
+                lease.until_s = -inf
+        return QueuedParts(pack_ids(kept))
+
+    def _answer_later(self, ticket: int, reading: Reading, part: Part, _now: Instant) -> None:
+        del self._leases[ticket]
+        self.context.requests.answer_later(ticket, self._answer(reading, part))
 
     def _answer(self, reading: Reading, part: Part) -> BodyReplies:
         if not reading.is_last(part):

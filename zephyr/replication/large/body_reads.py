@@ -3,17 +3,27 @@
 They run on exactly the state that the head names, so it does not matter which node has it, or what was written since.
 This node comes first, and then the owners in the order of reads. If none has the state, because all are catching up or
 have moved on, the key is read again.
+
+    an owner that       is
+    lacks the body      passed over
+    does not answer     hedged against: the next one is asked too
+    says `BUSY`         asked to queue the part, and no other is asked while it confirms that (`_awaited_parts`)
+
+So a part waits in one run queue at most. While that queue moves, so does the deadline, by `QUEUED_EXTRA_S` at most.
 """
 
 from __future__ import annotations
 
+from math import inf
 from typing import Any, Final
 
 from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome, ReadRequest
-from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, Refusal, call_of
+from zephyr.protocol.operations import MALFORMED, BodyReplies, Message, ReadBody, Refusal, call_of
+from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Job, refused
-from zephyr.replication.large._parts import TOO_MANY, Parts, PartTask
+from zephyr.replication.large._awaited_parts import AwaitedParts
+from zephyr.replication.large._parts import DEADLINE_FACTOR, TOO_MANY, Parts, PartTask, work_s
 from zephyr.replication.reads import Read
 from zephyr.store.large.head import is_head
 from zephyr.updates.large_reads import Part, Reading
@@ -23,18 +33,30 @@ PATIENCE_S: Final = 0.05
 PAUSE_S: Final = 0.002
 PAUSE_MAX_S: Final = 0.1
 """The pause before the key is read again doubles from the first value to the second."""
-WORD_S: Final = 20e-6
-"""Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
-DEADLINE_FACTOR: Final = 10
+BUSY_PATIENCE_S: Final = 1.0
+"""Like `PATIENCE_S`, for an owner that has said that it is busy. It is half the request timeout at most."""
+QUEUED_EXTRA_S: Final = 30.0
+ABANDONED: Final = "the client has gone"
 
 
 class BodyRead(Job[ReadRequest]):
     """The commands of one read. It is `asking` while a peer runs a part, and otherwise `idle`."""
 
-    def __init__(self, parts: Parts, request: ReadRequest, slot: int, deadline_s: float, found: Outcome) -> None:
+    def __init__(
+        self, parts: Parts, awaited: AwaitedParts, request: ReadRequest, slot: int, deadline_s: float, *, found: Outcome
+    ) -> None:
         super().__init__(parts.context, request, slot, deadline_s)
         self._parts = parts
+        self._awaited = awaited
         self._attempts = 0
+        self._first_deadline_s = deadline_s
+        self._limit_s = deadline_s + QUEUED_EXTRA_S
+        """The latest deadline of the current part."""
+        self._asked_s = -inf
+        self._queued_at: NodeId = ""
+        """The node in whose run queue the current part is."""
+        self._part_id = 0
+        """Its id, if that node is a peer."""
         self._take_head(found)
 
     def _take_head(self, found: Outcome) -> None:
@@ -65,15 +87,14 @@ class BodyRead(Job[ReadRequest]):
         owner = next((owner for owner in owners if owner and owner not in self._lacking), "")
         if owner and context.calls.has(features.LARGE_COLLECTIONS):
             self._lacking += (owner,)
-            self.state = "asking"
-            message = self._reading.message()
-            work_s = WORD_S * max(map(len, self._reading.next_commands()))
-            self.deadline_s += DEADLINE_FACTOR * work_s if work_s > PAUSE_S and not self._attempts else 0.0
+            self.state, self._asked_s = "asking", now.monotonic_s
+            message, long_s = self._message(0), work_s(self._reading)
+            self.deadline_s += DEADLINE_FACTOR * long_s if long_s > PAUSE_S and not self._attempts else 0.0
             if message.start:
                 self.ask_alone(owner, message, now)
             else:
                 self.ask(owner, call_of(message), len(message.key) + len(message.head) + len(message.commands), now)
-            self.wake_at(now.monotonic_s + work_s + max(PATIENCE_S, context.routes.latencies.hedge_delay_s((owner,))))
+            self.wake_at(now.monotonic_s + long_s + max(PATIENCE_S, context.routes.latencies.hedge_delay_s((owner,))))
         elif self.waiting:
             self.wake_at(self.deadline_s)
         else:
@@ -81,25 +102,65 @@ class BodyRead(Job[ReadRequest]):
             self._attempts += 1
             self.wake_at(now.monotonic_s + min(PAUSE_S * (1 << min(self._attempts - 1, 8)), PAUSE_MAX_S))
 
+    def _message(self, part_id: int) -> ReadBody:
+        message = self._reading.message()
+        if self.context.calls.has(features.BUSY_OWNERS):
+            message.caller, message.part_id = self.context.id, part_id
+        return message
+
+    def _queue_at(self, owner: NodeId, now: Instant) -> None:
+        """Let a busy owner queue the part, and give up all others."""
+        self._leave_queue()
+        self._queued_at, self._part_id = owner, self._awaited.add(owner, now)
+        call = call_of(self._message(self._part_id))
+        self.waiting, self._lacking = {owner: call}, (self.context.id, owner)
+        self.context.batches.add_alone(self, owner, call).deadline_s = max(self._limit_s, self.deadline_s)
+        self.wake_at(self._hedge_s(now))
+
+    def _leave_queue(self) -> None:
+        if self._part_id:
+            self._awaited.remove(self._queued_at, self._part_id)
+        self._queued_at, self._part_id = "", 0
+
+    def _confirmed_s(self) -> float:
+        """Return the monotonic second at which the part's run queue was last known to move."""
+        if self._part_id:
+            return self._awaited.confirmed_s(self._queued_at, self._part_id)
+        return self.context.scheduler.busy_s if self._queued_at else -inf
+
+    def _follow_queue(self) -> None:
+        until_s = self._confirmed_s() + self.context.settings.request_timeout
+        self.deadline_s = max(self.deadline_s, min(until_s, self._limit_s))
+
+    def _hedge_s(self, now: Instant) -> float:
+        """Return the monotonic second before which no further owner is asked, because one is busy."""
+        context = self.context
+        if self._queued_at == context.id:
+            return inf
+        is_busy = any(owner != self._queued_at and context.routes.is_busy(owner, now) for owner in self.waiting)
+        since_s = max(self._confirmed_s(), self._asked_s if is_busy else -inf)
+        return since_s + min(BUSY_PATIENCE_S, context.settings.request_timeout / 2)
+
+    def is_timed(self) -> bool:
+        """The wait in a run queue is not the peer's latency."""
+        return self.state == "asking" and not self._queued_at
+
     def _run_here(self, task: PartTask, now: Instant) -> None:
         part = self._parts.first_slice(task)
         if part is not None:
             self._on_part(part, now)
         elif self._parts.continues(task):
-            task.on_turn, task.on_part = self._on_turn, self._on_part
-            self.state = "idle"
-            self._on_turn(now)
+            task.on_turn, task.on_part = self._is_open, self._on_part
+            self.state, self._queued_at = "idle", self.context.id
+            self.wake_at(self.deadline_s)
         else:
             self.end(refused(TOO_MANY, Failure.OVERLOADED), now)
 
-    def _on_turn(self, now: Instant) -> bool:
-        """Move the deadline while this node works through its parts."""
-        if self.outcome is None:
-            self.deadline_s = max(self.deadline_s, now.monotonic_s + self.context.settings.request_timeout)
-            self.wake_at(self.deadline_s)
+    def _is_open(self, _now: Instant) -> bool:
         return self.outcome is None
 
     def _on_part(self, part: Part, now: Instant) -> None:
+        self._leave_queue()
         try:
             self._reading.add(part.replies, part.following)
         except ValueError:  # A peer has sent the parts before.
@@ -112,7 +173,14 @@ class BodyRead(Job[ReadRequest]):
     def on_answer(self, node_id: NodeId, reply: Message | Refusal, now: Instant) -> None:
         """Take a part, or ask the next node."""
         del self.waiting[node_id]
-        if not isinstance(reply, BodyReplies):
+        if node_id == self._queued_at or isinstance(reply, BodyReplies):
+            self._follow_queue()
+            self._leave_queue()
+        if isinstance(reply, Refusal) and reply.status == Status.BUSY:
+            self._queue_at(node_id, now)
+        elif isinstance(reply, Refusal) and reply.status == Status.OVERLOADED and not self.waiting:
+            self.end(_overloaded(node_id), now)
+        elif not isinstance(reply, BodyReplies):
             self._ask_next(now)
         elif self._reading.takes(reply):
             self._source = node_id
@@ -128,15 +196,19 @@ class BodyRead(Job[ReadRequest]):
             self.end(self._found, now)
         else:
             self.deadline_s = max(self.deadline_s, now.monotonic_s + self.context.settings.request_timeout)
+            self._limit_s = self.deadline_s + QUEUED_EXTRA_S
             self.wake_at(now.monotonic_s)
 
     def wake(self, now: Instant) -> None:
         """Continue after a pause, or ask one more node because one is slow."""
+        self._follow_queue()
         if now.monotonic_s >= self.deadline_s:
             self.end(self.timed_out(), now)
         elif self._is_stale:
             self.wake_at(self.deadline_s)
             Read(self.context, self.request, self.slot, self.deadline_s, self._on_read).start(now)
+        elif now.monotonic_s < (hedge_s := self._hedge_s(now)):
+            self.wake_at(hedge_s)
         else:
             self._ask_next(now)
 
@@ -151,4 +223,26 @@ class BodyRead(Job[ReadRequest]):
 
     def timed_out(self) -> Outcome:
         """Return the outcome after the deadline."""
-        return refused("no owner that has the collection answered in time; others are still fetching it")
+        if self._queued_at:
+            return _overloaded(self._queued_at)
+        if self.waiting:
+            return refused(f"no answer in time from {', '.join(self.waiting)}, which may be busy with long commands")
+        if self._is_stale:
+            return refused("no owner that has the collection can be reached; others are still fetching it")
+        return _overloaded(self.context.id)
+
+    def abandon(self, now: Instant, *, is_certain: bool) -> None:
+        """See `Node.abandon`."""
+        if is_certain:
+            self.end(refused(ABANDONED), now)
+        elif self._queued_at and now.monotonic_s >= self._first_deadline_s:
+            self.end(_overloaded(self._queued_at), now)
+
+    def retire(self, now: Instant) -> None:
+        """Let the owner drop the part."""
+        self._leave_queue()
+        super().retire(now)
+
+
+def _overloaded(node_id: NodeId) -> Outcome:
+    return refused(f"{node_id} has too much long work to run this read in time", Failure.OVERLOADED)
