@@ -105,6 +105,9 @@ class Served:
         self._held.append((request, partial(done, -len(self.asked))))
         return -len(self.asked)
 
+    def abandon(self, request_id, moment, *, is_certain):
+        self._driver.abandon(request_id, moment, is_certain=is_certain)
+
     def release(self):
         self.holding.clear()
         while self._held:
