@@ -1,0 +1,56 @@
+"""All kinds of long work at once, at one node."""
+
+from collections import Counter
+
+import pytest
+from test_large_collections import FIELDS, Large, block, hset
+from test_round_budget import keys_of
+from test_update_rounds import KEY
+
+from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, SubscribeRequest
+from zephyr.protocol.posts import CHANNEL
+from zephyr.store import _scheduler, slices
+from zephyr.store._scheduler import Kind
+
+SCALE = 100
+SLICE_WORK = slices.SLICE_WORK // SCALE
+
+
+@pytest.mark.slow
+def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
+    scene, turns = Large(), Counter()
+    here, scheduler = scene.first, scene.node(scene.first).store.scheduler
+    scene.simulation.tell_subscribers = lambda _effect: None
+    subscription = SubscribeRequest(1, CHANNEL, tuple(FIELDS))
+    while not isinstance(result := scene.begin(here, subscription), Outcome):
+        scene.wait(0.1)
+    assert result.existed
+    copied = next(key for key in keys_of(scene, scene.second, 20) if here in scene.owners(key))
+    own, small, wide = keys_of(scene, here, 3)
+    scene.run(here, [b"append", wide, bytes(10_000)])
+    for key in own, copied:
+        scene.run(here, hset(FIELDS, key))
+
+    monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
+    for name in "SLICE_WORK", "TURN_WORK_MAX", "SHARE_WORK_MIN":
+        monkeypatch.setattr(_scheduler, name, getattr(_scheduler, name) // SCALE)
+    spend = scheduler.spend
+    monkeypatch.setattr(scheduler, "spend", lambda work: (turns.update({scheduler.turn: work}), spend(work)))
+    flood = [scene.begin(here, block([b"hmget", KEY, *[*FIELDS][:100]])) for _ in range(100)]
+    changes = dict.fromkeys([*FIELDS][::20], b"new")
+    others = [
+        block(hset(changes, own)),
+        block(hset(changes, copied), quorum="all"),
+        block([b"incr", small]),
+        block([b"append", wide, b"more"]),
+        PublishRequest([(CHANNEL, b"field-1", b"text")] * 100),
+        CensusRequest(CHANNEL, b"*7"),
+    ]
+    results = [scene.begin(here, request) for request in others]
+    assert not any(isinstance(result, Outcome) for result in results)
+    scene.until(lambda: all(result in scene.simulation.outcomes for result in results))
+
+    assert [scene.ended(result).failure for result in results] == [None] * len(others)
+    assert 0 < sum(result in scene.simulation.outcomes for result in flood) < len(flood) / 2
+    assert [kind for kind in Kind if not scheduler.shares[kind].slice_count] == []
+    assert max(turns.values()) < 4 * SLICE_WORK
