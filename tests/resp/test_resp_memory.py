@@ -177,3 +177,15 @@ async def test_a_client_that_does_not_read_loses_the_memory_that_a_long_update_w
         await until(lambda: any(connection.unread_bytes for connection in served.api.listener.open))
         assert await redis(["SADD", "s", *range(20_000)]) == 20_000
         assert "slow-reader" in served.metrics()
+
+
+async def test_a_script_holds_memory_for_the_keys_that_it_has_listed(served):
+    redis = await served.connect()
+    await redis(*(["SET", b"%01000d" % number, "v"] for number in range(100)))
+    served.holding = {b"other"}
+    redis.send(["EVAL", "local keys = redis.call('keys', '*') redis.call('get', 'other') return #keys", 0])
+    await until(served.held)
+    assert served.admission.responses.used_bytes > 180_000
+    served.release()
+    assert await redis.read() == 100
+    await until(lambda: not served.admission.responses.used_bytes)

@@ -98,6 +98,8 @@ class SplitScript:
         self._has_written = self._has_listed = False
         self._listed: set[Reply] = set()
         self._doomed: list[bytes] = []
+        self._listed_bytes = 0
+        """What it has reserved for its longest list of keys, which exists here and in Lua."""
 
     async def classify(self) -> object:
         """Return the script's plan, or its error. Raises `CommandError` or `RefusedError`."""
@@ -138,6 +140,7 @@ class SplitScript:
             raise RefusedError(_UNKNOWN, f"{refused}; {self._progress()}") from None
         finally:
             self._limits.places.release()
+            self._session.caller.room.give_back(self._listed_bytes)
         return result
 
     def _progress(self) -> str:
@@ -156,10 +159,10 @@ class SplitScript:
         interpreter.start(self._words, self._allowance + more_bytes, self._draft().cluster_version)
         while (call := interpreter.next_call(self._copier())) is not None:
             await self._take_turn()
-            before_bytes = room.size_bytes
+            before_bytes = room.size_bytes - self._listed_bytes
             reply = await self._reply_to(call)
-            if room.size_bytes > before_bytes:  # The values go to Lua, within its own limit, and not to the client.
-                room.give_back(room.size_bytes - before_bytes)
+            # The values go to Lua, within its own limit, and not to the client.
+            room.give_back(max(0, room.size_bytes - self._listed_bytes - before_bytes))
             await self._give(reply)
         if not interpreter.has_failed:
             self._expect(None)
@@ -281,10 +284,16 @@ class SplitScript:
             selection = await databases.select_keys(session, arguments[0], is_script=True)
         except CommandError as error:
             return error_of(error)
-        listing = _Listing(self._limits.listing_bytes_max, self._pass_gate)
+        listing = _Listing(self._limits.listing_bytes_max, self._hold_listing)
         await list_keys(session.commands, session.caller, selection, listing.add)
         self._listed = set(listing.names)
         return listing.names
+
+    async def _hold_listing(self, size_bytes: int) -> None:
+        if (more_bytes := 2 * size_bytes - self._listed_bytes) > 0:
+            await self._session.commands.admission.reserve(self._session.caller, more_bytes)
+            self._listed_bytes += more_bytes
+        await self._pass_gate()
 
     async def _delete_doomed(self) -> None:
         if self._doomed:
@@ -304,18 +313,18 @@ class SplitScript:
 class _Listing:
     """The reply to KEYS."""
 
-    def __init__(self, bytes_max: int, take_turn: Callable[[], Awaitable[None]]) -> None:
+    def __init__(self, bytes_max: int, hold: Callable[[int], Awaitable[None]]) -> None:
         self.names: list[Reply] = []
         self._bytes_max = bytes_max
         self._size_bytes = 0
-        self._take_turn = take_turn
+        self._hold = hold
 
     async def add(self, names: list[bytes]) -> None:
         self._size_bytes += sum(map(len, names)) + NAME_OVERHEAD_BYTES * len(names)
         if self._size_bytes > self._bytes_max:
             raise LimitError(f"ERR the script's KEYS found more than {self._bytes_max} bytes of keys (use SCAN)")
         self.names.extend(names)
-        await self._take_turn()
+        await self._hold(self._size_bytes)
 
 
 def _spec_of(command: Command) -> Spec:
