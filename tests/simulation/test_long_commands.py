@@ -283,3 +283,12 @@ def test_the_simulator_notices_memory_that_is_not_given_back(scene):
     scene.node(scene.first).ledger.accounts["work"].add(1)
     with pytest.raises(AssertionError, match="keeps memory"):
         scene.simulation.check_buffers()
+
+
+@pytest.mark.slow
+def test_an_owner_that_is_full_of_forwarded_commands_refuses_a_large_one_and_takes_a_small_one(scene):
+    account = scene.node(scene.first).ledger.accounts["forwarded"]
+    account.add(account.bytes_max)
+    assert scene.end_of(scene.begin(scene.outsider, block(hset({b"long": bytes(600_000)})))) is Failure.OVERLOADED
+    assert scene.run(scene.outsider, hset({b"long": b"v"})) == [1]
+    assert account.used_bytes == account.bytes_max

@@ -99,7 +99,7 @@ class MemoryQueues:
 
     def _is_draining(self) -> bool:
         for leader in self._ledger.responses.leader, self._ledger.bodies.leader:
-            if isinstance(leader, Reservation) and not leader.updates:
+            if isinstance(leader, Reservation) and not leader.commands:
                 claims = [*self.responses.claims.values(), *self.bodies.claims.values()]
                 if leader.has_unread or not any(claim.holder is leader for claim in claims):
                     return True

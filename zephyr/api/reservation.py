@@ -24,8 +24,8 @@ class Reservation:
         self.size_bytes = 0
         self.operations = 0
         """The client's operations that wait for peers, and its replies that are being encoded."""
-        self.updates = 0
-        """The updates among them."""
+        self.commands = 0
+        """Those of them that an owner runs. They may wait for the account `work`."""
         self.has_unread = False
         self._account = account
         self._is_closed = False

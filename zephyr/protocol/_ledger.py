@@ -16,7 +16,9 @@ from typing import Final
 
 from zephyr.config import Settings
 from zephyr.protocol._accounts import ceilings, reserve_bytes_of, total_bytes_of
+from zephyr.protocol.limits import SHARED_BYTES_MAX
 
+NO_MEMORY: Final = "it has no memory left for large commands"
 MODEST_PART: Final = 4
 """One in this many bytes of a client account is only for modest holders."""
 MODEST_HOLDERS: Final = 3
@@ -139,6 +141,7 @@ class Ledger:
         self.accounts: dict[str, Account] = {"bodies": self.bodies, "responses": self.responses}
         for name, bytes_max in limits.items():
             self.accounts[name] = Account(total, bytes_max)
+        self._forwarded = self.accounts["forwarded"]
         self.waiting_tasks = 0
         """The long commands that wait for their peaks."""
         self.is_draining: Callable[[], bool] = bool
@@ -157,6 +160,18 @@ class Ledger:
             return False
         work.add(peak_bytes)
         return True
+
+    def takes_forwarded(self, size_bytes: int) -> bool:
+        """Count commands that a peer has sent, unless they are large and others have taken the account."""
+        account = self._forwarded
+        if size_bytes > SHARED_BYTES_MAX and account.used_bytes and size_bytes > account.free_bytes():
+            return False
+        account.add(size_bytes)
+        return True
+
+    def give_back_forwarded(self, size_bytes: int) -> None:
+        """Stop counting such commands."""
+        self._forwarded.add(-size_bytes)
 
     def request_bytes_max(self) -> int:
         """Return the most that one request can get by waiting for all others."""

@@ -12,6 +12,7 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol import features
+from zephyr.protocol._ledger import NO_MEMORY
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer
 from zephyr.protocol.keys import Key
@@ -26,12 +27,15 @@ from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import record_is_valid
 from zephyr.store.slices import Meter, Sliced
+from zephyr.updates._peaks import decoded_bytes
 from zephyr.updates.large_reads import Part, Reading, reading_for
 
 WORD_S: Final = 20e-6
 """Time that an owner gets for each word of a command, before the next one is asked. The deadline moves by more."""
 DEADLINE_FACTOR: Final = 10
 LEASE_MIN_S: Final = 1.0
+LOOKUP_BYTES: Final = 100
+"""The memory of a member that a command has looked up."""
 ID_BYTES: Final = 8
 TASKS_MAX: Final = REQUESTS_MAX
 """Limit of the parts that wait for their slices."""
@@ -56,7 +60,8 @@ def unpack_ids(packed: bytes) -> list[int]:
 class _Lease:
     """For how long a peer's part may stay in the run queue."""
 
-    def __init__(self, caller: NodeId, part_id: int, until_s: float) -> None:
+    def __init__(self, caller: NodeId, part_id: int, until_s: float, size_bytes: int) -> None:
+        self.size_bytes = size_bytes
         self.caller = caller
         self.part_id = part_id
         self.until_s = until_s
@@ -99,6 +104,9 @@ class PartTask(Task):
             self.on_part(part, now)
         return part is not None
 
+    def peak_bytes(self) -> int:
+        return LOOKUP_BYTES * max([len(words) for words in self.reading.next_commands()], default=0)
+
     def forget(self) -> None:
         self._meter, self._sliced = Meter(), None
 
@@ -114,6 +122,7 @@ class Parts:
         self.context = context
         self._bodies = context.replica.store.bodies
         self._scheduler = context.scheduler
+        self._peers = context.ledger.accounts["peers"]
         self._lease_s = max(context.settings.request_timeout, LEASE_MIN_S)
         self._leases: dict[int, _Lease] = {}
         """By the ticket of the answer."""
@@ -169,20 +178,29 @@ class Parts:
             return Refusal(Status.BUSY)
         if is_in_batch:
             return Refusal(Status.ALONE)
+        size_bytes = decoded_bytes(task.reading.next_commands(), len(message.commands))
+        if not context.ledger.takes_forwarded(size_bytes):
+            return Refusal(Status.OVERLOADED, (NO_MEMORY,))
         if not self.continues(task):
+            context.ledger.give_back_forwarded(size_bytes)
             return Refusal(Status.OVERLOADED, (TOO_MANY,))
         ticket, lease_s = context.calls.next_id(), self._lease_s + DEADLINE_FACTOR * work_s(task.reading)
-        self._leases[ticket] = _Lease(message.caller, message.part_id, now.monotonic_s + lease_s)
+        self._leases[ticket] = _Lease(message.caller, message.part_id, now.monotonic_s + lease_s, size_bytes)
         task.on_turn, task.on_part = partial(self._keeps, ticket), partial(self._answer_later, ticket, task.reading)
         return Later(ticket)
 
     def _keeps(self, ticket: int, now: Instant) -> bool:
-        """Return whether a part still has its lease. Otherwise refuse it."""
-        if now.monotonic_s < self._leases[ticket].until_s:
+        """Return whether a part still has its lease, and unsent answers do not pile up. Otherwise refuse it."""
+        peers = self._peers
+        has_memory = peers.used_bytes <= peers.bytes_max or peers.total.free_bytes() > 0
+        if has_memory and now.monotonic_s < self._leases[ticket].until_s:
             return True
-        del self._leases[ticket]
+        self._end_lease(ticket)
         self.context.requests.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))
         return False
+
+    def _end_lease(self, ticket: int) -> None:
+        self.context.ledger.give_back_forwarded(self._leases.pop(ticket).size_bytes)
 
     def _renew_leases(self, message: AwaitParts, _version: RingVersion, now: Instant) -> QueuedParts:
         awaited = set(unpack_ids(message.ids))
@@ -196,7 +214,7 @@ class Parts:
         return QueuedParts(pack_ids(kept))
 
     def _answer_later(self, ticket: int, reading: Reading, part: Part, _now: Instant) -> None:
-        del self._leases[ticket]
+        self._end_lease(ticket)
         self.context.requests.answer_later(ticket, self._answer(reading, part))
 
     def _answer(self, reading: Reading, part: Part) -> BodyReplies:
