@@ -235,12 +235,12 @@ def test_one_command_may_change_4_mib_through_any_node(scene):
 
 @pytest.mark.thorough
 def test_a_coordinator_decodes_a_long_reply_in_slices(scene, monkeypatch):
-    scene.run(scene.first, [b"zadd", b"{counter}z", *[word for name in FIELDS for word in (b"1", name)]])
+    scene.run(scene.first, [b"zadd", b"{counter}z", *[word for name in FIELDS.values() for word in (b"1", name)]])
     monkeypatch.setattr(dispatch, "LONG_REPLIES_BYTES", 1000)
-    monkeypatch.setattr(replies, "DECODED_ITEMS_MAX", 100)
+    monkeypatch.setattr(replies, "PIECE_ITEMS_MAX", 100)
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     [popped] = scene.run(scene.outsider, [b"zpopmin", b"{counter}z", b"1500"])
-    assert popped.items == [item for name in sorted(FIELDS)[:1500] for item in (name, 1.0)]
+    assert popped.items == [item for name in sorted(FIELDS.values())[:1500] for item in (name, 1.0)]
     assert scene.share(scene.outsider).slice_count > 10
 
 
