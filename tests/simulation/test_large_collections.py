@@ -153,6 +153,7 @@ def test_a_listing_by_parts_shows_one_state_amid_changes(scene):
     scene.keep_sending([scene.first], block([b"hincrby", KEY, b"count", b"1"], [b"hdel", KEY, b"field-1"]), 0.002)
     scene.wait(0.3)
     fields, count, names = scene.ended(reading).replies
+    fields, names = fields.opened(), names.opened()
     assert (len(fields), [*fields]) == (count, names)
     assert (b"count" in fields) != (b"field-1" in fields)
 
