@@ -12,7 +12,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        part: [simulations, explore, operate, containers, chaos]
+        part: [simulations, explore, operate, containers, memory, chaos]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:

@@ -44,6 +44,7 @@ from zephyr.peer.tls import PeerKeys, Session
 from zephyr.protocol import frames
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
+from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
@@ -52,6 +53,7 @@ from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
 from zephyr.protocol.tokens import parse_tokens
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.ring.record import decode_record
+from zephyr.system.pauses import Pauses
 from zephyr.text import readers
 from zephyr.text.redact import redact
 from zephyr.updates.codec import decode_outcome, decode_update
@@ -152,7 +154,7 @@ def token_file(data: bytes) -> bool:
 TOKEN_SEEDS = [b"\xef\xbb\xbf# tokens\r\napp write 0123456789abcdef # new\n\n'ann';Admin;fedcba9876543210;"]
 ACCESS = Access(is_locked=True)
 ACCESS.load(parse_tokens(TOKEN_SEEDS[0]))
-ADMISSION = Admission(config.Settings(), Counter())
+ADMISSION = Admission(config.Settings(), Ledger(config.Settings()), Pauses(), Counter())
 GUARD = Guard(config.Settings(allowed_hosts=("*.test",)), ACCESS)
 CREDENTIAL_SEEDS = [b"a.test:80\nBearer 0123456789abcdef", b"[::1]\nBasic " + base64.b64encode(b"u:0123456789abcdef")]
 

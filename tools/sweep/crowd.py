@@ -2,6 +2,8 @@
 
 Each case runs alone, and then from four clients at once, each on its own key. No node may exceed the formula, each case
 must succeed alone, and reads must evict nothing. Then the crowds run again while a fifth node keeps joining and dying.
+
+Without `--image`, the resident size is judged. That is stricter than a container, because it includes the code.
 """
 
 from __future__ import annotations
