@@ -8,7 +8,9 @@ from test_full_store import Cache
 
 from zephyr.config import Settings
 from zephyr.protocol._ledger import Ledger
+from zephyr.ring.slots import key_slot
 from zephyr.runtime import memory_guard
+from zephyr.store.record import HybridLogicalClock, pack_record
 
 MIB = 1 << 20
 
@@ -79,3 +81,21 @@ def test_a_process_at_its_limit_still_has_memory_for_a_transaction(monkeypatch, 
     process = Process(monkeypatch, Settings(memory=memory_mib * MIB))
     assert process.is_lowered_at(1024)
     assert process.ledger.request_bytes_max() >= 32 * MIB
+
+
+@pytest.mark.parametrize(("private_mib", "evicts"), [(315, False), (335, True)])
+def test_below_the_hard_limit_only_writes_evict(monkeypatch, private_mib, evicts):
+    process = Process(monkeypatch, Settings(memory=192 * MIB))
+    store, clock = process.store, HybridLogicalClock("n1")
+
+    def write(key):
+        store.apply(key_slot(key), key, pack_record(clock.stamp(1000), bytes(store.bytes_max // 50)), 1000)
+
+    for number in range(60):
+        write(b"%d" % number)
+    before = store.items
+    assert process.is_lowered_at(private_mib)
+    store.expire(1000, 100)
+    assert (store.items < before) == evicts
+    write(b"more")
+    assert store.items < before - 5

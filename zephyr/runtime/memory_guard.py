@@ -5,7 +5,8 @@ cannot use. The guard therefore watches the *lasting* size of the process: its p
 the ledger has counted lately. So a passing peak evicts nothing. Above a *soft* limit, the guard does three things:
 
 1. It returns the free pages of the C heap to the system.
-2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit.
+2. It lowers the store's limit in proportion, down to `STORE_SHARE_MIN` at the *hard* limit. Below that, only
+   writes evict.
 3. It compacts the store (`zephyr.store.compaction`), after which the store gets its memory back.
 
 It also keeps the total of the ledger within what the process has left. Buffers may borrow what the store does not
@@ -155,6 +156,8 @@ class MemoryGuard:
         unused_bytes = max(0, limit_bytes - store.bytes_used)
         borrowed_bytes = min(unused_bytes, max(0, total.used_bytes - total.planned_bytes))
         store.memory.limit_bytes = limit_bytes - borrowed_bytes
+        idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
+        store.memory.grace_bytes = int(store.bytes_max * idle_share) - store.memory.limit_bytes
         left_bytes = min(total.planned_bytes + unused_bytes, limits.usable_bytes - self._lasting_bytes)
         total.bytes_max = max(self._total_bytes_min, left_bytes)
         return self._lasting_bytes > limits.soft_bytes

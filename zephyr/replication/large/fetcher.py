@@ -157,7 +157,7 @@ class BodyFetcher:
 
     def _build_slice(self, _now: Instant) -> bool:
         self._bodies.work_slice()
-        self._store.memory.evict_slice()
+        self._store.memory.evict_slice(self._store.memory.grace_bytes)
         return not self._bodies.has_work()
 
     def _search_slice(self, now: Instant) -> bool:
