@@ -14,6 +14,8 @@ from zephyr.redis.replies import OK, CommandError, one_line
 from zephyr.system.clock import monotonic_s
 
 FILTER_WORDS_MAX: Final = 64
+ID_DIGITS_MAX: Final = 18
+"""So many digits are a valid number. Parsing each of the most IDs would take 0.1 s."""
 TYPE_BYTES_MAX: Final = 128
 """Limit of an unknown type in an error."""
 _TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
@@ -36,8 +38,11 @@ def list_(session: Session, *options: bytes) -> object:
     if len(options) == 2 and options[0].lower() == b"type":
         sessions = [*filter(_filter(b"type", options[1]), sessions)]
     elif len(options) > 1 and options[0].lower() == b"id":
-        ids = {integer(text, "ERR Invalid client ID") for text in options[1:]}
-        sessions = [other for other in sessions if other.id in ids]
+        ids = set(options[1:])
+        for text in ids:
+            if not (text.isdigit() and len(text) <= ID_DIGITS_MAX and not text.startswith(b"0")):
+                integer(text, "ERR Invalid client ID")
+        sessions = [other for other in sessions if b"%d" % other.id in ids]
     elif options:
         raise CommandError(SYNTAX_ERROR)
     return verbatim("".join(map(_described, sessions)))

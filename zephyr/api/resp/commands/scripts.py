@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Final
+
 from zephyr.api.reservation import TINY_BYTES
 from zephyr.api.resp.script_cache import ScriptCache
 from zephyr.api.resp.session import Session
@@ -13,6 +15,9 @@ from zephyr.redis._lua.scripts import declared_keys
 from zephyr.redis.blocks import SCRIPTS_OFF, run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Error, reply_bytes
+
+EVIDENT_WORDS_MAX: Final = 20_000
+"""Loading more arguments takes much of a script's time, so its trial gets a turn of its own."""
 
 
 class NoRoom:
@@ -49,6 +54,9 @@ def evident_kind(session: Session, words: list[bytes]) -> Atomic | None:
     cache = _cache(session)
     if words[2] in (b"0", b"1") and words[1] in cache.plain:
         return atomic(words, CLUSTER_VERSION_MAX)
+    if len(words) > EVIDENT_WORDS_MAX:
+        cache.interpreter.compile(words[1])
+        return None
     return evident(cache.interpreter, words, local_draft(session))
 
 

@@ -106,6 +106,8 @@ class SplitScript:
         return await self._in_place(self._classify, Stage.NEW)
 
     async def _classify(self) -> object:
+        if self._session.pace.is_over():
+            await self._session.pace.turn()
         work = kinds.classifying(self._interpreter, self._words, self._draft(), self._limits.removals_max)
         try:
             while True:
@@ -113,6 +115,8 @@ class SplitScript:
                 await self._take_turn()
         except StopIteration as end:
             kind = end.value
+        if self._session.pace.is_over():
+            await self._session.pace.turn()
         if type(kind) is kinds.Atomic:
             return atomic_plan(self._session, self._spec, kind)
         self._removals = kind.removals

@@ -147,7 +147,7 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
         await run.add_all()
         replies = await run.replies()
     except Exception as error:  # noqa: BLE001  # every announced reply must follow
-        replies = _counted(session, part, [run.failed(error)] * len(part))
+        replies = await run.counted([run.failed(error)] * len(part))
     session.commands.admission.bodies.give_back(session.caller.room, part_bytes(part) if parts else 0)
     pieces = [head]
     for reply in replies:
@@ -156,14 +156,6 @@ async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, s
     if parts:
         return Unfinished(Pieces(pieces), Task(partial(_run_part, session, parts, b"", status)))
     return Partial(Pieces(pieces), status)
-
-
-def _counted(session: Session, commands: list[Queued], replies: list[object]) -> list[object]:
-    """Count the errors among the replies of these commands."""
-    for place, reply in enumerate(replies):
-        if type(reply) is Error:
-            session.api.statistics.count_error(session.sender(), commands[place].spec, reply)
-    return replies
 
 
 def _shapes_blocks(spec: Spec) -> bool:
@@ -290,8 +282,18 @@ class _Run:
         """Run the blocks that are left, and return the reply to each command."""
         await self.gathering.run()
         await self._announcement.finish(self._replies)
-        replies = [self.failed(reply) if isinstance(reply, Exception) else reply for reply in self._replies]
-        return _counted(self._session, self._commands, replies)
+        return await self.counted(self._replies)
+
+    async def counted(self, replies: list[object]) -> list[object]:
+        """Turn the failures among the replies into errors, and count all errors."""
+        session = self._session
+        for place, result in enumerate(replies):
+            reply = replies[place] = self.failed(result) if isinstance(result, Exception) else result
+            if type(reply) is Error:
+                session.api.statistics.count_error(session.sender(), self._commands[place].spec, reply)
+                if session.pace.is_over():
+                    await session.pace.turn()
+        return replies
 
     def failed(self, error: Exception) -> Error:
         """Return the reply to a command that has failed."""
