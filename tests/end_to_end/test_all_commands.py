@@ -81,4 +81,4 @@ def test_the_sweep_notices_an_exit_and_a_member_that_is_declared_dead(nodes):
 @pytest.mark.thorough
 @pytest.mark.skipif(not IS_COMPILED, reason="the formula is checked for the compiled build: use COMPILED=1")
 def test_full_nodes_stay_within_the_formula_under_a_crowd_and_reads_evict_nothing():
-    assert crowd_problems(192, "^hmget|^sunion: one key", "", print, PATIENT) == []
+    assert crowd_problems(192, "^hmget|^mget: 16", "", print, PATIENT) == []

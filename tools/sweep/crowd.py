@@ -1,7 +1,7 @@
 """`python -m tools.sweep.crowd` sends the heaviest cases to full nodes with default timeouts, beside subscribers.
 
-Each case runs alone, and then from four clients at once, each on its own key. No node may exceed the formula, each case
-must succeed alone, and reads must evict nothing. Then the crowds run again while a fifth node keeps joining and dying.
+Each case must succeed alone, and reads from four clients at once must evict nothing. Then each case comes from four
+clients, each on its own key, while a fifth node keeps joining and dying. No node may ever exceed the formula.
 
 Without `--image`, the resident size is judged. That is stricter than a container, because it includes the code.
 """
@@ -113,7 +113,9 @@ class Crowd:
         first_owner, other = self._nodes.all[0], self._nodes.all[-1]
         with _beside(self._exchange_messages):
             for case, node in zip(cases, itertools.cycle([first_owner, other])):
-                self._run_case(case, node, (1, CLIENTS), is_healing=False)
+                self._run_case(
+                    case, node, (1, CLIENTS) if "readonly" in FLAGS[case.command] else (1,), is_healing=False
+                )
             with _beside(self._keep_healing):
                 for case, node in zip(cases, itertools.cycle([other, first_owner])):
                     self._run_case(case, node, (CLIENTS,), is_healing=True)
@@ -122,9 +124,8 @@ class Crowd:
     def _run_case(self, case: Case, node: Node, counts: Sequence[int], *, is_healing: bool) -> None:
         form, commands, nodes = HEAVIEST[str(case)], case.build(), self._nodes
         is_read = "readonly" in FLAGS[case.command]
+        self._prepare(case)
         for count in counts:
-            if count == counts[0] or not is_read:
-                self._prepare(case)
             sent = [_sent(commands, form, key) for key in self._keys[:count]]
             evictions = self._settled_evictions() if is_read and not is_healing else None
             began_s = time.monotonic()
