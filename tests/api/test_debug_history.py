@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -45,3 +46,12 @@ def test_the_history_is_bounded_and_a_peer_passes_all_of_it_on():
 @pytest.mark.parametrize(("second", "next_second"), [(10.0, 12), (10.3, 12), (11.999, 14)])
 def test_steps_of_all_nodes_end_at_the_same_moments(second, next_second):
     assert second + seconds_to_next_step(at(second)) == pytest.approx(next_second)
+
+
+def test_compaction_replaces_the_steps_by_equal_ones():
+    history, store = History(RequestCounts()), Mock(evictions=3, bytes_used=7)
+    for second in range(3):
+        history.sample(store, Instant(second, 1000 * second))
+    before, causes = [*history.steps], history.recent_causes()
+    history.compact()
+    assert ([*history.steps], history.steps[0] is before[0], history.recent_causes()) == (before, False, causes)

@@ -99,3 +99,9 @@ def test_below_the_hard_limit_only_writes_evict(monkeypatch, private_mib, evicts
     assert (store.items < before) == evicts
     write(b"more")
     assert store.items < before - 5
+
+
+def test_the_limits_are_in_order_and_within_the_formula_at_each_size():
+    for memory_mib in range(1, 8192, 7):
+        soft, hard, usable = memory_guard.resident_limits(Settings(memory=memory_mib * MIB), 1 << 50)
+        assert memory_guard.PRIVATE_BYTES + memory_mib * MIB < soft < hard <= usable < (100 + memory_mib * 4 / 3) * MIB

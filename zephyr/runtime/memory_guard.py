@@ -45,7 +45,9 @@ PEAK_S = 1.0
 PEAK_FACTOR = 1.5
 """They leave gaps too, and copies of them exist for a moment."""
 SOFT_SHARE = 0.88
-"""The soft limit, as a share of the hard one."""
+SOFT_MARGIN_BYTES = 72 << 20
+"""The soft limit is that share of the hard one. It rises to that share of the usable memory, as far as it still leaves
+this margin for the smallest total of the buffers, and for code."""
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
 """Compaction is worth its time if this share of `--memory` is resident, and not accounted for."""
@@ -93,7 +95,8 @@ def resident_limits(settings: Settings, system_bytes: int) -> ResidentLimits:
     allowed_bytes = min(needed_bytes(settings), system_bytes)
     usable_bytes = allowed_bytes * SYSTEM_SHARE_MAX
     hard_bytes = min(usable_bytes, allowed_bytes - min(allowed_bytes * MARGIN_SHARE, MARGIN_BYTES_MAX))
-    return ResidentLimits(int(hard_bytes * SOFT_SHARE), int(hard_bytes), int(usable_bytes))
+    soft_bytes = max(hard_bytes * SOFT_SHARE, min(usable_bytes * SOFT_SHARE, allowed_bytes - SOFT_MARGIN_BYTES))
+    return ResidentLimits(int(soft_bytes), int(hard_bytes), int(usable_bytes))
 
 
 class MemoryGuard:

@@ -8,6 +8,8 @@ with an empty history.
 from __future__ import annotations
 
 import asyncio
+import gc
+import json
 from collections import Counter, deque
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -52,6 +54,16 @@ class History:
     def recent(self) -> list[dict[str, Any]]:
         """Return the last few steps."""
         return list(self.steps)[-RECENT_STEPS:]
+
+    def compact(self) -> None:
+        """Move the steps together. Each was made while another arena was being filled, and would pin it."""
+        text = json.dumps([[*self.steps], [*self._causes]])
+        self.steps.clear()
+        self._causes.clear()
+        gc.collect()  # The interpreter would reuse the same dicts and floats.
+        steps, causes = json.loads(text)
+        self.steps.extend(steps)
+        self._causes.extend(causes)
 
     async def run(self, store: Store, now: Callable[[], Instant]) -> None:
         """Sample until cancelled."""
