@@ -161,12 +161,16 @@ class Crowd:
         return [json.loads(node.page("/info")) for node in self._nodes.all]
 
     def _prepare(self, case: Case) -> None:
-        """Give the keys their data, and fill all nodes with values in another database."""
+        """Give the keys their data on full nodes. It comes last, so that no owner has evicted its copy."""
         self._insist([[b"DEL", *self._keys]])
+        self._fill()
         for words in [*case.data.commands(self._keys[0]), *case.prelude()]:
             self._insist([words])
         for key in self._keys[1:]:
             self._insist([[b"COPY", self._keys[0], key, b"REPLACE"]])
+        self._fill()
+
+    def _fill(self) -> None:
         while (free_bytes := max(info["bytes_max"] * 99 // 100 - info["bytes"] for info in self._infos())) > 0:
             numbers = itertools.islice(self._numbers, min(400, free_bytes // len(_FILLER) + 40))
             self._insist([[b"SELECT", b"1"], *[[b"SET", b"%d" % number, _FILLER] for number in numbers]])
