@@ -249,8 +249,8 @@ async def test_the_alerts_about_requests_end(watched):
         await cluster.request(first, "GET", f"/kv/{number - 1000}")
 
     async with repeated(overfill):
-        await alerts.fires("MemoryFarTooSmall")
-    await alerts.ends("MemoryFarTooSmall")
+        await alerts.fires("MemoryFarTooSmall", "evicts all of its entries")
+    await alerts.ends("MemoryFarTooSmall", "evicts all of its entries")
 
     async def write_while_paused(_number):
         with paused(second):
@@ -259,9 +259,9 @@ async def test_the_alerts_about_requests_end(watched):
 
     async with repeated(write_while_paused):
         await alerts.fires("Errors", "refused or failed")
-        await alerts.fires("Slow")
+        await alerts.fires("Slow", "took over 100 ms")
     await alerts.ends("Errors")
-    await alerts.ends("Slow")
+    await alerts.ends("Slow", "took over 100 ms")
 
 
 @pytest.mark.chaos
@@ -283,7 +283,7 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
         await until(is_trusted)
 
     async with repeated(starve):
-        await alerts.fires("MemberFlaps")
+        await alerts.fires("MemberFlaps", "n3: it was suspected")
     await alerts.fires("LoopLags", "event loop")
     await alerts.ends("LoopLags", "event loop")
     await alerts.ends("MemberFlaps")
@@ -297,7 +297,7 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
         victim.kill()
         cluster.start(victim)
         await alerts.all_are_scraped()
-    await alerts.fires("NodeRestarts")
+    await alerts.fires("NodeRestarts", "saw n3 restart")
     await alerts.ends("NodeRestarts")
 
 

@@ -21,6 +21,7 @@ from aiohttp import web
 from zephyr.api import errors
 from zephyr.api.access import Access, Role, audit
 from zephyr.api.admin import debug
+from zephyr.api.admin._trends import of_events, of_load
 from zephyr.api.admin.assets import PAGE_PATH, assets
 from zephyr.api.admin.browser import Browser
 from zephyr.api.admin.copies import Copies, lacking_page
@@ -316,10 +317,12 @@ class Pages:
         return None
 
     def _own_info(self) -> dict[str, Any]:
-        page = debug.info_page(self.served_node(), self.metrics.requests, os.getpid(), self._started, self.now())
+        node, now = self.served_node(), self.now()
+        page = debug.info_page(node, self.metrics.requests, os.getpid(), self._started, now)
         problems, notices = ([], []) if self.disk is None else self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": notices}
         page["notices"] = [notice for source in self.notices for notice in source()]
+        page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
         page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
         return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}
