@@ -268,7 +268,7 @@ async def test_the_alerts_about_requests_end(watched):
 async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     flags = "--lease-ttl", NEVER, "--evict-after", NEVER, "--gossip-profile", "local"
     cluster, alerts = await watched(3, *flags, "--state-dir", str(tmp_path / "state"))
-    first, _, victim = cluster.nodes
+    first, second, victim = cluster.nodes
 
     async def is_suspected():
         members = (await cluster.json(first, "/debug/views"))["members"]
@@ -283,7 +283,7 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
         await until(is_trusted)
 
     async with repeated(starve):
-        await alerts.fires("MemberFlaps", "n3: it was suspected")
+        await alerts.fires("MemberFlaps", "saw n3 suspected")
     await alerts.fires("LoopLags", "event loop")
     await alerts.ends("LoopLags", "event loop")
     await alerts.ends("MemberFlaps")
@@ -293,11 +293,11 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     cluster.start(victim)
     await alerts.ends("MemberAway", "restart")
 
-    for _ in range(4):
-        victim.kill()
-        cluster.start(victim)
+    for _ in range(4):  # The victim's pauses have already counted as restarts.
+        second.kill()
+        cluster.start(second)
         await alerts.all_are_scraped()
-    await alerts.fires("NodeRestarts", "saw n3 restart")
+    await alerts.fires("NodeRestarts", "saw n2 restart")
     await alerts.ends("NodeRestarts")
 
 

@@ -16,7 +16,7 @@ SLOW_S = 0.1
 SLOW_SHARE = 0.01
 SLOW_COUNT = 10
 LIFETIME_S = 300
-REFUTATIONS = 10
+SUSPICIONS = 10
 RESTARTS = 3
 
 
@@ -36,12 +36,15 @@ def of_load(steps: Iterable[dict[str, Any]], items: int) -> Iterator[str]:
 
 
 def of_events(timeline: Iterable[TimelineEntry], unix_ms: int) -> Iterator[str]:
-    """Yield what has happened too often in a node's timeline. Only the others can count a member's restarts."""
-    hour = [entry for entry in timeline if unix_ms - entry.at_unix_ms < 3_600_000]
-    refutations = sum(entry.kind == "refuted" and unix_ms - entry.at_unix_ms < 1_800_000 for entry in hour)
-    if refutations > REFUTATIONS:
-        yield f"it was suspected {refutations} times in the last 30 minutes"
-    restarts = Counter(entry.member for entry in hour if (entry.kind, entry.detail) == ("member-alive", "restarted"))
-    for member, count in restarts.items():
-        if count > RESTARTS:
-            yield f"saw {member} restart more than {RESTARTS} times in the last hour"
+    """Yield what a node has seen too often of the others. The troubled member may not answer, or may have forgotten."""
+    suspicions, lives = Counter[str](), Counter[str]()
+    for entry in timeline:
+        age_ms = unix_ms - entry.at_unix_ms
+        if entry.kind == "member-suspected" and age_ms < 1_800_000:
+            suspicions[entry.member] += 1
+        elif (entry.kind, entry.detail) == ("member-alive", "restarted") and age_ms < 3_600_000:
+            lives[entry.member] += 1
+    for member in (member for member, count in suspicions.items() if count > SUSPICIONS):
+        yield f"saw {member} suspected more than {SUSPICIONS} times in the last 30 minutes"
+    for member in (member for member, count in lives.items() if count > RESTARTS):
+        yield f"saw {member} restart, or return from a long pause, more than {RESTARTS} times in the last hour"
