@@ -50,7 +50,7 @@ help:
 	@echo "make redis-java-php the same with Lettuce, Jedis and Predis; Laravel and Redisson (also needs Java 17, Maven and Debian's apt)"
 	@echo "make redis-suites   run the test suites of redis-py and django-redis (needs root for a network namespace)"
 	@echo "make monitoring   generate docs/metrics.md and the dashboards of deploy/monitoring"
-	@echo "make reference    generate docs/settings.md and docs/commands.md"
+	@echo "make reference    generate docs/settings.md and the tables of commands and memory"
 	@echo "make names        add new public names to tests/compat/public_names.txt"
 	@echo "make site         build the documents as a website in build/site; a broken link fails"
 	@echo "make check        run ruff, mypy --strict, the import contracts and shellcheck"

@@ -30,6 +30,7 @@ resources:
   limits: {memory: 512Mi}
 
 # What a key's replicas are spread over: zone (Kubernetes 1.35 or later), machine or none.
+# The name of a zone or machine may have at most 64 characters.
 failureDomain: none
 
 redis:
@@ -64,7 +65,7 @@ etcd:
   userSecret: ""  # With the keys `username` and `password`.
   # The chart's own etcd.
   existingSecret: ""  # With the keys `ca.crt`, `tls.crt` and `tls.key`, which the nodes use too.
-  image: gcr.io/etcd-development/etcd:v3.6.16
+  image: gcr.io/etcd-development/etcd:v3.6.16  # This registry may be retired from 3.8 on.
   resources:
     requests: {cpu: 50m, memory: 128Mi}
     limits: {memory: 512Mi}

@@ -39,10 +39,10 @@ def _lines() -> Iterator[str]:
     series = sum(spec.series_max for section in CATALOGUE.values() for spec in section.values()) + len(_PROCESS)
     yield f"A node has at most {series:,} series, and a cluster of {MEMBERS_MAX} nodes {series * MEMBERS_MAX:,}."
     for title, section in CATALOGUE.items():
-        yield from ("", f"## {title}", "", "| metric | type | labels | meaning | series |", "|---|---|---|---|---|")
+        yield from ("", f"## {title}", "", "| metric and labels | type | meaning |", "|---|---|---|")
         for name, spec in section.items():
-            labels = ", ".join(f"`{label}`" for label in spec.labels)
-            yield f"| `{_shown(name, spec)}` | {_kind(spec)} | {labels} | {spec.text} | {spec.series_max} |"
+            labels = f"{{{','.join(spec.labels)}}}" if spec.labels else ""
+            yield f"| `{_shown(name, spec)}{labels}` | {_kind(spec)} | {spec.text} |"
     yield ""
     yield "prometheus-client adds these metrics:"
     yield from ("", "| metric | meaning |", "|---|---|")

@@ -1,10 +1,10 @@
-"""Write docs/settings.md, docs/commands.md and some tables of other pages from the code: `make reference`."""
+"""Write docs/settings.md and some tables of other pages from the code: `make reference`."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
-from tools.reference.commands_page import commands_page
+from tools.reference.command_rows import with_cli_rows
 from tools.reference.memory_rows import with_memory_rows
 from tools.reference.redis_rows import with_command_rows
 from tools.reference.settings_page import settings_page
@@ -16,8 +16,8 @@ def generated() -> dict[str, str]:
     """Return the text of each page, by its path in the repository."""
     return {
         "docs/settings.md": settings_page(),
-        "docs/commands.md": commands_page(),
-        "docs/memory.md": with_memory_rows((ROOT / "docs/memory.md").read_text()),
+        "docs/cli.md": with_cli_rows((ROOT / "docs/cli.md").read_text()),
+        "docs/serving-internals.md": with_memory_rows((ROOT / "docs/serving-internals.md").read_text()),
         "docs/redis-reference.md": with_command_rows((ROOT / "docs/redis-reference.md").read_text()),
     }
 

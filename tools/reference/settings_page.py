@@ -34,6 +34,8 @@ _SECTIONS = {
     "shutdown_delay": "Shutdown and restart",
     "redis": "Redis clients",
     "log_format": "Logging",
+    "redis_hello_version": "Near caches",
+    "slowlog_threshold": "Slow log and tracing",
 }
 """The title of each section, by the first setting in it. The order is that of the fields."""
 _FORMS = {

@@ -1,4 +1,4 @@
-"""The table of a node's memory. The ledger, the metrics and docs/memory.md derive from it.
+"""The table of a node's memory. The ledger, the metrics and the manual derive from it.
 
 A process may take `PROCESS_BYTES` and four thirds of `--memory`. The *store* gets nearly all of `--memory`, and the
 *buffers* get what that formula leaves. The ceilings of the buffers add up to more than their total, which also holds.
