@@ -246,8 +246,8 @@ async def test_the_next_life_warns_if_the_speed_of_the_last_large_save_is_too_lo
     assert disk.time.notices(70 << 20) == []
     [assumed] = disk.time.notices(100 << 20)
     assert "50 MiB/s of a slow disk" in assumed
-    for items in ([bytes(4 << 20)], ITEMS[:2]):
-        await disk.save(iter(items))
+    for saved_bytes in (4 << 20, 1000):
+        await disk.save(iter(ITEMS), lambda saved_bytes=saved_bytes: saved_bytes)
         await disk.close()
         disk = await opened(folder)
         await disk.load(lambda _piece: False)
@@ -383,6 +383,19 @@ async def test_saving_ends_before_the_drain_timeout_and_keeps_the_beginning(fold
     assert "--drain-timeout" in await disk.save(itertools.repeat(b"x" * 100))
     await disk.close()
     assert await load(folder) == b"x" * PIECE_BYTES
+
+
+async def test_a_state_that_is_made_slowly_keeps_its_beginning_too(folder):
+    def slow_state():
+        while disk.exit_s > monotonic_s():
+            yield from (b"x", b"", b"")
+            time.sleep(0.01)
+
+    disk = await opened(folder)
+    disk.exit_s = monotonic_s() + disk.time.finish_s + 0.1
+    assert "--drain-timeout" in await disk.save(slow_state())
+    await disk.close()
+    assert (await load(folder)).startswith(b"x")
 
 
 async def test_a_folder_in_memory_gets_no_more_than_the_limit_leaves(folder, monkeypatch):

@@ -5,7 +5,7 @@ from test_state_file import NOW_MS, filled, pieces_of
 
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.ring.slots import key_slot
-from zephyr.store.state_size import FIXED_BYTES, StateSize, estimated_bytes
+from zephyr.store.state_size import FIXED_BYTES, StateSize
 
 COUNT = 3000
 KINDS = {
@@ -35,7 +35,6 @@ def test_the_bound_is_a_little_above_the_file(kind, is_used):
         store.get(key_slot(key), key, NOW_MS + 5000)
     file_bytes = sum(map(len, pieces_of(store)))
     assert file_bytes <= bound_of(store) <= 1.04 * file_bytes + 32 * len(records) + FIXED_BYTES
-    assert 0.99 * file_bytes - FIXED_BYTES <= estimated_bytes(store) <= store.bytes_used
 
 
 def test_pages_that_wait_for_their_check_count():

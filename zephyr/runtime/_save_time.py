@@ -1,6 +1,7 @@
 """Whether saving will end within `--drain-timeout`, judged by the speed of the last save.
 
 A process saves once, as it exits. So the speed travels to the next process, as an extended attribute of the state file.
+Sizes are bytes of the store's memory and not of the file, because small entries take time by their number.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ FINISH_SHARE = 0.2
 PREPARE_S = 0.5
 """Time from the end of `--shutdown-delay` until saving begins, in which the other members learn of the stop."""
 MEASURED_BYTES_MIN = 4 << 20
-"""A smaller file shows the disk's latency, and not its speed."""
+"""A smaller save shows the disk's latency, and not its speed."""
 MARGIN = 1.5
 """The next save may take this much longer than the last one, for example because all nodes share a disk."""
 
@@ -47,7 +48,7 @@ class SaveTime:
             os.setxattr(file, _SPEED, b"%d" % bytes_per_s, follow_symlinks=False)
 
     def notices(self, size_bytes: int) -> list[str]:
-        """Return a warning if a file of this size may be cut short."""
+        """Return a warning if the file of a store of this size may be cut short."""
         settings, speed = self._settings, self._bytes_per_s or SAVED_BYTES_PER_S
         saving_s = size_bytes / speed * (MARGIN if self._bytes_per_s else 1)
         before_s = settings.shutdown_delay + PREPARE_S + saving_s

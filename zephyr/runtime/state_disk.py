@@ -27,6 +27,8 @@ from zephyr.system.tasks import in_thread
 
 PIECE_BYTES = 4 << 20
 """Bytes of one call to the disk. One piece is made while the previous one is written, and sits in the page cache."""
+PIECE_MAX_S = 0.1
+"""Small entries fill a piece slowly, and saving can end only between two pieces."""
 STALL_MAX_S = 20.0
 RELEASE_MAX_S = 1.0
 REMOVE_AGAIN_S = 5.0
@@ -234,8 +236,11 @@ class StateDisk:
                 with contextlib.suppress(OSError):
                     await _call(reserved.discard)
 
-    async def save(self, state: Iterator[bytes]) -> str:
-        """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing."""
+    async def save(self, state: Iterator[bytes], saved_bytes: Callable[[], int] = int) -> str:
+        """Write a state, and let the event loop turn between its items. Return why some is missing, or nothing.
+
+        `saved_bytes` returns how much of the store the items so far have covered.
+        """
         assert self._folder is not None
         progress, problem = _Progress("state-writing", file=str(self._folder.path)), ""
         try:
@@ -256,7 +261,7 @@ class StateDisk:
             log.warning("state-not-written", file=str(self._folder.path), reason=problem or error_name(error))
             return problem or error_name(error)
         with contextlib.suppress(OSError):
-            await _call(partial(self.time.record, self._folder.path, writer.size_bytes, progress.took_s), RELEASE_MAX_S)
+            await _call(partial(self.time.record, self._folder.path, saved_bytes(), progress.took_s), RELEASE_MAX_S)
         if problem:
             log.warning("state-written-in-part", bytes=writer.size_bytes, reason=problem, took_s=progress.took_s)
         else:
@@ -295,12 +300,14 @@ async def _call(work: Callable[[], _T], timeout_s: float | None = None) -> _T:
 
 
 async def _next_piece(state: Iterator[bytes]) -> bytes:
-    """Return about `PIECE_BYTES` of a state, or nothing at its end."""
-    items, size_bytes = [], 0
+    """Return about `PIECE_BYTES` of a state, or what takes `PIECE_MAX_S` to make, or nothing at its end."""
+    items, size_bytes, end_s = [], 0, monotonic_s() + PIECE_MAX_S
     while size_bytes < PIECE_BYTES and (item := next(state, None)) is not None:
         items.append(item)
         size_bytes += len(item)
         await asyncio.sleep(0)
+        if size_bytes and monotonic_s() > end_s:
+            break
     return b"".join(items)
 
 

@@ -24,13 +24,6 @@ FIXED_BYTES: Final = 16 << 10
 SLICE_WORK: Final = 8192
 """Number of entries that are measured in about a millisecond."""
 RANGE_WORK: Final = 16
-UNSAVED_ENTRY_BYTES: Final = 90
-"""An entry takes at least this much more memory than room in the file."""
-
-
-def estimated_bytes(store: Store) -> int:
-    """Return the size of the file at once, from the store's account. It errs on the high side."""
-    return max(0, store.bytes_used - store.hint_bytes - store.items * UNSAVED_ENTRY_BYTES)
 
 
 class StateSize:
