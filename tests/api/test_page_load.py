@@ -232,6 +232,24 @@ async def test_a_cluster_is_not_called_well_while_health_names_a_problem(new_pag
     assert "All is well" not in await page.locator(".banner").inner_text()
 
 
+@pytest.mark.parametrize(
+    ("others", "word"), [((), "Well"), ((dead("n2", in_ring=False, verdict="agree"),), "Degraded")]
+)
+async def test_a_ring_with_too_few_owners_is_not_well_if_a_member_has_died(new_page, others, word):
+    members = member("n1"), *others
+    backend = Backend(with_infos({}, members=members, slots_by_copies=[0, 16384, 0, 0]))
+    page, _ = await open_page(new_page, backend)
+    await expect(page.locator(".answers dd")).to_contain_text([word, "No trouble seen"])
+
+
+async def test_the_notices_of_the_nodes_are_shown_once_each(new_page):
+    infos = {"notices": ["a stop may lose keys", "<b>x</b>"]}, {}, {"notices": ["a stop may lose keys"]}
+    page, _ = await open_page(new_page, Backend(with_infos(*infos)))
+    await expect(page.locator(".notices summary")).to_have_text("Notice n1, n3: a stop may lose keys, and 1 more")
+    await page.locator(".notices summary").click()
+    await expect(page.locator(".notices li")).to_have_text(["n1: <b>x</b>"], use_inner_text=True)
+
+
 async def test_a_narrow_page_cuts_off_no_cell(new_page):
     tracking = {"clients": 3, "keys": 12000, "prefixes": 2, "lag_s": 0.02, "unfollowed": ["n3"]}
     tracking["invalidations"] = {"change": 123456, "age": 0, "table-full": 7}

@@ -10,7 +10,13 @@ const NOT_KNOWN = { level: "lost", text: "Not known" };
 export function dataLevel(link) {
   const levels = copyGroups(link).flatMap(({ slots, level }) => (slots ? [level] : []));
   if (levels.includes("alarm") || levels.includes("gone")) return "alarm";
-  return levels.includes("watch") || link.gathered?.problems?.length ? "watch" : "calm";
+  return levels.includes("watch") || link.gathered?.problems?.length || hasShrunk(link) ? "watch" : "calm";
+}
+
+/** Whether deaths have left fewer owners than a key should have copies. */
+function hasShrunk({ gathered, views }) {
+  const replicas = (gathered?.slots_by_copies?.length ?? 0) - 1;
+  return views.ring.owners.length < replicas && views.members.some((row) => row.gossip.state === "dead");
 }
 
 /**

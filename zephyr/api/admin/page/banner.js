@@ -23,6 +23,7 @@ export function banner(answered, said, known) {
     </ul>
     ${said.more ? html`<p class="quiet">and ${said.more} more</p>` : nothing}
     ${said.level === "calm" ? health(known.link.gathered?.problems ?? []) : nothing}
+    ${notices(known.link.gathered?.nodes ?? [])}
     ${stateFiles(known.link.gathered?.nodes ?? [])}
   </section>`;
 }
@@ -31,6 +32,22 @@ export function banner(answered, said, known) {
 function health([first, ...others]) {
   const more = others.length ? `, and ${others.length} more` : "";
   return first ? html`<p class="problems"><b>Health</b> ${first}${more}</p>` : nothing;
+}
+
+/** What the nodes add to health. It takes one line, so that the key box stays on the first screen. */
+function notices(nodes) {
+  const idsByText = new Map();
+  for (const { id, info } of nodes)
+    for (const text of info?.notices ?? []) idsByText.set(text, [...(idsByText.get(text) ?? []), id]);
+  const [first, ...others] = [...idsByText].map(([text, ids]) => `${ids.join(", ")}: ${text}`);
+  if (!first) return nothing;
+  if (!others.length) return html`<p class="notices"><b>Notice</b> ${first}</p>`;
+  return html`<details class="notices">
+    <summary><b>Notice</b> ${first}, and ${others.length} more</summary>
+    <ul>
+      ${others.map((text) => html`<li>${text}</li>`)}
+    </ul>
+  </details>`;
 }
 
 /** What each node's state file has lost or waits for, and what is wrong with its folder. */
