@@ -147,6 +147,7 @@ def test_a_file_has_tables_booleans_and_keys_in_any_case(toml):
     ("text", "says"),
     [
         ("memroy = 1", "did you mean 'memory'?"),
+        ("requirepass = 'x'", "did you mean 'tokens'?"),
         ("memory = 1G", "quotes"),
         ("replicas =\u00a03", "no-break spaces"),
         ("replicas = 10\nid = 1_0", "quotes"),
@@ -164,7 +165,8 @@ def test_an_error_in_a_file_says_what_to_do(text, says, capsys, toml):
 @pytest.mark.parametrize(
     ("variable", "meant"),
     [("ZEPHYR_MEMROY", "MEMORY"), ("zephyr_memory", "MEMORY"), ("ZEPHYR_HTTP_PORT", "HTTP"), ("ZEPHYR_NODE_ID", "ID"),
-     ("ZEPHYR_ETCD_ENDPOINTS", "ETCD"), ("ZEPHYR_ETCD_PASS", "ETCD_PASSWORD"), ("ZEPHYR_SEEDS", "JOIN")],
+     ("ZEPHYR_ETCD_ENDPOINTS", "ETCD"), ("ZEPHYR_ETCD_PASS", "ETCD_PASSWORD"), ("ZEPHYR_SEEDS", "JOIN"),
+     ("ZEPHYR_PASSWORD", "TOKENS"), ("ZEPHYR_REDIS_PASSWORD", "TOKENS"), ("ZEPHYR_MAXMEMORY_POLICY", "EVICTION")],
 )  # fmt: skip
 def test_an_unknown_variable_gets_a_warning_with_the_likely_name(variable, meant, capsys, monkeypatch):
     monkeypatch.setenv(variable, "fish")

@@ -7,6 +7,7 @@ from collections.abc import Collection
 
 import click
 
+from zephyr.cli._redis_habits import EQUIVALENTS
 from zephyr.cli._service_links import is_service_link, resembles_service_link
 from zephyr.compat.settings import OLD_SETTINGS
 from zephyr.config import SPECS, environment_variable
@@ -17,6 +18,7 @@ NAMES = (*SPECS, "config", "url", "token", "ca", "from_token")
 _NAMES_ELSEWHERE = {
     "name": "id", "node_name": "id", "port": "http", "listen": "http", "bind": "host", "seeds": "join", "peers": "join",
     "replication_factor": "replicas", "workers": "processes", "max_connections": "connections_max",
+    "password": "tokens", "redis_password": "tokens",
 }  # fmt: skip
 """Our names by those that other servers use."""
 
@@ -41,6 +43,8 @@ def closest_name(name: str, names: Collection[str]) -> str:
     name = name[:VALUE_CHARACTERS_MAX]
     if name in _NAMES_ELSEWHERE:
         return _NAMES_ELSEWHERE[name]
+    if equivalent := EQUIVALENTS.get(name.replace("_", "-")):
+        return equivalent.replace("-", "_")
     contained = sorted((known for known in names if f"_{known}_" in f"_{name}_"), key=len, reverse=True)
     return (get_close_matches(name, names, cutoff=0.8) or contained or get_close_matches(name, names) or [""])[0]
 
