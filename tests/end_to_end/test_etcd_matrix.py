@@ -315,7 +315,9 @@ async def test_nodes_follow_etcd_to_a_new_machine_and_health_names_the_dead_addr
         await etcdctl(new, "del", PREFIX, "--prefix")
         await until(lambda: is_registered(new, "n1"))
         await until(lambda: is_registered(new, "n2"))
-        notice = f"n1, n2: a restart depends on --etcd, which names {old.endpoint}: connection refused"
+        notice = (
+            f"n1, n2: --etcd names {old.endpoint}: connection refused; if that lasts, correct --etcd before a restart"
+        )
 
         async def is_named() -> bool:
             health = await cluster.json(cluster.nodes[0], "/cluster/health")

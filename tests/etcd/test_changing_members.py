@@ -146,7 +146,7 @@ async def test_the_client_follows_two_replacements_over_tls_and_with_a_password(
         await client.until_it_reads("ours")
     await until(lambda: client.endpoints.learned == (etcd.endpoint,))
     assert client.endpoints.notices() == [
-        f"a restart depends on --etcd, which names {first.endpoint}: connection refused"
+        f"--etcd names {first.endpoint}: connection refused; if that lasts, correct --etcd before a restart"
     ]
 
 

@@ -91,7 +91,9 @@ def test_a_proxy_that_names_no_cluster_is_accepted_at_a_configured_address():
 def test_with_following_off_only_configured_addresses_count_whoever_answers_there():
     endpoints = surveyed(following(etcd_follow="off"), {A: OTHER, B: DEAD[B]})
     assert (endpoints.learned, endpoints.admit(A, OTHER)) == ((), "")
-    assert endpoints.notices() == [f"a restart depends on --etcd, which names {B}: connection refused"]
+    assert endpoints.notices() == [
+        f"--etcd names {B}: connection refused; if that lasts, correct --etcd before a restart"
+    ]
 
 
 PASSWORD = {"etcd_user": "root", "etcd_password": "secret"}

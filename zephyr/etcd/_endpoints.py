@@ -71,7 +71,8 @@ class Endpoints:
 
     def notices(self) -> list[str]:
         """Return a line for each configured address that is of no use. A new process knows no others."""
-        return [f"a restart depends on --etcd, which names {problem}" for problem in sorted(self._problems.values())]
+        advice = "if that lasts, correct --etcd before a restart"
+        return [f"--etcd names {problem}; {advice}" for problem in sorted(self._problems.values())]
 
     def after_failure(self, address: str) -> str:
         """Return the address to try next. Each one gets a turn before any gets a second."""
