@@ -30,6 +30,8 @@ from tools.sweep.shapes import FLAGS
 from tools.sweep.wire import WAIT_MAX_S, Wire, Words, packed
 
 CLIENTS = 4
+ABANDONED_MAX_S = 600.0
+"""The transactions of clients that have timed out go on, and hold their buffers."""
 HEAVIEST = {
     "hgetall: 40,000 on one key, on large hash": Form.MULTI,
     "hmget: one value of 1 MB 17 times, on no value": Form.PIPELINE,
@@ -119,6 +121,7 @@ class Crowd:
             with _beside(self._keep_healing):
                 for case, node in zip(cases, itertools.cycle([other, first_owner])):
                     self._run_case(case, node, (CLIENTS,), is_healing=True)
+        self._nodes.wait_idle(ABANDONED_MAX_S)
         self.problems += self._nodes.leaks()
 
     def _run_case(self, case: Case, node: Node, counts: Sequence[int], *, is_healing: bool) -> None:
@@ -171,7 +174,16 @@ class Crowd:
         self._fill()
 
     def _fill(self) -> None:
-        while (free_bytes := max(info["bytes_max"] * 99 // 100 - info["bytes"] for info in self._infos())) > 0:
+        """Write until each node is at its limit, or has evicted. While a node compacts, its limit keeps moving."""
+        earlier = self._infos()
+
+        def most_free_bytes() -> int:
+            return max(
+                info["bytes_max"] * 99 // 100 - info["bytes"] if info["evictions"] == before["evictions"] else 0
+                for info, before in zip(self._infos(), earlier, strict=True)
+            )
+
+        while (free_bytes := most_free_bytes()) > 0:
             numbers = itertools.islice(self._numbers, min(400, free_bytes // len(_FILLER) + 40))
             self._insist([[b"SELECT", b"1"], *[[b"SET", b"%d" % number, _FILLER] for number in numbers]])
 

@@ -190,9 +190,9 @@ class Nodes:
         for node in self.all:
             node.kill()
 
-    def wait_idle(self) -> None:
+    def wait_idle(self, wait_max_s: float = WAIT_MAX_S) -> None:
         """Wait until no node works, because a replica may go on after the reply."""
-        deadline_s, pause_s = time.monotonic() + WAIT_MAX_S, 3 * TICK_S
+        deadline_s, pause_s = time.monotonic() + wait_max_s, 3 * TICK_S
         for node in self.all:
             while time.monotonic() < deadline_s:
                 before_s = node.busy_s()
