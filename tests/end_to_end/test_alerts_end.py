@@ -291,7 +291,7 @@ async def test_the_alerts_about_a_troubled_node_end(watched, tmp_path):
     await asyncio.to_thread(victim.terminate)
     await alerts.fires("MemberAway", "n3: ")
     cluster.start(victim)
-    await alerts.ends("MemberAway", "restart")
+    await alerts.ends("MemberAway", "n3: ")
 
     for _ in range(4):  # The victim's pauses have already counted as restarts.
         second.kill()

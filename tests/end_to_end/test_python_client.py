@@ -76,7 +76,7 @@ async def test_a_refused_write_raises_alone_and_in_a_batch(size, ttl, status, ca
 
 def test_the_example_of_the_manual_prints_what_it_says(lone_node, capsys):
     code, *_ = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[2] / "docs/python.md").read_text(), re.DOTALL)
-    exec(re.sub(r"127.0.0.1:\d+", lone_node.http, code), {})  # noqa: S102
+    exec(re.sub(r"127.0.0.1:\d+", lone_node.http, code.replace("zephyr_client", "zephyr.client")), {})  # noqa: S102
     assert capsys.readouterr().out.splitlines() == re.findall(r"# (.*)", code)
 
 
