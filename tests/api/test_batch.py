@@ -22,6 +22,7 @@ from zephyr.api.http.responses import Responses, entity_tag
 from zephyr.api.http.targets import Target, key_text
 from zephyr.config import Settings
 from zephyr.protocol.model import Failure, Outcome, ReadRequest, WriteRequest
+from zephyr.runtime.memory_guard import PEAK_FACTOR
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 
 REQUESTS = Requests(Settings(id="n1", replicas=3, value_max=1000))
@@ -55,7 +56,7 @@ def rows_of(operations: JsonBatch) -> list[dict[str, Any]]:
     response = operations.response(RESPONSES)
     assert response.status == 200
     assert dict(response.headers)[b"Content-Type"] == b"application/json"
-    rows = json.loads(response.body)
+    rows = json.loads(b"".join([response.body, *response.pieces]))
     for row in rows:
         assert row.keys() >= {"key", "status", "value", "etag"}
         assert ("type" in row) == (row["status"] >= 400)
@@ -239,6 +240,25 @@ def test_reading_a_batch_takes_memory_in_proportion_to_its_size(start, repeated,
     finally:
         tracemalloc.stop()
     assert peak_bytes < 8 * len(body)
+
+
+@pytest.mark.parametrize("count", [16, 160, 1000])
+def test_a_response_takes_the_place_of_its_values_within_what_the_guard_allows_for(count):
+    operations, values_bytes = read([get(f"k{number}") for number in range(count)]), 16_000_000
+    version = HybridLogicalClock("n1").stamp(1000)
+    tracemalloc.start()
+    try:
+        while not operations.batch.is_complete:
+            wave = operations.batch.due(0)
+            take(operations, [Outcome(record=pack_record(version, bytes(values_bytes // count))) for _ in wave])
+        response = operations.response(RESPONSES)
+        _, peak_bytes = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak_bytes < PEAK_FACTOR * values_bytes + 3 * values_bytes // count, "with the copies of one value"
+    body = b"".join([response.body, *response.pieces])
+    assert int(dict(response.headers)[b"Content-Length"]) == len(body) == response.body_bytes
+    assert [row["value"] for row in json.loads(body)] == [text_of(bytes(values_bytes // count))] * count
 
 
 def test_a_long_batch_of_strings_is_read():

@@ -76,7 +76,8 @@ def batch(data: bytes) -> bool:
     while not operations.batch.is_complete:
         for index, request in enumerate(operations.batch.due(0)):
             operations.batch.take(index, NODE.submit(request, now(), print))
-    rows = json.loads(operations.response(RESPONSES).body)
+    response = operations.response(RESPONSES)
+    rows = json.loads(b"".join([response.body, *response.pieces]))
     assert len(rows) == len(json.loads(data, parse_int=float))
     return all(row["status"] < 400 for row in rows)
 

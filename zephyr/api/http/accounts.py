@@ -37,7 +37,7 @@ def slow_request(address: str, exchange: Exchange, response: Response) -> SlowRe
     """Return an entry for the slow log, without its times. Headers and the query stay out, as they may hold secrets."""
     request = exchange.request
     entry = SlowRequest(Sender("http", address), command_of(request), monotonic_s())
-    entry.key, entry.request_bytes, entry.reply_bytes = exchange.key(), request.body_bytes, len(response.body)
+    entry.key, entry.request_bytes, entry.reply_bytes = exchange.key(), request.body_bytes, response.body_bytes
     if entry.key is not None:
         entry.arguments = shortened([key_name(entry.key)])
     return entry

@@ -10,7 +10,6 @@ import contextlib
 import json
 from collections import Counter
 from collections.abc import Collection, Mapping
-from io import BytesIO
 from typing import Any, Final
 
 import msgspec
@@ -49,6 +48,9 @@ SHORT_BODY_BYTES_MAX: Final = 128 << 10
 TOKENS_MAX: Final = 64 * OPERATIONS_MAX
 """Limit of strings and punctuation in a long body. An operation with all its fields has 29. Without the limit, a
 million nested lists would block the loop for 0.1 s, and take a hundred times their size in memory."""
+
+PIECE_BYTES: Final = 64 << 10
+"""Rows are joined until they exceed this size."""
 
 BATCH_TOO_LARGE: Final = Problem("batch-too-large", 413, "The batch is too large")
 BAD_OPERATION: Final = Problem("bad-operation", 400, "The operation cannot be read")
@@ -149,16 +151,21 @@ class JsonBatch:
     # --- the response -------------------------------------------------------------------------------
 
     def response(self, responses: Responses) -> Response:
-        """Return the response, once the batch is complete."""
+        """Return the response, once the batch is complete. Each value gives way to its row, so call it once."""
         assert self.batch.is_complete
-        results = zip(self.batch.requests, self.batch.results, strict=True)
-        body = BytesIO()  # It gives up its bytes without a copy.
-        body.write(b"[")
-        for place, row in enumerate(self._rows):
-            body.write(b",\n" if place else b"")
-            body.write(row or self._result_row(place, *next(results)))
-        body.write(b"]\n")
-        response = responses.page(body.getvalue(), b"application/json")
+        requests, results = self.batch.requests[::-1], self.batch.results
+        results.reverse()
+        pieces: list[bytes] = []
+        parts, size_bytes = [b"["], 0
+        for place, refusal in enumerate(self._rows):
+            row = refusal or self._result_row(place, requests.pop(), results.pop())
+            parts += [b",\n" if place else b"", row]
+            size_bytes += len(row)
+            if size_bytes > PIECE_BYTES:
+                pieces.append(b"".join(parts))
+                parts, size_bytes = [], 0
+        pieces.append(b"".join([*parts, b"]\n"]))
+        response = responses.long_page(pieces, b"application/json")
         response.problems = self._problems or None
         return response
 
