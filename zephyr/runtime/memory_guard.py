@@ -49,9 +49,9 @@ PEAK_S = 1.0
 PEAK_FACTOR = 1.5
 """They leave gaps too, and copies of them exist for a moment."""
 SOFT_SHARE = 0.88
-SOFT_MARGIN_BYTES = 72 << 20
+SOFT_MARGIN_BYTES = 80 << 20
 """The soft limit is that share of the hard one. It rises to that share of the usable memory, as far as it still leaves
-this margin for the smallest total of the buffers, and for code."""
+this margin for the smallest total of the buffers at `PEAK_FACTOR`, and for the kernel."""
 STORE_SHARE_MIN = 1 / 4
 GAPS_SHARE_MIN = 1 / 4
 """Compaction is worth its time if this share of `--memory` is resident, and not accounted for."""
