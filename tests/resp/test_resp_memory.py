@@ -127,6 +127,23 @@ async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client(
         assert ("has closed" in await redis.read(), await other("GET x")) == (True, b"new")
 
 
+@pytest.mark.slow
+async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_waits_for_memory(served):
+    waiting, holding, new = [await served.connect() for _ in range(3)]
+    budget = served.admission.responses
+    for redis in waiting, holding:
+        await redis("MULTI", *["SET x 1"] * 3000)
+    fill(budget)
+    waiting.send("EXEC")
+    await until(lambda: budget.waiting)
+    new.send("SCAN 0")
+    await until(lambda: served.admission.heavy.waiting)
+    assert await holding("GET y", "DISCARD") == ["+QUEUED", "+OK"]
+    assert (len(served.admission.bodies.held), budget.waiting, served.admission.heavy.waiting) == (1, 1, 1)
+    empty(budget)
+    assert (len(await waiting.read()), len(await new.read())) == (3000, 2)
+
+
 @pytest.mark.parametrize("command", ["SET a 1", "MSET a 1 b 1", "INCR a"])
 async def test_no_write_of_an_overdue_and_closed_client_begins_but_it_is_fresh_again_once_it_has_caught_up(command):
     async with serving() as served:

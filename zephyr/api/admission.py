@@ -232,8 +232,11 @@ class Caller:
         waiter = Waiter(
             self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
         )
-        waiter.on_progress = self.pass_pauses
+        waiter.on_progress, waiter.holds_memory = self.pass_pauses, self._holds_memory
         return waiter
+
+    def _holds_memory(self) -> bool:
+        return self.room in self._admission.bodies.held or self.room in self._admission.responses.held
 
     def _resume(self, deadline_s: float, resume: Callable[[], None]) -> None:
         self.is_overdue |= monotonic_s() > deadline_s
