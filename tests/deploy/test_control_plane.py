@@ -109,7 +109,7 @@ def test_the_documented_upgrade_of_the_manifest_keeps_the_pods(previous, monkeyp
     with pytest.raises(CommandFailedError, match="Forbidden"):
         previous.run(*APPLY, "--dry-run=server")
     monkeypatch.chdir(DEPLOY.parent)
-    [steps] = examples("Upgrading the manifest of 0.1.0", "docs/upgrading.md")
+    [steps] = examples("Upgrading the manifest of 0.1.0", "CHANGELOG.md")
     for command in re.findall(r"^kubectl (?:apply|delete) .*", steps, re.MULTILINE):  # The others need a kubelet.
         assert all(previous.pods().get(ordinal) == old[ordinal] for ordinal in "012")
         previous.run(*shlex.split(command, comments=True))
