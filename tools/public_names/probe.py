@@ -198,6 +198,7 @@ def main(victim_pid: str, redis_port: str, *addresses: str) -> None:
     """Print all names."""
     names = {*command_names(zephyr.cli.zephyr, "zephyr"), *python_names(), *extra_names()}
     wait_for(lambda: all(map(is_serving, addresses)), "the cluster")
+    wait_for(lambda: json.loads(fetch(addresses[0], "GET /info")[1]).get("recent") != [], "the first step of the load")
     names.update(served_names(addresses[0]), redis_names(int(redis_port)))
     os.kill(int(victim_pid), signal.SIGKILL)
 
