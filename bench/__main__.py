@@ -127,7 +127,7 @@ def main(
     OPTIONS.rows = frozenset(row.name for row in rows)
     # SIGTERM becomes an exception, so that the servers of the rows are stopped.
     signal.signal(signal.SIGTERM, lambda _number, _frame: sys.exit(128 + signal.SIGTERM))
-    if against != RELEASE:
+    if against != RELEASE or any(row.baseline == RELEASE for row in rows):
         try:
             program_of("against")  # Compiling it needs the network.
         except NotMeasurableError as error:

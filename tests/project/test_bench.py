@@ -3,16 +3,17 @@
 import http.server
 import re
 import shutil
+import sys
 import threading
 from collections import Counter
 from types import SimpleNamespace
 
 import pytest
 
-import bench.__main__  # noqa: F401  # registers the rows
+import bench.__main__ as program  # It also registers the rows.
 from bench.load import STANDARD, Http
 from bench.report import Finding, update_document
-from bench.rows import DOCUMENT, RELEASE, SUCCESSORS, Measured, selected
+from bench.rows import DOCUMENT, RELEASE, SUCCESSORS, Measured, Options, selected
 from bench.soak.results import Usage, leaks
 
 PAGE = DOCUMENT.read_text()
@@ -55,6 +56,21 @@ def test_rows_are_selected_by_name_prefix_or_former_name_and_a_typo_is_an_error(
         assert names(former) == [successor]
     with pytest.raises(LookupError, match="htp-put"):
         names("http-get", "htp-put")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "is_built"),
+    [([], True), (["--only", "memory-change"], True), (["--against", "HEAD"], True), (["--only", "page"], False)],
+)
+def test_an_earlier_commit_is_compiled_while_the_run_still_has_a_network(monkeypatch, arguments, is_built):
+    built = []
+    monkeypatch.setattr(program, "OPTIONS", Options())
+    monkeypatch.setattr(program.signal, "signal", lambda *_: None)
+    monkeypatch.setattr(program, "program_of", built.append)
+    monkeypatch.setattr(program, "_leave_network", sys.exit)
+    with pytest.raises(SystemExit):
+        program.main(arguments, standalone_mode=False)
+    assert built == ["against"] * is_built
 
 
 def test_the_soak_tells_a_leak_from_bursts():
