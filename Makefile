@@ -227,7 +227,7 @@ containers: $(INSTALLED) images
 	$(BIN)/python -m pytest -m containers $(ARGS) tests/containers
 
 images: $(if $(ON_WHEEL),$(INSTALLED)-runtime)
-	$(if $(ON_WHEEL),WHEEL="$(WHEEL)" WHEEL_PYTHON="$$(realpath $(BIN)/python)",WHEEL=) deploy/images.sh
+	$(if $(ON_WHEEL),ZEPHYRCACHE_COMPILED=1 WHEEL="$(WHEEL)" WHEEL_PYTHON="$$(realpath $(BIN)/python)",WHEEL=) deploy/images.sh
 
 bench: $(INSTALLED)-redis
 	$(RUN)/python -m bench $(if $(ONLY),--only "$(ONLY)") $(ARGS)

@@ -1,4 +1,4 @@
-# One compiled node. The first stage has pip and a compiler; what runs has no compiler, and cannot change itself.
+# One node. The first stage has pip and a compiler; what runs has no compiler, and cannot change itself.
 #
 # No BuildKit syntax: it builds with `docker build`, `docker compose` and the docker-compose 1.29 of Debian 12 alike.
 ARG PYTHON_IMAGE=python:3.13-slim
@@ -14,21 +14,13 @@ RUN /opt/zephyr/bin/python -c "import configparser; c = configparser.ConfigParse
 # The path of a wheel that `make wheel` has built. It saves compiling if it fits this image's Python. COPY cannot take an
 # empty name, so it gets the licence twice without one.
 ARG WHEEL=""
-COPY pyproject.toml setup.py README.md LICENSE ${WHEEL:-LICENSE} ./
+COPY deploy/install-node.sh pyproject.toml setup.py README.md LICENSE ${WHEEL:-LICENSE} ./
 COPY zephyr zephyr
 COPY chaos chaos
-RUN set -eu; \
-    install="/opt/zephyr/bin/pip install --no-cache-dir --disable-pip-version-check --no-deps"; \
-    if [ -z "$WHEEL" ] || ! $install ./*.whl; then \
-        # The official images have Python's headers. Debian's Python has them in a package.
-        headers="$(python3 -c 'import sysconfig; print(sysconfig.get_path("include"))')/Python.h"; \
-        apt-get update -qq; \
-        apt-get install -y -qq --no-install-recommends gcc libc6-dev $([ -e "$headers" ] || echo python3-dev); \
-        ZEPHYRCACHE_COMPILED=1 $install .; \
-    fi; \
-    /opt/zephyr/bin/python -I -c 'import zephyr.runtime.runtime, zephyr.installation as this; assert this.IS_COMPILED'; \
-    # The virtual environment's own installer is of no use to a node.
-    /opt/zephyr/bin/pip uninstall --yes --quiet pip
+# 1 compiles or fails, and 0 skips compiling. Without a value, the image runs interpreted if compiling fails.
+ARG ZEPHYRCACHE_COMPILED=""
+# The virtual environment's own installer is of no use to a node.
+RUN bash install-node.sh /opt/zephyr && /opt/zephyr/bin/pip uninstall --yes --quiet pip
 COPY deploy/probe.sh ./
 RUN install -m 755 probe.sh /opt/zephyr/bin/zephyr-probe
 

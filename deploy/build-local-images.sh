@@ -5,8 +5,8 @@
 #     deploy/build-local-images.sh             # keep existing images, but rebuild the node's image from the code
 #     deploy/build-local-images.sh --fresh     # rebuild all images
 #
-# Compiling the node takes some minutes, unless the variable WHEEL names a wheel in dist/. The node runs on the
-# interpreter that WHEEL_PYTHON names. Default: that of deploy/find-python.sh, or else the distribution's.
+# Compiling the node takes some minutes, unless the variable WHEEL names a wheel in dist/, or ZEPHYRCACHE_COMPILED is 0.
+# The node runs on the interpreter that WHEEL_PYTHON names. Default: that of deploy/find-python.sh, or else the distribution's.
 # The requirements are those of deploy/build-base-image.sh. Do not publish these images, for the same reason.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -64,7 +64,8 @@ deploy/build-base-image.sh ${fresh:+--fresh}
 if [ -n "$fresh" ] || ! exists "$ETCD_IMAGE"; then build "$ETCD_IMAGE" "$BASE_IMAGE" --file deploy/Dockerfile.etcd .; fi
 build "$PROXY_IMAGE" "$BASE_IMAGE" deploy/proxies
 build_python "${WHEEL_PYTHON:-$(deploy/find-python.sh 2>/dev/null || echo /usr/bin/python3)}"
-build "$ZEPHYRCACHE_IMAGE" "$PYTHON_IMAGE" --build-arg "WHEEL=${WHEEL:-}" --file deploy/Dockerfile .
+build "$ZEPHYRCACHE_IMAGE" "$PYTHON_IMAGE" --build-arg "WHEEL=${WHEEL:-}" \
+    --build-arg "ZEPHYRCACHE_COMPILED=${ZEPHYRCACHE_COMPILED:-}" --file deploy/Dockerfile .
 # Each new image leaves the old one without a name. This removes old ones, except for layers that are still used.
 docker image prune --force --filter "label=org.opencontainers.image.title=ZephyrCache" --filter until=24h >/dev/null
 
@@ -75,4 +76,6 @@ ETCD_IMAGE=$ETCD_IMAGE
 PROXY_IMAGE=$PROXY_IMAGE
 ZEPHYRCACHE_IMAGE=$ZEPHYRCACHE_IMAGE
 END
+# The builds are quiet, so this is what shows whether the node is compiled.
+say "$ZEPHYRCACHE_IMAGE has $(docker run --rm --network none "$ZEPHYRCACHE_IMAGE" --version)"
 say "done; deploy/.env has the names of the images"

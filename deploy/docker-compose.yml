@@ -45,6 +45,7 @@ services:
       dockerfile: deploy/Dockerfile
       args:
         PYTHON_IMAGE: ${PYTHON_IMAGE:-python:3.13-slim}
+        ZEPHYRCACHE_COMPILED: ${ZEPHYRCACHE_COMPILED:-}
     scale: 5
     # --scale needs a range of ports and no container_name. Each node takes a free port of the range.
     ports:
