@@ -2,6 +2,6 @@
 
 from zephyr.compat import modules
 
-__version__ = "0.5.0"
+__version__ = "0.6.0"
 
 modules.install()

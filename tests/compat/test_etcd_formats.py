@@ -1,6 +1,6 @@
 """Golden bytes of the ring record and the registration.
 
-Those of versions 1 to 4 were made by the commits 7668eaa, 8cf1669, db55e03d and 9fef630c.
+Those of versions 1 to 5 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c and 28e12a76.
 """
 
 import json
@@ -70,6 +70,15 @@ REGISTRATION_5 = MEMBER_FIELDS + (
     b'"state":"serving","protocol":[3,8],"extensions":[["release","0.5.0"]],"replicas":3,"virtual_nodes":1024,'
     b'"cluster_id":"0123456789abcdef","cluster_version":5}'
 )
+RECORD_6 = (
+    b'{"replicas":3,"virtual_nodes":1024,"hash_version":2,"members":[{"id":"n1","weight":1.0,"zone":"east","since":1}],'
+    b'"created":1700000000000,"number":6,"step":"settled","by":"n1","why":"upgraded to cluster version 6",'
+    b'"cluster_version":6,"cluster_id":"0ba2188b1a75e549"}'
+)
+REGISTRATION_6 = MEMBER_FIELDS + (
+    b'"state":"serving","protocol":[3,9],"extensions":[["release","0.6.0"]],"replicas":3,"virtual_nodes":1024,'
+    b'"cluster_id":"0123456789abcdef","cluster_version":6}'
+)
 FIRST = first_record(1_700_000_000_000, [Place("n1", 1.0, "east", 0)], ClusterShape(3, 1024), "n1", "begin")
 NEWER = {"cluster_version": CLUSTER_VERSION_MAX + 1}
 
@@ -115,9 +124,10 @@ def test_a_record_of_version_4_keeps_the_id_and_the_fence_and_outranks_version_3
     assert record.version > earlier.next("n1", "much later", above=1 << 31).version
 
 
-def test_a_record_of_version_5_keeps_the_id_and_the_fence_and_outranks_version_4():
-    record, earlier = decode_record(RECORD_5), decode_record(RECORD_4)
-    assert record == earlier.upgrade("n1", 5)
+@pytest.mark.parametrize(("version", "texts"), [(5, (RECORD_5, RECORD_4)), (6, (RECORD_6, RECORD_5))])
+def test_a_later_record_keeps_the_id_and_the_fence_and_outranks_the_version_before(version, texts):
+    record, earlier = map(decode_record, texts)
+    assert record == earlier.upgrade("n1", version)
     assert record.shape == FIRST.shape
     assert record.version > earlier.next("n1", "much later", above=1 << 31).version
 
@@ -163,7 +173,7 @@ def test_a_damaged_record_is_not_taken_for_a_newer_one(fields):
 
 def test_registrations_of_all_versions_are_read_and_may_grow():
     assert decode_registration("n1", REGISTRATION_1) == Registration(member(4), 0, 0, (3, 1024))
-    for version, text in ((2, REGISTRATION_2), (3, REGISTRATION_3), (4, REGISTRATION_4), (5, REGISTRATION_5)):
+    for version, text in enumerate((REGISTRATION_2, REGISTRATION_3, REGISTRATION_4, REGISTRATION_5, REGISTRATION_6), 2):
         current, more = member(3 + version).extended(release=f"0.{version}.0"), ((3, 1024), "0123456789abcdef", version)
         assert encode_registration(current, *more) == text
         assert decode_registration("n1", changed(text, later=1)) == Registration(current, 0, 0, *more)

@@ -1,6 +1,6 @@
 """Golden bytes of the peer operations: a request and its reply each.
 
-Those of versions 1 to 4 were made by the commits 7668eaa, 8cf1669, db55e03d and 9fef630c.
+Those of versions 1 to 5 were made by the commits 7668eaa, 8cf1669, db55e03d, 9fef630c and 28e12a76.
 """
 
 import json
@@ -208,8 +208,9 @@ VERSION_5 = {
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply([None]), reads=1, seen=VERSION + b"\x01"),
     ),
 }
-BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5}
-CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5
+VERSION_6 = {}
+BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6}
+CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6
 GOLDEN = {
     name: frames
     for path in Path(__file__).parent.glob("peer_version_*.json")

@@ -90,3 +90,8 @@ WINDOWED_PICKS: Final = 5
 """A long reply to HMGET or to a random draw comes in windows, as that of a listing does."""
 TRACKING: Final = 5
 """Owners keep journals of their changes, and tell what an update has read."""
+
+# --- release 0.6 ------------------------------------------------------------------------------------------
+
+LOSS_REPORTS: Final = 6
+"""Owners tell a new owner how complete their copies are, and members exchange reports of lost data."""
