@@ -1,4 +1,4 @@
-"""The files that nodes of releases 0.3.0 and 0.4.0 have saved load whole. Never change or regenerate those files."""
+"""The files that nodes of releases 0.3.0 to 0.5.0 have saved load whole. Never change or regenerate those files."""
 
 import functools
 from dataclasses import replace
@@ -15,10 +15,10 @@ from zephyr.ring.slots import key_slot
 from zephyr.store.endings import DELETED, EXPIRED, ending_cause, tombstone_ending
 from zephyr.store.record import record_content_type
 
-SAVED_UNIX_MS = {"db55e03d": 1_798_306_716_897, "9fef630c": 1_798_417_270_584}
-COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6)}
+SAVED_UNIX_MS = {"db55e03d": 1_798_306_716_897, "9fef630c": 1_798_417_270_584, "28e12a76": 1_798_592_334_620}
+COUNTS = {"db55e03d": (14, 3, 3), "9fef630c": (19, 6, 6), "28e12a76": (19, 6, 6)}
 """Values, tombstones and large collections."""
-SINCE_0_4 = pytest.mark.parametrize("release", ["9fef630c"], indirect=True)
+SINCE_0_4 = pytest.mark.parametrize("release", ["9fef630c", "28e12a76"], indirect=True)
 SIZES = {b"small": 3, b"large": 600}
 
 

@@ -152,7 +152,7 @@ def test_tokens_are_added_and_revoked_without_a_restart(plane):
 def charts(tmp_path_factory):
     """Return the folders of the released charts, by release."""
     found = {}
-    for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4)):
+    for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5)):
         folder, commit = tmp_path_factory.mktemp("chart"), releases.BY_CLUSTER_VERSION[version]
         run("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/deploy.tar", commit, "deploy")
         run("tar", "-C", folder, "-xf", folder / "deploy.tar")
@@ -171,12 +171,13 @@ def specs_of(namespace):
     [("", ""), ("--set=persistence.enabled=true,redis.sentinel=true --server-side=false", "--reuse-values")],
     ids=["defaults", "applied-as-by-helm-3"],
 )
-def test_an_upgrade_from_0_4_changes_only_the_image(plane, charts, installation, upgrade):
+@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
+def test_an_upgrade_from_a_recent_release_changes_only_the_image(plane, charts, release, installation, upgrade):
     namespace = Namespace(plane)
-    namespace.run("helm", "install", "zephyr", charts["0.4.0"], *installation.split())
+    namespace.run("helm", "install", "zephyr", charts[release], *installation.split())
     specs, secrets = specs_of(namespace), secrets_of(namespace)
     [container] = specs["StatefulSet/zephyr"]["template"]["spec"]["containers"]
-    assert container["image"] == "zephyrcache:0.4.0"
+    assert container["image"] == f"zephyrcache:{release}"
     container["image"] = f"zephyrcache:{__version__}"
     namespace.run(*HELM, *upgrade.split())
     assert (specs_of(namespace), secrets_of(namespace)) == (specs, secrets)

@@ -1,4 +1,4 @@
-"""24 callers of cached functions in four processes, against three real nodes of this release and of the one before."""
+"""24 callers of cached functions in four processes, against three real nodes of this release and of earlier ones."""
 
 import asyncio
 import contextlib
@@ -16,7 +16,8 @@ from waiting import WAIT_MAX_S
 from tools import releases
 from zephyr.client import AsyncClient, ClientError
 
-pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("release", [None, "9fef630c"])]
+RELEASES = [None, releases.PREVIOUS, pytest.param(releases.BY_CLUSTER_VERSION[4], marks=pytest.mark.chaos)]
+pytestmark = [pytest.mark.thorough, pytest.mark.parametrize("release", RELEASES)]
 CHANGES_EACH_PHASE = 300
 BALLAST = bytes(20_000)
 

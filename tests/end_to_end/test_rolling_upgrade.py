@@ -1,4 +1,4 @@
-"""The upgrades from releases 0.1 to 0.4, on real processes under load."""
+"""The upgrades from releases 0.1 to 0.5, on real processes under load."""
 
 import base64
 import contextlib
@@ -14,7 +14,7 @@ from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
 
-FENCED = {1: "run the same release", 2: "upgrade this node", 3: "upgrade this node", 4: "upgrade this node"}
+FENCED = {1: "run the same release"} | dict.fromkeys(range(2, CLUSTER_VERSION_MAX), "upgrade this node")
 
 
 async def identities(cluster):
@@ -111,8 +111,9 @@ def check_logs(cluster, loads_min):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("etcd", [True, pytest.param(False, marks=pytest.mark.chaos)], ids=["etcd", "no-etcd"])
-async def test_release_0_4_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, etcd):
-    old = old_program(4)
+@pytest.mark.parametrize("version", [5, pytest.param(4, marks=pytest.mark.chaos)], ids="0.{}".format)
+async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_cluster, tmp_path, version, etcd):
+    old, old_release = old_program(version), f"0.{version}.0"
     flags = ["--state-dir", str(tmp_path / "state"), "--request-timeout", "30s", "--evict-after", "1h"]
     cluster = await start_cluster(3, *flags, etcd=etcd, program=old, redis=True)
     first, second, third = cluster.nodes
@@ -125,7 +126,7 @@ async def test_release_0_4_upgrades_and_rolls_back_until_finish(start_cluster, t
     async with stack, Upgrade(cluster, keys=500, parts=parts) as upgrade:
         [(_, cluster_id)] = await identities(cluster)
         await upgrade.roll(NEW, first)
-        assert await running() == [__version__, "0.4.0", "0.4.0"]
+        assert await running() == [__version__, old_release, old_release]
         for node, owner in [(first, second), (second, first)]:
             await heavy.run(node, owner)
             await upgrade.wait_healthy()
@@ -134,19 +135,19 @@ async def test_release_0_4_upgrades_and_rolls_back_until_finish(start_cluster, t
         assert (await upgrade.status())["state"] == "ready"
 
         await upgrade.roll(old, first)
-        assert await running() == ["0.4.0", __version__, __version__]
-        for program, release in ((old, "0.4.0"), (NEW, __version__)):
+        assert await running() == [old_release, __version__, __version__]
+        for program, release in ((old, old_release), (NEW, __version__)):
             assert "warning" not in await upgrade.restart_all(program)
             assert await running() == [release] * 3
-        assert await identities(cluster) == {(4, cluster_id)}
+        assert await identities(cluster) == {(version, cluster_id)}
 
         await upgrade.finish()
-        assert await identities(cluster) == {(5, cluster_id)}
+        assert await identities(cluster) == {(CLUSTER_VERSION_MAX, cluster_id)}
         await upgrade.stop(third)
         third.program = old
         cluster.start(third)
         await until(lambda: third.ended, "the old release exits")
-        assert (third.process.returncode != 0, FENCED[4] in third.log.read_text()) == (True, True)
+        assert (third.process.returncode != 0, FENCED[version] in third.log.read_text()) == (True, True)
         third.kill()
         await upgrade.start(third, NEW)
     assert heavy.refusals == []

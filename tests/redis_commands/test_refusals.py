@@ -3,6 +3,7 @@
 import pytest
 from one_key import KEY, OneKey
 
+from zephyr.protocol.model import CLUSTER_VERSION_MAX
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
@@ -56,7 +57,7 @@ def guarded(text):
     return [b"eval", f"return pcall(function() {text} end) and 'ran' or 'caught'".encode(), b"1", KEY]
 
 
-def ours(words, version=5):
+def ours(words, version=CLUSTER_VERSION_MAX):
     key = OneKey(VALUE_MAX, version)
     key(b"set", KEY, b"old")
     return key(*words)
