@@ -198,7 +198,7 @@ check: $(INSTALLED)
 	$(BIN)/lint-imports
 	$(BIN)/python -m tools.import_cycles
 	$(BIN)/python -m tools.rebound_names
-	$(BIN)/shellcheck --external-sources chaos/*.sh
+	$(BIN)/shellcheck --external-sources --check-sourced chaos/*.sh
 	$(BIN)/shellcheck --severity=warning deploy/*.sh .ci/*
 
 simulate: $(INSTALLED)
