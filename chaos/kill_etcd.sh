@@ -5,14 +5,15 @@
 #
 # --keep        leave etcd dead
 # --limit       longest wait for the views to agree, in seconds; default: 60
-# --token       access token; default: ZEPHYR_TOKEN
+# --token       access token, of the role write to check keys; default: ZEPHYR_TOKEN
 # --ca          PEM file of CAs, for nodes that serve https; default: ZEPHYR_CA
 # COMPOSE_PROJECT_NAME    the Compose project; default: that of deploy/
 set -euo pipefail
 # shellcheck source=chaos/watch.sh
 . "$(dirname "$0")/watch.sh"
 
+docker_event="kill"
 inject() { docker kill "$etcd_container"; }
 undo() { docker start "$etcd_container"; }
 
-break_etcd "docker kill of etcd" is_known "$@"
+break_etcd "docker kill" is_known "$@"

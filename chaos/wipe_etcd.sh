@@ -5,13 +5,14 @@
 #
 # --keep        leave etcd dead and empty
 # --limit       longest wait for the views to agree, in seconds; default: 60
-# --token       access token; default: ZEPHYR_TOKEN
+# --token       access token, of the role write to check keys; default: ZEPHYR_TOKEN
 # --ca          PEM file of CAs, for nodes that serve https; default: ZEPHYR_CA
 # COMPOSE_PROJECT_NAME    the Compose project; default: that of deploy/
 set -euo pipefail
 # shellcheck source=chaos/watch.sh
 . "$(dirname "$0")/watch.sh"
 
+docker_event="kill"
 inject() {
     lost_number="${number[${nodes[0]}]}"  # A node that still shows this number has not seen the new record.
     docker kill "$etcd_container"
@@ -21,4 +22,4 @@ inject() {
 }
 undo() { docker start "$etcd_container"; }
 
-break_etcd "docker kill of etcd, and its data deleted" "" "$@"
+break_etcd "docker kill and wipe" "" "$@"

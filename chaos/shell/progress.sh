@@ -1,17 +1,19 @@
 # shellcheck shell=bash
-# Shows the views while a script waits for them.
+# Waits for a state of the cluster, and shows the views meanwhile. The lines have no times: polling sees an event late,
+# by seconds on a busy machine. timeline.sh has the true times.
 
-begin() { began_us="${EPOCHREALTIME/[.,]/}"; told=(); columns="$(tput cols 2>/dev/null || echo 80)"; tell "$1"; }
+declare -A told shown  # Results and lines that were printed already.
+lines_up=0
 
-passed_us() { echo "$((${EPOCHREALTIME/[.,]/} - began_us))"; }
+begin() { began_us="${EPOCHREALTIME/./}"; told=(); columns="$(tput cols 2>/dev/null || echo 80)"; echo "$1"; }
 
-stamp() { local us; us="$(passed_us)"; printf '%3d.%02d s' "$((us / 1000000))" "$((us % 1000000 / 10000))"; }
+has_passed() { ((${EPOCHREALTIME/./} - $2 >= $1 * 1000000)); }  # Whether $1 seconds have passed since microsecond $2.
 
-tell() {  # Print a result once, with its time and its node.
+tell() {  # Print a result once.
     [ -z "${told[$1]:-}" ] || return 0
     told[$1]=yes
     rub_out
-    printf '%s  %s%s\n' "$(stamp)" "$1" "${2:+: $2}"
+    echo "  $1"
 }
 
 rub_out() { [ "$lines_up" = 0 ] || printf '\e[%dA\e[J' "$lines_up"; lines_up=0; }
@@ -22,27 +24,37 @@ draw() {  # Print a line for each of these nodes: on a terminal in place, otherw
     for id in "$@"; do
         line="no answer"
         if [ -n "${ring[$id]:-}" ]; then
-            line="${victim:+gossip ${gossip[$id]}, }etcd ${etcd[$id]}, ring ${number[$id]} (${ring[$id]:0:8}) of $(wc -w <<<"${owners[$id]}")"
+            line="${victim:+gossip ${gossip[$id]}, }etcd ${etcd[$id]}, ring ${number[$id]} (${ring[$id]:0:8}) of ${size[$id]}"
             line+=", authority ${authority[$id]}"
         fi
         if [ -t 1 ]; then
-            printf '%.*s\n' "$((columns - 1))" "              ${name[$id]}: $line"
+            printf '%.*s\n' "$((columns - 1))" "      ${name[$id]}: $line"
             lines_up="$((lines_up + 1))"
         elif [ "${shown[$id]:-}" != "$line" ]; then
             shown[$id]="$line"
-            printf '%s      %s: %s\n' "$(stamp)" "${name[$id]}" "$line"
+            printf '      %s: %s\n' "${name[$id]}" "$line"
         fi
     done
 }
 
-watch_until() {  # Read the nodes from $2 on until the function $1 succeeds. Fail after limit_s.
-    local is_over="$1"
-    shift
-    until look "$@"; "$is_over" "$@"; do
-        draw "$@"
-        [ "$(passed_us)" -lt "$((limit_s * 1000000))" ] || fail 1 "the views do not agree after $limit_s s"
+retry() {  # Repeat a command until it succeeds. Fail after limit_s.
+    local first_us="${EPOCHREALTIME/./}"
+    until "$@"; do
+        ! has_passed "$limit_s" "$first_us" || return 1
         sleep 0.1
     done
-    draw "$@"
+}
+
+watch_once() {  # Like `sees`, and show the nodes.
+    local code=0
+    sees "$@" || code=1
+    draw "${@:2}"
+    return "$code"
+}
+
+watch_until() {  # The same, until it succeeds. Fail after limit_s.
+    local code=0
+    retry watch_once "$@" || code=1
     lines_up=0
+    return "$code"
 }

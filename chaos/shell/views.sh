@@ -1,25 +1,38 @@
 # shellcheck shell=bash
 # What each node believes, from its /debug/views, and the states that a script waits for.
 
+etcd_away_s=10  # Shortest time for which etcd is away.
+
+# The last page of each node, by its container. Absent: no answer.
+declare -A gossip etcd routable in_ring ring size step authority number
+# The id of the node in a container. It is that of an earlier container if deploy/keep-state.yml has kept it.
+declare -A node_id
+victim_id=""
+
 look() {  # Read the pages of these nodes, all at the same time.
-    local id page row
-    gossip=() etcd=() routable=() in_ring=() ring=() owners=() authority=() number=()
+    local id page row owners readers=()
+    # shellcheck disable=SC2034  # `all` reads them by their names.
+    gossip=() etcd=() routable=() in_ring=() ring=() size=() step=() authority=() number=()
     for id in "$@"; do
-        fetch --output "$pages/$id" "${url[$id]}/debug/views" &
+        { fetch --max-time "$look_max_s" --output "$work/$id" "${url[$id]}/debug/views" || rm -f "$work/$id"; } &
+        readers+=($!)
     done
-    wait
+    wait "${readers[@]}"
     for id in "$@"; do
-        [ -s "$pages/$id" ] || continue
-        page="$(<"$pages/$id")"
-        rm "$pages/$id"
+        [ -s "$work/$id" ] || continue
+        page="$(<"$work/$id")"
+        rm "$work/$id"
         # A page is one line of JSON in a fixed order: the node itself, then a row for each member, its id first.
+        between "node_id[$id]" '"node": "' '"' "$page"
         between "authority[$id]" '"authority": "' '"' "$page"
         between "etcd[$id]" '"etcd": {"state": "' '"' "$page"
         between "number[$id]" '"epoch": "' '"' "$page"
         between "ring[$id]" '"digest": "' '"' "$page"
-        between "owners[$id]" '"owners": [' ']' "$page"
-        [ -n "$victim" ] || continue
-        row="${page#*"{\"id\": \"$victim\", "}"
+        between "step[$id]" '"step": "' '"' "$page"
+        between owners '"owners": [' ']' "$page"
+        size[$id]="$(($(wc -w <<<"$owners")))"
+        [ -n "$victim_id" ] || continue
+        row="${page#*"{\"id\": \"$victim_id\", "}"
         # shellcheck disable=SC2034  # `all` reads them by their names.
         gossip[$id]=forgotten etcd[$id]=absent routable[$id]=false in_ring[$id]=false
         [ "$row" != "$page" ] || continue
@@ -30,10 +43,7 @@ look() {  # Read the pages of these nodes, all at the same time.
     done
 }
 
-between() {  # Set $1 to the part of text $4 between the first $2 and the next $3.
-    local rest="${4#*"$2"}"
-    printf -v "$1" '%s' "${rest%%"$3"*}"
-}
+sees() { look "${@:2}"; "$@"; }  # Read the nodes from $2 on. Succeed if the function $1 does for them.
 
 all() {  # Whether table $1 has one of the words $2 for each of the nodes from $3 on.
     local -n table="$1"
@@ -48,16 +58,19 @@ is_whole() {  # Whether all nodes are ready and in one ring that both etcd and g
     local id
     all authority both "$@" && all etcd 'connected|registered' "$@" && is_one_ring "$@" || return 1
     for id in "$@"; do
-        [ "$(wc -w <<<"${owners[$id]}")" = "${#nodes[@]}" ] && [ "${number[$id]}" != "${lost_number:-}" ] || return 1
+        [ "${size[$id]}" = "${#nodes[@]}" ] && [ "${number[$id]}" != "${lost_number:-}" ] || return 1
         fetch --output /dev/null "${url[$id]}/readyz" || return 1
     done
 }
 
 is_back() { is_whole "$@" && tell "back in every ring, and all ready"; }
 
+is_healed() {  # Whether the nodes have finished rebalancing.
+    is_one_ring "$@" && all step settled "$@" && [[ "$(fetch "${url[$1]}/cluster/health")" = *'"copies_missing": 0,'* ]]
+}
+
 is_gone() {  # Whether no survivor uses the victim any more.
-    local id done=yes
-    for id in "$@"; do [[ ! "${gossip[$id]:-}" =~ ^(dead|left)$ ]] || tell "first to know" "${name[$id]}"; done
+    local done=yes
     if all gossip 'dead|left|forgotten' "$@"; then tell "all know"; else done=""; fi
     if all routable false "$@"; then tell "unroutable everywhere"; else done=""; fi
     if all in_ring false "$@"; then tell "out of the ring everywhere"; else done=""; fi
@@ -66,9 +79,7 @@ is_gone() {  # Whether no survivor uses the victim any more.
 }
 
 is_known() {  # Whether all nodes know that etcd is away, and it was away for long enough.
-    local id
-    for id in "$@"; do all etcd connected "$id" || tell "first to know" "${name[$id]}"; done
     all etcd unreachable "$@" && tell "all know"
     all authority gossip "$@" && tell "gossip alone confirms the ring"
-    [ -n "${told[all know]:-}" ] && [ "$(passed_us)" -ge "$((etcd_away_s * 1000000))" ]
+    [ -n "${told[all know]:-}" ] && has_passed "$etcd_away_s" "$began_us"
 }

@@ -29,7 +29,8 @@ def run_script(name: str, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("name", NODE_SCRIPTS + ETCD_SCRIPTS)
 @pytest.mark.parametrize(
-    "arguments", [("--what",), ("--limit",), ("--limit", "soon"), ("--limit", "0"), ("",), ("one", "two")]
+    "arguments",
+    [("--what",), ("--limit",), ("--limit", "soon"), ("--limit", "0"), ("",), ("one", "two"), ("--token", "a\nb")],
 )
 def test_wrong_usage_is_one_line_and_exit_code_64(name, arguments):
     done = run_script(name, *arguments)
@@ -75,13 +76,13 @@ def test_bash_reads_of_a_page_what_python_reads(tmp_path):
     program = f"""
         set -euo pipefail
         . "{CHAOS}/watch.sh"
-        curl() {{ local url="${{*: -1}}"; cp "{tmp_path}/${{url%/debug/views}}" "$pages/${{url%/debug/views}}"; }}
-        nodes=(n1 n2 n3) victim="$1"
+        curl() {{ local url="${{*: -1}}"; cp "{tmp_path}/${{url%/debug/views}}" "$work/${{url%/debug/views}}"; }}
+        nodes=(n1 n2 n3) victim_id="$1"
         declare -A url=([n1]=n1 [n2]=n2)
         look n1 n2
         for id in n1 n2; do
             echo "${{gossip[$id]:-}} ${{etcd[$id]}} ${{routable[$id]:-}} ${{in_ring[$id]:-}} ${{authority[$id]}}" \\
-                "${{ring[$id]}} ${{number[$id]}} $(wc -w <<<"${{owners[$id]}}")"
+                "${{ring[$id]}} ${{number[$id]}} ${{size[$id]}}"
         done
     """
 

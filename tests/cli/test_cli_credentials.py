@@ -95,7 +95,7 @@ def test_the_chaos_scripts_send_the_token_and_stop_if_it_is_refused(flags, statu
         set -euo pipefail
         . "{Path(__file__).parents[2]}/chaos/watch.sh"
         docker() {{ echo {locked.address}; }}
-        nodes=(n1) look_max_s={WAIT_MAX_S}
+        nodes=(n1) request_max_s={WAIT_MAX_S}
         understand "" "$@"
         find_ports
         check_access "${{url[n1]}}"

@@ -55,8 +55,17 @@ async def test_a_locked_cluster_needs_a_token_and_survives_a_kill(locked, docker
     kill = str(DEPLOY.parent / "chaos/kill_node.sh")
     with pytest.raises(DriverError, match="refuse access"):
         await run(kill, "2")
-    assert "back in every ring" in await run(kill, "2", environment={"ZEPHYR_TOKEN": token})
+    assert "\nPASS: none of" in await run(kill, "2", environment={"ZEPHYR_TOKEN": token})
 
     address = (await docker("port", (await locked.nodes())[1].id, "6379")).strip()
     with redis.Redis.from_url(f"rediss://:{token}@{address}", ssl_ca_certs=str(tmp_path / "ca.crt")) as client:
         assert client.eval("return redis.call('get', KEYS[1])", 1, "greeting") == b"hello"
+
+
+@pytest.mark.repetition
+async def test_a_script_whose_token_cannot_write_says_what_it_left_out(locked, tmp_path):
+    token = (tmp_path / "monitor/token").read_text().strip()
+    said = await run(str(DEPLOY.parent / "chaos/kill_node.sh"), "--token", token)
+    assert " s  back in the ring" in said
+    assert "Not checked  keys and requests, because the token cannot write" in said
+    assert "PASS" not in said
