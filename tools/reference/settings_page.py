@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from zephyr.cli._setting_groups import settings_by_topic
 from zephyr.cli.settings import DEFAULTS_FOUND
 from zephyr.config import DEFAULTS, SPECS, Spec, flag, format_value
 
@@ -21,23 +22,6 @@ variables, which override the file. `zephyr config show` prints each value and i
 
 This page is generated from `zephyr/config.py` by `make reference`.
 """
-_SECTIONS = {
-    "id": "Name and addresses",
-    "join": "Gossip",
-    "etcd": "etcd",
-    "replicas": "Replication",
-    "memory": "Memory and retention",
-    "virtual_nodes": "Ring placement",
-    "lease_ttl": "Membership changes",
-    "value_max": "Clients",
-    "tokens": "Access control and TLS",
-    "shutdown_delay": "Shutdown and restart",
-    "redis": "Redis clients",
-    "log_format": "Logging",
-    "redis_hello_version": "Near caches",
-    "slowlog_threshold": "Slow log and tracing",
-}
-"""The title of each section, by the first setting in it. The order is that of the fields."""
 _FORMS = {
     "text": "text",
     "id": "name",
@@ -65,13 +49,12 @@ def settings_page() -> str:
 
 
 def _lines() -> Iterator[str]:
-    if unknown := _SECTIONS.keys() - SPECS.keys():
-        raise ValueError(f"a section begins with a setting that is gone: {', '.join(unknown)}")
     yield _HEAD.rstrip()
-    for name, spec in SPECS.items():
-        if name in _SECTIONS:
-            yield from ("", f"## {_SECTIONS[name]}", "", "| setting | default | value | meaning |", "|---|---|---|---|")
-        yield f"| `{flag(name)}` | {_default(name, spec)} | {_form(spec)} | {spec.help} |"
+    for title, names in settings_by_topic().items():
+        yield from ("", f"## {title}", "", "| setting | default | value | meaning |", "|---|---|---|---|")
+        for name in names:
+            spec = SPECS[name]
+            yield f"| `{flag(name)}` | {_default(name, spec)} | {_form(spec)} | {spec.help} |"
 
 
 def _default(name: str, spec: Spec) -> str:

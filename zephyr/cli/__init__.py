@@ -20,6 +20,7 @@ import click
 
 from zephyr import __version__
 from zephyr.cli import faults, health, members, operators, ring, stop, upgrade, values
+from zephyr.cli._setting_groups import SettingsCommand
 from zephyr.cli.chaos import chaos
 from zephyr.cli.copy import copy
 from zephyr.cli.demo import demo
@@ -115,7 +116,7 @@ def zephyr(context: click.Context) -> None:
         print_warnings(unknown_variable_warnings(resembling="" if reads_settings else "url"))
 
 
-@zephyr.command()
+@zephyr.command(cls=SettingsCommand)
 @setting_options
 @click.pass_context
 def node(context: click.Context, /, **_texts: str) -> int:
@@ -158,7 +159,7 @@ def config() -> None:
     """Show settings."""
 
 
-@config.command("show")
+@config.command("show", cls=SettingsCommand)
 @setting_options
 @output_option
 @click.pass_context

@@ -10,6 +10,14 @@ NAMES_ELSEWHERE = {
     "nodes": "members", "start": "node", "serve": "node", "server": "node",
 }  # fmt: skip
 """Our commands by the names that redis-cli and other tools have for them."""
+_GROUPS = {
+    "Everyday commands": ("demo", "node", "get", "put", "del", "health", "top"),
+    "Work with keys": ("incr", "ttl", "scan", "explain", "flush", "copy"),
+    "Inspect the cluster": ("members", "ring", "views", "events", "certificate"),
+    "Change the cluster": ("drain", "evict", "upgrade", "stop"),
+    "Set up and test": ("config", "doctor", "token", "chaos"),
+}
+"""The commands as the help lists them."""
 _SUMMARY_CHARACTERS_MAX = 200
 
 
@@ -25,6 +33,10 @@ class Commands(click.Group):
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002
         """List each command with its whole first sentence, which click would cut at the end of the line."""
-        shown = sorted((name, command) for name, command in self.commands.items() if not command.hidden)
-        with formatter.section("Commands"):
-            formatter.write_dl([(name, command.get_short_help_str(_SUMMARY_CHARACTERS_MAX)) for name, command in shown])
+        width = max(map(len, self.commands))
+        for title, names in _GROUPS.items():
+            rows = [
+                (name.ljust(width), self.commands[name].get_short_help_str(_SUMMARY_CHARACTERS_MAX)) for name in names
+            ]
+            with formatter.section(title):
+                formatter.write_dl(rows)

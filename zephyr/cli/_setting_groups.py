@@ -1,0 +1,48 @@
+"""The groups in which the help and the manual list the settings."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import click
+
+from zephyr.config import SPECS
+
+EVERYDAY = ("id", "host", "http", "redis", "advertise", "etcd", "join", "memory", "processes", "state_dir")
+"""The settings that the help shows first, instead of under their topics."""
+_TOPICS = {
+    "id": "Name and addresses",
+    "join": "Gossip",
+    "etcd": "etcd",
+    "replicas": "Replication",
+    "memory": "Memory and retention",
+    "virtual_nodes": "Ring placement",
+    "lease_ttl": "Membership changes",
+    "value_max": "Clients",
+    "tokens": "Access control and TLS",
+    "shutdown_delay": "Shutdown and restart",
+    "redis": "Redis clients",
+    "log_format": "Logging",
+    "redis_hello_version": "Near caches",
+    "slowlog_threshold": "Slow log and tracing",
+}
+"""The title of each topic, by the first setting in it. The order is that of the fields."""
+
+
+def settings_by_topic() -> dict[str, list[str]]:
+    """Return the names of all settings, by the title of their topic."""
+    names = list(SPECS)
+    starts = [*map(names.index, _TOPICS), len(names)]
+    return {_TOPICS[names[start]]: names[start:end] for start, end in pairwise(starts)}
+
+
+class SettingsCommand(click.Command):
+    """A command that has an option for each setting."""
+
+    def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """List the everyday settings and the command's own options, and then the other settings by topic."""
+        rows = {str(option.name): row for option in self.get_params(ctx) if (row := option.get_help_record(ctx))}
+        own = [name for name in rows if name not in SPECS]
+        for title, names in {"Everyday options": [*EVERYDAY, *own], **settings_by_topic()}.items():
+            with formatter.section(title):
+                formatter.write_dl([rows.pop(name) for name in names if name in rows])
