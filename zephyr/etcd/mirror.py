@@ -39,6 +39,8 @@ from zephyr.ring.record import NewerRecordError, RingRecord, decode_record, vers
 
 CHECK_PAUSE_S = 0.2
 """Shortest time between two requested checks. Each request that a peer refuses because of its ring asks for a check."""
+LEASE_ENDED = "its lease ended"
+"""Why a registration is gone, unless its member had announced a stop there."""
 
 
 class Mirror:
@@ -196,5 +198,5 @@ class Mirror:
         return []
 
     def _gone(self, member: Member, now: Instant) -> Note:
-        manner = "its lease ended" if member.state == "serving" else "it left"
+        manner = LEASE_ENDED if member.state == "serving" else "it left"
         return note(now, "registration-gone", member.id, manner)

@@ -1,0 +1,18 @@
+"""Which events of the timeline are logged as warnings: failures, but no step of a start or of a graceful stop."""
+
+from __future__ import annotations
+
+from zephyr.etcd.mirror import LEASE_ENDED
+from zephyr.protocol.model import ClusterView, TimelineEntry
+
+_FAILURES = frozenset({"member-dead", "lease-lost", "etcd-unreachable", "etcd-refuses", "etcd-wiped", "data-lost"})
+
+
+def is_warning(entry: TimelineEntry, view: ClusterView) -> bool:
+    """Return whether an event that has just happened is a failure."""
+    if entry.kind == "registration-gone" and entry.detail == LEASE_ENDED:
+        # In a full stop, members give up their leases without announcing it to etcd.
+        return not any(
+            row.member.id == entry.member and (row.is_restarting or row.gossip == "left") for row in view.members
+        )
+    return entry.kind in _FAILURES
