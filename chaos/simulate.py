@@ -10,7 +10,8 @@ The scenario `cluster` has whole nodes and etcd under random faults (`cluster_sc
 checks the promises of the data plane (`claims_scenarios`). The scenario `mixed` sends every kind of request to the same
 few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
 save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
-(`message_scenarios`). The scenario `tracking` keeps near caches (`_tracking_scenarios`).
+(`message_scenarios`). The scenario `tracking` keeps near caches (`_tracking_scenarios`). The scenario `losses`
+compares the reports of lost data with the keys that are gone (`loss_scenarios`).
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import _tracking_scenarios as tracking
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim import loss_scenarios as losses
 from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
 from zephyr.chaos.sim import restart_scenarios as restarts
@@ -61,6 +63,7 @@ PLANS = {
     "restarts": Plan(300, ()),
     "messages": Plan(300, ()),
     "tracking": Plan(300, ()),
+    "losses": Plan(100, (3, 4, 6)),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -121,7 +124,7 @@ def play(case: Case) -> Result:
     if case.scenario in RECORDED:
         played = claims.play_run(RECORDED[case.scenario](case.seed, case.nodes))
         return Result(case, played.figures(), played.failure, played.log_digest)
-    return scenarios.run_case(case)
+    return losses.run_case(case) if case.scenario == "losses" else scenarios.run_case(case)
 
 
 def play_all(runs: Sequence[Case]) -> list[Result]:
@@ -152,7 +155,7 @@ def replay_command(case: Case) -> str:
         return f"python -m zephyr.chaos.simulate --seed {case.seed} --nodes {case.nodes} --log"
     if case.scenario == "claims":
         return claims.replay_command(case.seed, case.nodes)
-    if case.scenario in RECORDED:
+    if case.scenario in (*RECORDED, "losses"):
         return f"python -m zephyr.chaos.simulate --scenario {case.scenario} --seed {case.seed} --nodes {case.nodes}"
     return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
 
@@ -207,7 +210,10 @@ def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
         print(f"seed {case.seed}: passed; log {log_digest(run.simulation.log)}", file=sys.stderr)
         return 0
     begun_s = time.process_time()
-    result = scenarios.run_case(case, "lines" if log else "hash")
+    if case.scenario == "losses":
+        result = losses.run_case(case, keeps_log=log)
+    else:
+        result = scenarios.run_case(case, "lines" if log else "hash")
     took_s = time.process_time() - begun_s
     if log:
         print("\n".join(result.log or []))

@@ -60,6 +60,20 @@ tests:
         eval_time: 30m
         exp_samples: [{labels: '{alertname="ZephyrRequestsRefused",cluster="bad"}', value: 1}]
 
+  - name: ZephyrDataLost
+    interval: 1m
+    input_series:
+      - *answers
+      - {series: 'zephyr_data_loss_ratio{cluster="bad",instance="a",state="lost"}', values: 0.1x20 0x20}
+      - {series: 'zephyr_data_loss_ratio{cluster="bad",instance="b",state="lost"}', values: 0.1x20 0x20}
+      - {series: 'zephyr_data_loss_ratio{cluster="good",instance="c",state="lost"}', values: 0x40}
+    promql_expr_test:
+      - expr: *alerts
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="ZephyrDataLost",cluster="bad"}', value: 1}]
+      - expr: *alerts
+        eval_time: 30m
+
   - name: ZephyrCopiesMissing
     interval: 1m
     input_series:

@@ -115,9 +115,19 @@ groups:
           description: Either no node runs, or Prometheus does not find them.
           runbook_url: docs/runbook.md#zephyrnobodyanswers
 
-  # What will hurt soon.
+  # What was lost, and what will hurt soon.
   - name: zephyr-data
     rules:
+      - alert: ZephyrDataLost
+        expr: max by (cluster, state) (zephyr_data_loss_ratio) > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: Data {{ if eq $labels.state "lost" }}was{{ else }}may have been{{ end }} lost with its nodes
+          description: >-
+            In the last 24 hours, {{ $value | humanizePercentage }} of the slots
+            {{ if eq $labels.state "lost" }}lost all their copies{{ else }}may have lost acknowledged writes{{ end }}.
+            `zephyr health --cluster` says when, and with which nodes.
+          runbook_url: docs/runbook.md#zephyrdatalost
       - alert: ZephyrCopiesMissing
         expr: zephyr_repair_pending_slots > 0 and delta(zephyr_repair_pending_slots[10m]) >= 0
         for: 15m

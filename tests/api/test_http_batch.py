@@ -142,6 +142,7 @@ async def test_a_key_is_explained():
         assert answer.headers["cache-control"] == "no-store"
         assert json.loads(answer.body) == {
             "miss": None,
+            "data_loss": {"assessed": True, "reports": []},
             "key": "a%2Fb%00",
             "database": 0,
             "slot": key_slot(b"a/b\x00"),

@@ -15,6 +15,7 @@ from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.frames import decode_frame, encode_reply, encode_request
 from zephyr.protocol.keys import DatabaseKey
+from zephyr.protocol.loss_report import LossReport, pack_reports
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Outcome, PrefixSum, Preview, UpdateRequest, ValueFacts, Word
 from zephyr.protocol.pages import GHOST, SlotPart, pack_page
 from zephyr.protocol.peer import LENGTH_BYTES, Status
@@ -22,6 +23,7 @@ from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import LEND, lend
 from zephyr.redis.replies import Error, pack_reply
 from zephyr.replication.flush_versions import clock_in, clock_questions
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
 from zephyr.ring.ring import RingMember, build_ring
 from zephyr.store.endings import DELETION, eviction_ending
 from zephyr.store.entry import Entry
@@ -208,7 +210,14 @@ VERSION_5 = {
         op.UpdateOutcome("", "", None, b"", False, 2, 3, (), pack_reply([None]), reads=1, seen=VERSION + b"\x01"),
     ),
 }
-VERSION_6 = {}
+LOSS = pack_reports([LossReport(NOW_MS, NOW_MS + 5, ("n2", "n3"), 0b1110, 0b0110, 0b0010)])
+VERSION_6 = {
+    "ranges with grades": (
+        op.PullRanges(SLOT.to_bytes(8) + bytes(12), b"", has_room=True, lists_all=False, wants_grades=True),
+        op.RangePage(b"", 6, bytes(16), b"", False, bytes([EMPTY, PARTIAL, SAVED, THINNED, THINNING, COMPLETE]), LOSS),
+    ),
+    "loss reports": (op.LossReports(LOSS), op.LossReports(b"")),
+}
 BY_VERSION = {1: VERSION_1, 2: VERSION_2, 3: VERSION_3, 4: VERSION_4, 5: VERSION_5, 6: VERSION_6}
 CASES = VERSION_1 | VERSION_2 | VERSION_3 | VERSION_4 | VERSION_5 | VERSION_6
 GOLDEN = {

@@ -34,6 +34,7 @@ WINDOW_MIN_S, WINDOW_MAX_S, SPEED = 5, 60, 40
 RULES = (FOLDER / "rules.yml").read_text()
 RAISED_ELSEWHERE = {
     "ClockSkew": "no fault of processes changes a clock",
+    "DataLost": "it lasts for a day; test_data_loss_reports.py checks its metric",
     "MemoryLimitNear": "it needs a container; tests/telemetry/test_metrics.py changes the limit",
 }
 

@@ -399,13 +399,18 @@ def explain(key: bytes, *, database: int, urls: list[str], timeout_s: float, out
     hint_at_other_databases(key, document, urls, timeout_s)
     rows = [_replica_cells(row) for row in document["replicas"]]
     print_table(("node", "owner", "in sync", "state", "version", "expires", "keeps it for"), rows)
+    losses = document.get("data_loss", {}).get("reports", ())
     if miss := document.get("miss"):
-        click.echo(f"a read misses: {_miss_text(miss)}", err=True)
+        click.echo(f"a read misses: {_miss_text(miss, has_losses=bool(losses))}", err=True)
+    for loss in losses:
+        state = "lost all its copies" if loss.get("slot_state") == "lost" else "may have lost writes"
+        click.echo(f"this key's slot {state}. {printable(str(loss.get('summary')))}", err=True)
 
 
-def _miss_text(miss: Mapping[str, Any]) -> str:
+def _miss_text(miss: Mapping[str, Any], *, has_losses: bool) -> str:
     if miss.get("unix_ms") is None:
-        return "the cause is not known; the key was never written, or too few owners remember"
+        guess = "may have been lost with its nodes" if has_losses else "was never written, or too few owners remember"
+        return f"the cause is not known; the key {guess}"
     node = f", {'last by' if miss['cause'] == 'evicted' else 'through'} {miss['node']}" if miss.get("node") else ""
     return f"{miss['cause']} at {moment(miss['unix_ms'])}{node}"
 

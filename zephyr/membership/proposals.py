@@ -291,8 +291,9 @@ class Proposer:
             )
         why = "no node knew a ring; the present nodes make the first one"
         registered = [] if self._etcd is None else [item.member for item in self._etcd.registrations.values()]
+        founders = [replace(place, founder=present[place.id].epoch) for place in places]
         return first_record(
-            now.unix_ms, places, self._own_shape, own, why,
+            now.unix_ms, founders, self._own_shape, own, why,
             cluster_version=min(member.version_max for member in (*present.values(), *registered)),
             cluster_id=self._rng.randbytes(CLUSTER_ID_BYTES).hex(),
         )  # fmt: skip

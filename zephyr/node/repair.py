@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from math import inf
+
 from zephyr.config import SLOTS, Settings
 from zephyr.node.ring_installer import Installed
 from zephyr.node.timeline import note
@@ -13,7 +15,17 @@ from zephyr.protocol.model import (
     Instant,
     NodeId,
 )
-from zephyr.protocol.operations import Compare, CompareTree, Fetch, Pull, PullRanges, ReportUses, RestoreCopies, Vouch
+from zephyr.protocol.operations import (
+    Compare,
+    CompareTree,
+    Fetch,
+    LossReports,
+    Pull,
+    PullRanges,
+    ReportUses,
+    RestoreCopies,
+    Vouch,
+)
 from zephyr.replication.repair.anti_entropy import AntiEntropy
 from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -31,7 +43,12 @@ class Repair:
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
         self._saves = bool(settings.state_dir)
-        self.rebalancing = Rebalancing(settings.id, ring, transfers, value_max=settings.value_max)
+        self.rebalancing = Rebalancing(
+            settings.id, ring, transfers, value_max=settings.value_max, write_quorum=settings.write_quorum
+        )
+        self.audit = self.rebalancing.audit
+        self._is_auditing = False
+        """Whether the audit has more slices to judge at once."""
         self.anti_entropy = AntiEntropy(settings.id, self.rebalancing, now)
         self.restore = Restore(self.rebalancing)
         self._use_reports = UseReports(self.rebalancing)
@@ -45,6 +62,7 @@ class Repair:
             lambda request, _version, _now: self.restore.objection() or self.rebalancing.serve_ranges(request),
         )
         services.add(Fetch, lambda request, _version, _now: self.rebalancing.transfers.pairs.serve_fetch(request))
+        services.add(LossReports, self.audit.log.serve)
         services.add(Vouch, self.restore.serve)
         services.add(ReportUses, self._use_reports.serve_report)
         services.add(RestoreCopies, self._use_reports.serve_copies)
@@ -54,7 +72,8 @@ class Repair:
     @property
     def is_copying(self) -> bool:
         """Whether the next step of a ring change must wait for this node."""
-        return self.rebalancing.is_copying or self.rebalancing.awaits_bodies or self.restore.is_waiting
+        rebalancing = self.rebalancing
+        return rebalancing.is_copying or rebalancing.awaits_bodies or self.restore.is_waiting or self._is_auditing
 
     @property
     def pending_slots(self) -> int:
@@ -75,6 +94,7 @@ class Repair:
             self.anti_entropy.deadline(),
             self.departed.deadline(),
             self._use_reports.deadline(),
+            -inf if self._is_auditing else self.audit.log.deadline(),
         )
 
     def ring_changed(
@@ -112,4 +132,18 @@ class Repair:
                 effects.append(note(now, "in-sync", "", text, source="repair"))
         else:
             self.rebalancing.holders.rest()
+        effects += self._poll_audit(living, now)
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)
+
+    def _poll_audit(self, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
+        audit, rebalancing, restore = self.audit, self.rebalancing, self.restore
+        audit.copies.is_file_intact = not (restore.pages_left or restore.is_waiting or restore.unconfirmed)
+        if not rebalancing.awaits_bodies:
+            audit.resume()
+        # A node that saves counts nobody as living, and gives up its sources.
+        may_judge = audit.has_work and self._own_id in living and not (rebalancing.is_scanning or restore.is_checking)
+        if may_judge:
+            audit.poll({key_slot(key) for key in rebalancing.missing_bodies()}, now)
+        self._is_auditing = may_judge and audit.has_work
+        audit.correct_reports(now)
+        return audit.log.poll(living, now)

@@ -7,7 +7,11 @@ carries out the decisions.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from math import inf
+
+from msgspec import ValidationError
+from msgspec.structs import replace
 
 from zephyr.config import SLOTS, Settings
 from zephyr.membership.absences import ASK_FIRST_S, ASK_MAX_S
@@ -19,6 +23,7 @@ from zephyr.node.timeline import note
 from zephyr.protocol import features
 from zephyr.protocol.events import Departure, Effect, SpendState, StateSpent
 from zephyr.protocol.keys import Key
+from zephyr.protocol.loss_report import pack_reports, unpack_reports
 from zephyr.protocol.model import Instant
 from zephyr.protocol.pages import SlotPart
 from zephyr.replication.repair.rebalancing import Rebalancing
@@ -83,7 +88,8 @@ class SavedState:
                     yield part.only({key for key, found in part.entries.items() if is_vouched_for(key, found)})
 
         has_ring = record is not None and record.holders == last.holders
-        return StateWriter(departure, store, is_whole, range(SLOTS if has_ring else 0), more)
+        header = replace(departure, loss_reports=pack_reports(rebalancing.audit.log.reports))
+        return StateWriter(header, store, is_whole, range(SLOTS if has_ring else 0), more)
 
     # --- loading ----------------------------------------------------------------------------------------
 
@@ -212,6 +218,7 @@ class SavedState:
         restore, text = self._restore, ""
         if decision == "check":
             self._begin_check()
+            self._recall_losses(now)
         elif decision == "report":
             text = f"{restore.kept} values kept, {restore.outdated} outdated, {restore.unconfirmed} not confirmed"
             if (status := self.status).waiting_for:
@@ -222,6 +229,12 @@ class SavedState:
             text = "" if self.state == "testifying" else f"the state file is dropped: {refusal}"
             restore.abandon()
         return [note(now, "restored", "", text, source="repair")] if text else []
+
+    def _recall_losses(self, now: Instant) -> None:
+        departure = None if self._reader is None else self._reader.departure
+        assert departure is not None
+        with suppress(ValidationError):  # The data is of use without them.
+            self._rebalancing.audit.log.add(unpack_reports(departure.loss_reports), now)
 
     def _begin_check(self) -> None:
         outlook, reader, restore = self._control.comeback.outlook, self._reader, self._restore

@@ -9,13 +9,16 @@ from typing import NamedTuple
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
 from zephyr.gossip.swim import Swim
+from zephyr.membership.cluster import Cluster
 from zephyr.membership.progress import Progress
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node.repair import Repair
+from zephyr.protocol import features
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.keys import (
     Key,
 )
+from zephyr.protocol.loss_report import LossReport
 from zephyr.protocol.model import NO_RING, ClusterView, EtcdStatus, Instant, Member, NodeId
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.hints import Hints
@@ -205,6 +208,28 @@ class StateFileStatus(NamedTuple):
     """The absent owners without which so many of its values cannot be checked."""
 
 
+class DataLossStatus(NamedTuple):
+    """What the cluster has lost."""
+
+    reports: tuple[LossReport, ...]
+    is_assessed: bool = False
+    """Whether all members are alive and have audited their slots, so that no report means no loss."""
+
+
+def of_data_loss(repair: Repair, cluster: Cluster, view: ClusterView, now: Instant) -> DataLossStatus:
+    """Return the reports of lost data."""
+    record, reports = cluster.record, repair.audit.log.current(now.unix_ms)
+    if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:
+        return DataLossStatus(reports)
+    owners = [row for row in view.members if row.in_ring]
+    progress = [cluster.progress.report(item) for item in record.ids if item != cluster.settings.id]
+    is_settled = (
+        record.step == "settled" and bool(owners) and all(row.gossip == "alive" and row.routable for row in owners)
+    )
+    are_others_done = all(item.ring_version != NO_RING and not item.is_copying for item in progress)
+    return DataLossStatus(reports, is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying)
+
+
 class NodeStatus(NamedTuple):
     """What `Node.status` returns."""
 
@@ -224,3 +249,4 @@ class NodeStatus(NamedTuple):
     """None with `--etcd none`."""
     state_file: StateFileStatus
     tracking: TrackingStatus
+    data_loss: DataLossStatus

@@ -61,6 +61,8 @@ class Departure(Struct, frozen=True, omit_defaults=True):
     saved_unix_ms: int
     epoch: int = 0
     """That of the process that saved. Release 0.3 wrote none."""
+    loss_reports: bytes = b""
+    """The cluster's reports of lost data (`zephyr.protocol.loss_report`)."""
 
 
 class StateFound(Struct, frozen=True):

@@ -44,6 +44,7 @@ ANTI_ENTROPY: Final = Pace(pause_s=0.005, retry_s=0.0)
 """A member that fails is left for the next round. The pause is this short only while there is a reason to hurry."""
 RESTORE: Final = Pace(pause_s=0.0, retry_s=0.2)
 HINTS: Final = Pace(retry_s=1.0)
+LOSSES: Final = Pace(retry_s=1.0)
 USE_REPORTS: Final = Pace(pause_s=0.0, retry_s=2.0, is_control=False)
 BODIES: Final = Pace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control=False)
 """Requests may wait for a body. So the next source is asked at once, and `retry_s` passes only after the last one."""

@@ -65,7 +65,7 @@ from zephyr.protocol.limits import (
     RING_RECORD_BYTES_MAX,
     RING_WHY_CHARACTERS_MAX,
 )
-from zephyr.protocol.member import Count, Id, Weight, Zone
+from zephyr.protocol.member import EPOCH_MAX, Count, Id, Weight, Zone
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, NO_RING, FlushMark, NodeId, RingVersion
 from zephyr.ring.absence import Absence
 from zephyr.ring.ring import VIRTUAL_NODES_MAX
@@ -89,7 +89,7 @@ class NewerRecordError(ValueError):
         self.created_unix_ms = created_unix_ms
 
 
-class Place(Struct, frozen=True):
+class Place(Struct, frozen=True, omit_defaults=True):
     """One member's place in the ring. A process that restarts with the same id keeps the place."""
 
     id: Id
@@ -99,6 +99,8 @@ class Place(Struct, frozen=True):
     since: Annotated[int, Meta(ge=1, le=_NUMBER_MAX)]
     """Number of the record that added the member. A member that finds a higher number than before was removed
     meanwhile."""
+    founder: Annotated[int, Meta(ge=0, le=EPOCH_MAX)] = 0
+    """For a place of the first ring, the epoch of its first process. Only that one starts empty without a loss."""
 
 
 class ClusterShape(Struct, frozen=True):
@@ -324,7 +326,8 @@ def first_record(
 ) -> RingRecord:  # fmt: skip
     """Return the first record of a cluster. Cluster version 1 cannot store `cluster_id`."""
     number = 1
-    new = tuple(replace(place, since=number) for place in places)
+    has_founders = cluster_version >= features.LOSS_REPORTS
+    new = tuple(replace(place, since=number, founder=place.founder if has_founders else 0) for place in places)
     if cluster_version < features.CLUSTER_ID or not cluster_id:
         cluster_id = _derived_id(created_unix_ms)
     return _written(

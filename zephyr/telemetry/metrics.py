@@ -34,6 +34,7 @@ from zephyr.protocol._accounts import BUFFERS
 from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
+from zephyr.protocol.loss_report import slot_share
 from zephyr.protocol.model import Authority, ClusterView, Instant
 from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
@@ -228,6 +229,11 @@ CATALOGUE: dict[str, dict[str, Spec]] = {
         ),
     },
     "Replication": {
+        "zephyr_data_loss_ratio": _gauge(
+            "Share of the cluster's slots that lost all copies in the last 24 hours (`lost`), or else may have lost "
+            "acknowledged writes (`at-risk`).", "state", series_max=2,
+        ),
+        "zephyr_data_loss_timestamp_seconds": _gauge("Time of the last such loss; 0 without one."),
         "zephyr_repair_pending_slots": _gauge(
             "Slots that this node must still fetch from other replicas."
         ),
@@ -530,6 +536,11 @@ def _replication(node: NodeStatus) -> Iterator[tuple[str, Value]]:
     yield "zephyr_hints_pending", repair.hints_pending
     yield "zephyr_hints_pending_bytes", node.store.hint_bytes
     yield "zephyr_hints", repair.hints
+    lost = at_risk = last_ms = 0
+    for report in node.data_loss.reports:
+        lost, at_risk, last_ms = lost | report.lost, at_risk | report.at_risk, report.last_unix_ms
+    yield "zephyr_data_loss_ratio", {"lost": slot_share(lost), "at-risk": slot_share(at_risk & ~lost)}
+    yield "zephyr_data_loss_timestamp_seconds", last_ms / 1000
 
 
 def _gossip(gossip: GossipStatus) -> Iterator[tuple[str, Value]]:

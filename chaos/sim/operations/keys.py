@@ -99,6 +99,10 @@ class Keys:
         self.excuses: set[Excuse] = set()
         """The reasons that a read has needed."""
         self.is_split = False
+        self.lost_nodes = 0
+        """How often the copies of a node have ceased to count."""
+        self.lost_with_nodes: set[bytes] = set()
+        """The keys whose loss that has excused."""
         self.wrong_failure = ""
         """The first read that should not have failed so. The sequence goes on, because a loss would matter more."""
         self._world = world
@@ -229,6 +233,7 @@ class Keys:
     def note_loss(self, node_id: NodeId, record: RingRecord | None, *, is_kill: bool, is_late: bool = False) -> None:
         """Take note of a node whose copies no longer count. Only a kill or a late hand-off makes that an excuse."""
         self.follow()
+        self.lost_nodes += 1
         for key in self._keys.values():
             if node_id in key.holders:
                 key.holders.remove(node_id)
@@ -312,8 +317,10 @@ class Keys:
             self.excuses.add(Excuse.LATE_HAND_OFF_AND_RESTART)
         elif key.unknown and key.name in self._world.dropped:
             self.excuses.add(Excuse.UNKNOWN_WRITE)
+            return
         else:
             raise ViolationError(f"lost: {key.name.decode()}")
+        self.lost_with_nodes.add(key.name)
 
     def _judge_failure(self, key: _Key, detail: str, record: RingRecord) -> str:
         owners, running = self._owners(key, record), self._world.running()

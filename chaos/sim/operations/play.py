@@ -8,6 +8,8 @@ Beside the rules for keys, there are these:
     stuck      a node has not exited by its drain timeout
     restless   the cluster does not settle
     unready    all nodes run, and they do not all become ready, in sync and confirmed members of one ring
+    silent     a key was lost with its nodes, and no report of lost data has its slot, although the ring has survived
+    alarmist   there is such a report, although no node was killed, ran out of time or missed a full stop
 """
 
 from __future__ import annotations
@@ -32,6 +34,7 @@ from zephyr.node.shutdown import GOODBYE_S
 from zephyr.protocol.events import DrainRequested, StopRequested
 from zephyr.protocol.model import NodeId
 from zephyr.ring.record import RingRecord
+from zephyr.ring.slots import key_slot
 
 LOOK_S: Final = 0.01
 LOOK_CLOSELY_S: Final = 0.001
@@ -140,6 +143,17 @@ class Play:
         self.keys.read(is_whole=True, quorum="all")
         if self.keys.wrong_failure:
             raise ViolationError(self.keys.wrong_failure)
+        if len(self._clusters) == 1:
+            self._judge_loss_reports()
+
+    def _judge_loss_reports(self) -> None:
+        for node in self.world.running().values():
+            reports = node.status(self.world.instant()).data_loss.reports
+            if reports and not self.keys.lost_nodes:
+                raise ViolationError(f"alarmist: {reports[0].summary()}")
+            for key in sorted(self.keys.lost_with_nodes):
+                if not any(report.state_of(key_slot(key)) for report in reports):
+                    raise ViolationError(f"silent: {node.settings.id} does not report the loss of {key.decode()}")
 
     # --- actions ----------------------------------------------------------------------------------------
 

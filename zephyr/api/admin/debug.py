@@ -23,8 +23,9 @@ from zephyr.gossip.certificate import Certificate, Stub
 from zephyr.installation import BUILD
 from zephyr.membership.upgrade import UpgradeStatus
 from zephyr.node import Node
-from zephyr.node.status import GossipStatus, NodeStatus
+from zephyr.node.status import DataLossStatus, GossipStatus, NodeStatus
 from zephyr.protocol.keys import Key, key_database, key_name
+from zephyr.protocol.loss_report import LossReport, slot_share
 from zephyr.protocol.model import ClusterView, Explanation, Instant, Member, MemberView, TimelineEntry
 from zephyr.protocol.versions import release_of
 from zephyr.ring.plan import Move
@@ -127,8 +128,24 @@ def views_page(node: Node, lag_s: float | None, started: Instant, now: Instant) 
         },
         "ring": _ring(node),
         "upgrade": _upgrade(status.upgrade),
+        "data_loss": _data_loss(status.data_loss),
         "disagreements": disagreements(view),
         "members": [_member(status.gossip, row, started, now) for row in view.members],
+    }
+
+
+def _data_loss(status: DataLossStatus) -> dict[str, Any]:
+    return {"assessed": status.is_assessed, "reports": [_loss_report(report) for report in status.reports]}
+
+
+def _loss_report(report: LossReport) -> dict[str, Any]:
+    return {
+        "first_unix_ms": report.first_unix_ms,
+        "at_unix_ms": report.last_unix_ms,
+        "nodes": list(report.nodes),
+        "lost_share": slot_share(report.lost),
+        "at_risk_share": slot_share(report.at_risk),
+        "summary": report.summary(),
     }
 
 
@@ -216,15 +233,19 @@ def ring_key_page(node: Node, key: bytes) -> dict[str, Any]:
     return {"key": key_text(key), "slot": slot, "owners": list(node.ring.owners(slot))}
 
 
-def explain_page(explanation: Explanation) -> dict[str, Any]:
+def explain_page(explanation: Explanation, data_loss: DataLossStatus) -> dict[str, Any]:
     """Return the state of one key at each node. A version is the value's ETag without the quotes."""
-    miss = explanation.miss
+    miss, slot = explanation.miss, explanation.slot
+    losses = [
+        {**_loss_report(item), "slot_state": state} for item in data_loss.reports if (state := item.state_of(slot))
+    ]
     return {
         "key": key_text(key_name(explanation.key)),
         "database": key_database(explanation.key),
         "slot": explanation.slot,
         "owners": list(explanation.owners),
         "miss": miss and {"cause": miss.cause, "unix_ms": miss.unix_ms or None, "node": miss.node_id or None},
+        "data_loss": {"assessed": data_loss.is_assessed, "reports": losses},
         "replicas": [
             {
                 "node": replica.node_id,

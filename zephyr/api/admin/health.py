@@ -45,6 +45,7 @@ def health_page(
         "healthy": not problems,
         "problems": problems,
         "notices": [
+            *(report["summary"] for report in own["views"]["data_loss"]["reports"]),
             *_notices(own),
             *_merged({node["id"]: _info(node) for node in answered}),
             *_of_keyrings(answered),
@@ -54,6 +55,7 @@ def health_page(
             *_of_errors(answered, sees_keys=sees_keys),
         ],
         "ring": {"epoch": ring["epoch"], "digest": ring["digest"], "owners": len(ring["owners"])},
+        "data_loss": own["views"]["data_loss"],
         "copies_missing": sum(copying.values()),
         "copies_left_out": sum(_info(node).get("copies_left_out") or 0 for node in answered),
         "copying": copying,

@@ -414,7 +414,7 @@ class Pages:
         explanation = await ask(self.backend, ExplainRequest(key), self.now())
         if explanation.failure is not None:
             raise RefusedError(errors.FAILURES[explanation.failure], explanation.detail)
-        return self._json(debug.explain_page(explanation))
+        return self._json(debug.explain_page(explanation, self.served_node().status(self.now()).data_loss))
 
     async def _events(self, request: web.Request) -> web.StreamResponse:
         """Stream the events as they happen."""

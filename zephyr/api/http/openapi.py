@@ -504,12 +504,16 @@ _MEMBER = _object(
     id=_Id, state=str, epoch=int, gossip=_GOSSIP, etcd=_ETCD, in_ring=bool, routable=bool, verdict=str, reason=str
 )
 _UPGRADE = _object(cluster_id=str | None, cluster_version=int, target_version=int, state=UpgradeState, summary=str)
+_LOSS = _object(
+    first_unix_ms=int, at_unix_ms=int, nodes=list[_Id], lost_share=_Share, at_risk_share=_Share, summary=str
+)
+_DATA_LOSS = _object(assessed=bool, reports=[_LOSS])
 VIEWS = _object(
     node=_Id, cluster=str, now_unix_ms=int, authority=Authority, authority_since_s=float,
     etcd=_object(state=EtcdState, revision=int, lease_ttl_s=float | None, reason=str),
     gossip=_object(health=int, probe_interval_s=float, event_loop_lag_s=float | None),
     ring=_object(epoch=str, digest=str, owners=list[_Id], step=str, by=str, why=str, drained=list[_Id]),
-    disagreements=int, members=[_MEMBER], upgrade=_UPGRADE,
+    disagreements=int, members=[_MEMBER], upgrade=_UPGRADE, data_loss=_DATA_LOSS,
 )  # fmt: skip
 """The part of `/debug/views` that other nodes pass on. They select it by this schema."""
 _MISS = _object(cause={"enum": list(CAUSES)}, unix_ms=int | None, node=_Id | None)
@@ -608,6 +612,7 @@ def _schemas() -> dict[str, Json]:
         "Explanation": _object(
             key_owners,
             database=int,
+            data_loss=_object(_DATA_LOSS, reports=[_object(_LOSS, slot_state=Literal["lost", "at-risk"])]),
             miss={"anyOf": [_MISS, {"type": "null"}]},
             replicas=[
                 _object(
@@ -633,7 +638,7 @@ def _schemas() -> dict[str, Json]:
         "Health": _object(
             node=_Id, healthy=bool, problems=list[str], ring=_object(epoch=str, digest=str, owners=int),
             copies_missing=int, copying=dict[str, int], drained=list[_Id], answered=list[_Id], silent=list[_Id],
-            copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id],
+            copies_left_out=int, not_asked=list[_Id], notices=list[str], restarting=list[_Id], data_loss=_DATA_LOSS,
         ),
         "Upgrade": _object(_UPGRADE, obstacles=list[str], members=[_object(id=_Id, gossip=GossipWitness, **versions)]),
         "Plan": _object(

@@ -119,6 +119,8 @@ class AntiEntropy:
             self._taken_before, self._postponed_before = transfers.records_taken, transfers.postponed
         if not transfer.slots and not comparison.is_asking:
             comparison.end()
+            if isinstance(comparison, TreeWalk) and comparison.is_exhaustive and not self._store.is_nearly_full:
+                self._rebalancing.audit.copies.caught_up_with(node_id)
             self.counts["same"] += comparison.same_count
             self.counts["different"] += comparison.different_count
             return []

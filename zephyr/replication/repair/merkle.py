@@ -168,6 +168,11 @@ class TreeWalk(Comparison):
         """Whether nodes are still to be compared."""
         return bool(self._waiting)
 
+    @property
+    def is_exhaustive(self) -> bool:
+        """Whether the walk, once it has ended, has fetched every range that differs, including the spare ones."""
+        return self._is_complete and self._spare_entries > 0 and not self._spare
+
     def take(self, payload: Fields) -> None:
         """Compare the member's digests with those of this node. Raises ValidationError."""
         replies = TreeDigests.decode(payload).children

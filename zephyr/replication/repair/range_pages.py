@@ -77,6 +77,11 @@ def serve_ranges(
     return RangePage(pack_page(page.parts), done, version)
 
 
+def slots_done(request: PullRanges, page: RangePage) -> list[int]:
+    """Return the slot of each range that a page completes."""
+    return [range_slot(item[0]) for item in _RANGE.iter_unpack(request.ranges[: page.done * _RANGE.size])]
+
+
 class RangePager:
     """The place of a caller in its ranges."""
 
@@ -117,6 +122,8 @@ class RangePager:
             raise ValidationError("ranges")
         if page.must_split and not is_range(range_children(self._sent[page.done])[0]):
             raise ValidationError("split")
+        if len(page.grades) not in (0, page.done):
+            raise ValidationError("grades")
 
     def advance(self, page: RangePage) -> list[int]:
         """Move past a checked page, and return the caller's ranges that it completes."""

@@ -35,7 +35,7 @@ change of the ring waits. It does not wait for a member that is dead or out of r
 A node that runs short of memory pauses for a census (`zephyr.replication.repair.retention.census`).
 
 A slot is pending while any source still has to send it. A source is removed when it has sent all its slots, or when its
-member is removed from the ring.
+member is removed from the ring. `zephyr.replication.loss.audit` then checks whether data was lost with it.
 """
 
 from __future__ import annotations
@@ -47,14 +47,18 @@ from math import inf
 from typing import Final
 
 from zephyr.compat.wire.slot_pages import SlotSource
-from zephyr.config import SLOTS
+from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
+from zephyr.protocol.loss_report import pack_reports
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Pull, PullPage, PullRanges, RangePage, Refusal
 from zephyr.protocol.pages import unpack_page
 from zephyr.protocol.peer import Status
-from zephyr.replication.repair.range_pages import serve_ranges
+from zephyr.replication.loss.audit import LossAudit
+from zephyr.replication.loss.log import LossLog
+from zephyr.replication.loss.own_copies import OwnCopies
+from zephyr.replication.repair.range_pages import serve_ranges, slots_done
 from zephyr.replication.repair.retention.census import Census
 from zephyr.replication.repair.retention.holders import Holders
 from zephyr.replication.repair.sources import Source, Sources
@@ -73,7 +77,15 @@ SCAN_SLOTS: Final = 1024
 class Rebalancing:
     """The slots that are in sync, and the transfers of those that are not."""
 
-    def __init__(self, node_id: NodeId, ring: Ring, transfers: TransferContext, *, value_max: int = 0) -> None:
+    def __init__(
+        self,
+        node_id: NodeId,
+        ring: Ring,
+        transfers: TransferContext,
+        *,
+        value_max: int = 0,
+        write_quorum: str = "quorum",
+    ) -> None:
         """Start with an empty ring.
 
         `value_max` is the size in bytes of the largest value. It extends the timeout of a page.
@@ -109,6 +121,10 @@ class Rebalancing:
         """Time of the last change of the owners or refetch."""
         self._has_fetched = False
         """Whether slots were being fetched at the last call of `follow_bodies`."""
+        log, copies = LossLog(node_id, transfers.calls), OwnCopies(node_id, self.resumed)
+        self.audit = LossAudit(Settings(id=node_id, write_quorum=write_quorum), ring, log, copies)
+        self._source_count = 0
+        """Number of sources when the audit last learned of all slots without one. -1 after a scan."""
 
     def _new_source(self, node_id: NodeId) -> Source:
         return Source(self.transfers, self.owns, self.holders, node_id)
@@ -188,6 +204,11 @@ class Rebalancing:
         return not self.holds_up_next_ring or ring.has_owners_of(self.ring)
 
     @property
+    def is_scanning(self) -> bool:
+        """Whether slots must still be examined since the ring changed."""
+        return self._cursor < SLOTS
+
+    @property
     def holds_up_next_ring(self) -> bool:
         """Whether `poll` must examine more slots before the owners may change again."""
         return self._cursor < SLOTS and bool(self._held)
@@ -223,6 +244,7 @@ class Rebalancing:
             # the slots of the previous ring were not all examined.
             self._held = tuple(item for item in self.rings if item.members and self._cursor == SLOTS)
             self._is_shrinking = before is not None and ring.owners_per_slot < before.owners_per_slot
+            self.audit.copies.owners_changed(ring)
             self._begin_scan(now)
         self.version, self.ring, self.rings = version, ring, (ring,) if before is None else (before, ring)
 
@@ -238,6 +260,7 @@ class Rebalancing:
     def _begin_scan(self, now: Instant) -> None:
         self._cursor, self._changed_s, self.pending_first = 0, now.monotonic_s, 0
         self.changed_unix_ms, self.transfers.left_out = now.unix_ms, 0
+        self._source_count = -1
         self._sources.begin_again()
         self._hand_over.begin_again()
 
@@ -253,8 +276,10 @@ class Rebalancing:
             if not self._is_owner(group[0], self._held):
                 self._sources.add(self.others(group[0]), group)
                 self.transfers.store.watch.begin(group, self.changed_unix_ms)
+                self.audit.begin(group, is_hand_over=self._is_shrinking)
             elif self._is_shrinking and self._id in owners:
                 self._hand_over.add(self.others(group[0]), group)
+                self.audit.begin(group, is_hand_over=True)
             self._sources.note_staying(owners, group)
             self._hand_over.note_staying(owners, group)
         self.resumed -= lost
@@ -306,9 +331,19 @@ class Rebalancing:
         }
         self._sources.assign(members, living, now)
         self._hand_over.assign(reachable, living, now)
+        source_count = len(self._sources.members) + len(self._hand_over.members)
+        if source_count != self._source_count:
+            self._source_count = source_count
+            self._end_audit_of(self.audit.open)
         if not self.is_copying:
             self.transfers.held_ghosts.clear()
         return self._ask(self._sources, living, now) + self._ask(self._hand_over, living, now)
+
+    def _end_audit_of(self, slots: Iterable[int]) -> None:
+        """Tell the audit which of these slots have no source left."""
+        self.audit.end(
+            self._hand_over.without_pending(self._sources.without_pending(self.audit.open.intersection(slots)))
+        )
 
     def _ask(self, sources: Sources, living: Container[NodeId], now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -318,7 +353,8 @@ class Rebalancing:
             elif source.slots and source.caller.is_due(now):
                 source.put_begun_first()
                 take = partial(self._take_page, sources, source)
-                effects.append(source.caller.call(node_id, source.request(), take, now, self.value_max))
+                request = source.request(wants_grades=self.audit.wants_grades)
+                effects.append(source.caller.call(node_id, request, take, now, self.value_max))
         return effects
 
     def _take_page(self, sources: Sources, source: Source, event: PeerAnswered, now: Instant) -> None:
@@ -326,7 +362,10 @@ class Rebalancing:
             return
         if event.status == Status.UNCONFIRMED:
             source.caller.tries = 0  # The member is within reach, and can send the page later.
+        left_out = self.transfers.left_out
         is_complete = source.take(event, now)
+        if self.transfers.left_out > left_out:
+            self.audit.copies.leave_out([member.id for member in self.ring.members])
         if is_complete and source.version < self.version:
             source.caller.accept(now, min(now.monotonic_s - self._changed_s, OLDER_RING_RETRY_S))
             source.restart()
@@ -336,6 +375,9 @@ class Rebalancing:
         if is_complete:
             sent, held = source.complete(), self.transfers.held_ghosts
             sources.pass_on(sent)
+            self.audit.log.add(source.loss_reports, now)
+            self.audit.take_grades(source.source, source.version, source.grades, now)
+            self._end_audit_of(sent)
             for slot in sent if held.slots else []:
                 if not sources.is_pending(slot):
                     held.release(slot)
@@ -357,6 +399,9 @@ class Rebalancing:
             listed = [key for part in unpack_page(page.parts) for key in part.entries if key in bodies.lacking]
             if any(bodies.holdings[key].body is None for key in listed):
                 return Refusal(Status.NO_BODY)
+        if request.wants_grades and page.done:
+            page.grades = bytes([self.audit.copies.grade(slot) for slot in slots_done(request, page)])
+            page.loss_report = pack_reports(self.audit.log.reports[-1:])
         return page
 
 

@@ -104,6 +104,12 @@ class Sources:
         """Return all such slots."""
         return set().union(*[slots for item in self.members.values() for slots in (item.slots, item.later)])
 
+    def without_pending(self, slots: set[int]) -> set[int]:
+        """Return those of some slots that no source has to send."""
+        for source in self.members.values():
+            slots = slots.difference(source.slots, source.later)
+        return slots
+
     def deadline(self) -> float:
         """Return the monotonic second of the next request, or -inf if `assign` has work."""
         due_s = -inf if self._free or self._sent else inf

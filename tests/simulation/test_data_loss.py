@@ -1,0 +1,229 @@
+"""The cluster reports the data that it has lost, and nothing else."""
+
+from dataclasses import replace
+
+import pytest
+
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.full_cache import ROOM, VALUE, full_settings
+from zephyr.chaos.sim.gossip_scenarios import Case
+from zephyr.chaos.sim.loss_scenarios import LossCluster, run_case
+from zephyr.protocol.loss_report import RETENTION_MS, slot_share
+from zephyr.protocol.model import FlushRequest, WriteRequest
+from zephyr.protocol.peer import Operation
+from zephyr.redis.requests import request_for
+from zephyr.replication.loss import audit
+from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.ring.slots import key_slot
+
+slow, thorough = pytest.mark.slow, pytest.mark.thorough
+
+
+def started(count, settings=SETTINGS, **changes):
+    cluster = LossCluster(1, count, replace(settings, **changes))
+    cluster.heal()
+    cluster.write_to_majorities()
+    return cluster
+
+
+def restart(cluster, *node_ids):
+    cluster.kill(node_ids)
+    cluster.heal()
+
+
+def remove(cluster, *node_ids):
+    cluster.kill(node_ids)
+    cluster.until(cluster.is_healed)
+
+
+def status(cluster, later_ms=0):
+    now = cluster.simulation.instant()
+    return cluster.nodes()[0].status(type(now)(now.monotonic_s, now.unix_ms + later_ms)).data_loss
+
+
+def drop_calls(cluster, monkeypatch, *operations):
+    passes = cluster.simulation._passes
+    monkeypatch.setattr(cluster.simulation, "_passes", lambda a, b, op=0: op not in operations and passes(a, b, op))
+
+
+@pytest.mark.parametrize("fault", [remove, pytest.param(restart, marks=slow)])
+@pytest.mark.parametrize("etcd", [SETTINGS.etcd, pytest.param((), marks=thorough)], ids=["etcd", "no-etcd"])
+def test_three_of_five_lose_the_slots_that_only_they_had_and_each_node_logs_it_once(fault, etcd):
+    cluster, victims = started(5, etcd=etcd), ("n3", "n4", "n5")
+    assert cluster.reports() == ()
+    lost, affected = cluster.slots_with(victims, 3), cluster.slots_with(victims, 2)
+    fault(cluster, *victims)
+    [report] = cluster.reports()
+    assert (report.nodes, report.lost, report.affected) == (victims, lost, affected)
+    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {"lost", "at-risk"}
+    cluster.wait(3)
+    for node in cluster.nodes():
+        assert [entry.detail for entry in node.timeline if entry.kind == "data-lost"] == [report.summary()]
+    assert status(cluster, RETENTION_MS - 60_000).reports == (report,)
+    assert status(cluster, RETENTION_MS).reports == ()
+
+
+def test_one_loss_after_another_is_no_loss_down_to_the_last_node():
+    cluster = started(3)
+    for node_id in ("n3", "n2"):
+        cluster.kill([node_id])
+        assert not status(cluster).is_assessed
+        cluster.until(cluster.is_healed)
+    assert (cluster.reports(), cluster.take_lost()) == ((), set())
+
+
+def test_the_survivor_of_three_may_have_lost_writes_although_it_fetches_nothing():
+    cluster = started(3)
+    remove(cluster, "n2", "n3")
+    [report] = cluster.reports()
+    assert (report.nodes, report.lost, slot_share(report.at_risk)) == (("n2", "n3"), 0, 1)
+    assert cluster.take_lost()
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [("n1", "n1"), pytest.param("n1 n2 n3", "n1 n2 n3", marks=slow), pytest.param("n1 n2", "n3 n4", marks=slow)],
+)
+def test_a_crash_of_all_nodes_loses_everything_even_in_the_first_ring(old, new):
+    cluster = started(len(old.split()))
+    assert cluster.nodes()[0].record.number == 1
+    cluster.ids = new.split()
+    restart(cluster, *old.split())
+    [report] = cluster.reports()
+    assert (report.nodes, slot_share(report.lost)) == (tuple(old.split()), 1)
+
+
+@slow
+def test_a_stop_of_all_nodes_without_state_folders_loses_everything():
+    cluster = started(3)
+    cluster.stop(cluster.ids)
+    cluster.heal()
+    assert [slot_share(report.lost) for report in cluster.reports()] == [1]
+
+
+@slow
+def test_a_report_needs_no_etcd_and_outlasts_a_full_stop_and_the_processes_that_made_it():
+    cluster = started(3, state_dir="state")
+    cluster.switch_etcd(is_up=False)
+    restart(cluster, "n2", "n3")
+    [report] = cluster.reports()
+    cluster.stop(cluster.ids)
+    cluster.switch_etcd(is_up=True)
+    cluster.heal()
+    for node_id in cluster.ids:
+        restart(cluster, node_id)
+    assert cluster.reports() == (report,)
+
+
+@slow
+def test_a_finding_survives_with_the_copies_that_were_made_after_it(monkeypatch):
+    cluster = started(3)
+    drop_calls(cluster, monkeypatch, Operation.LOSSES)
+    restart(cluster, "n2", "n3")
+    for node_id in ("n2", "n3", "n2"):
+        restart(cluster, node_id)
+    monkeypatch.undo()
+    cluster.wait(3)
+    assert [slot_share(report.at_risk) for report in cluster.reports()] == [1]
+
+
+@slow
+@pytest.mark.parametrize(("without_file", "state"), [(("n3",), "at-risk"), (("n2", "n3"), "lost")])
+def test_files_that_are_missing_after_a_full_stop_lose_data(without_file, state):
+    cluster = started(3, state_dir="state")
+    cluster.stop(cluster.ids)
+    for node_id in without_file:
+        del cluster.simulation.files[node_id]
+    cluster.heal()
+    [report] = cluster.reports()
+    assert report.nodes == without_file
+    assert {report.state_of(key_slot(key)) for key in cluster.take_lost()} == {state}
+
+
+@slow
+def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
+    cluster = started(5)
+    cluster.split(["n3", "n4", "n5"])
+    cluster.until(lambda: status(cluster).is_assessed and status(cluster).reports)
+    [before] = status(cluster).reports
+    cluster.split([])
+    cluster.heal()
+    [after] = cluster.reports()
+    assert before.lost
+    assert (after.lost, after.at_risk) == (0, before.affected)
+
+
+@slow
+@pytest.mark.parametrize(("quorum", "victims", "count"), [("1", ["n3"], 1), ("all", ["n2", "n3"], 0)])
+def test_the_write_quorum_of_the_cluster_decides_how_many_owners_it_can_lose(quorum, victims, count):
+    cluster = started(3, write_quorum=quorum)
+    restart(cluster, *victims)
+    assert len(cluster.reports()) == count
+
+
+@slow
+def test_a_slot_is_not_safe_before_the_members_of_its_large_collections_have_arrived(monkeypatch):
+    cluster, words = started(3), [b"%d" % number for number in range(2000)]
+    for fields in (words, [b"the head has", b"only the last change"]):
+        cluster.simulation.submit("n1", request_for(b"large", [[b"hset", b"large", *fields]], SETTINGS.value_max))
+        cluster.wait(1)
+    drop_calls(cluster, monkeypatch, Operation.PULL_BODY, Operation.PULL_SNAPSHOT)
+    for node_id in ("n2", "n3"):
+        cluster.kill([node_id])
+        cluster.start_all()
+        cluster.wait(1.5)
+    monkeypatch.undo()
+    assert [report.affected for report in cluster.reports()] == [1 << key_slot(b"large")]
+
+
+@slow
+@pytest.mark.parametrize(("fault", "has_room_again"), [(restart, False), (remove, False), (restart, True)])
+def test_one_death_may_lose_data_while_copies_are_left_out(fault, has_room_again):
+    cluster = started(5, full_settings(SETTINGS))
+    for number in range(3 * ROOM):
+        cluster.simulation.submit("n1", WriteRequest(b"filler-%d" % number, VALUE))
+        cluster.wait(0.01)
+    remove(cluster, cluster.ids.pop())
+    assert any(node.rebalancing.transfers.left_out for node in cluster.nodes())
+    assert cluster.reports() == ()
+    if has_room_again:
+        version = cluster.nodes()[0].clock.stamp(cluster.simulation.instant().unix_ms)
+        cluster.simulation.submit("n1", FlushRequest(b"filler", version, 5))
+        cluster.wait(2 * ROUND_S)
+    fault(cluster, "n4")
+    assert [(it.nodes, it.lost) for it in cluster.reports()] == ([] if has_room_again else [(("n4",), 0)])
+
+
+@slow
+def test_nothing_is_claimed_below_cluster_version_6_and_the_upgrade_reports_nothing():
+    cluster = LossCluster(1, 3)
+    cluster.simulation.version_max = 5
+    cluster.heal()
+    cluster.simulation.version_max = 6
+    restart(cluster, *cluster.ids)
+    cluster.wait(3)
+    assert status(cluster) == ((), False)
+    assert b"founder" not in cluster.nodes()[0].record.text
+    cluster.simulation.finish_upgrade("n1")
+    assert cluster.reports() == ()
+    restart(cluster, "n1")
+    assert cluster.reports() == ()
+    restart(cluster, "n1", "n2")
+    assert len(cluster.reports()) == 1
+
+
+@thorough
+@pytest.mark.parametrize("seed", range(1, 7))
+def test_the_reports_of_a_random_run_match_its_losses(seed):
+    assert run_case(Case("losses", seed=seed, nodes=3 + seed % 3)).failure == ""
+
+
+@thorough
+@pytest.mark.parametrize(("verdict", "wrong"), [("at-risk", "intact"), ("lost", "at-risk"), ("intact", "at-risk")])
+def test_random_runs_catch_a_wrong_verdict(verdict, wrong, monkeypatch):
+    def mutant(*arguments, judge=audit.judge, **options):
+        found = judge(*arguments, **options)
+        return wrong if found == verdict else found
+
+    monkeypatch.setattr(audit, "judge", mutant)
+    assert any(run_case(Case("losses", seed=seed, nodes=3)).failure for seed in range(1, 30))

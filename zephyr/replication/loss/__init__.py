@@ -1,0 +1,7 @@
+"""Detection of lost data. It only observes: no request, and no decision about data, depends on it.
+
+- `grades`: how complete a copy of a slot is, and the rule that says whether some copies have every write.
+- `own_copies`: the grades of this node.
+- `audit`: applies the rule to each slot that rebalancing has fetched.
+- `log`: keeps the resulting reports, and spreads them to all members.
+"""

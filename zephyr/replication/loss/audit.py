@@ -1,0 +1,215 @@
+"""The audit: whenever rebalancing has fetched a slot, it checks whether the sources had every write of it.
+
+A slot that loses a copy is always fetched by some node: by a new owner, by the owner itself after a quick restart, or
+in a hand-over by the owners that remain. Each source sends the grade of its copy with the slot's last page
+(`zephyr.replication.loss.grades`), and an owner that never sends the slot counts as empty.
+
+    a slot is    from                                          until
+    open         rebalancing begins to fetch it                no source is left
+    due          then                                          its turn in a slice of `poll`
+    deferred     that turn, if a large collection is missing   all of those have arrived; it is then due again
+    complete     its verdict, whatever that is                 this node no longer owns it
+
+A copy that has lost data therefore counts as complete afterwards, so that one loss is reported once. The source's
+newest report travels with its grades, so the finding survives as long as anything that relies on them.
+
+The processes that found a cluster are complete from the start. The ring record names them (`Place.founder`), which
+tells a first start from a restart of all nodes.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from msgspec.structs import replace
+
+from zephyr.config import MEMBERS_MAX, SLOTS, Settings
+from zephyr.protocol import features
+from zephyr.protocol.loss_report import LossReport, slot_set
+from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, SAVED, has_data, judge
+from zephyr.replication.loss.log import LossLog
+from zephyr.replication.loss.own_copies import OwnCopies
+from zephyr.ring.record import RingRecord
+from zephyr.ring.ring import Ring
+
+SLICE_SLOTS: Final = 1024
+"""Slots that one slice judges, in about 3 ms."""
+
+
+class LossAudit:
+    """The slots that await their verdict, and what their sources have said."""
+
+    def __init__(self, settings: Settings, ring: Ring, log: LossLog, copies: OwnCopies) -> None:
+        self.log = log
+        self.copies = copies
+        self.open: set[int] = set()
+        self._due: set[int] = set()
+        self._deferred: set[int] = set()
+        self._settings = settings
+        self._record: RingRecord | None = None
+        self._holders = ring
+        """The ring whose owners should have the data, with its dead members."""
+        self._predecessors: tuple[NodeId, ...] | None = None
+        """If this ring has replaced one without survivors: the members of that one."""
+        self._grades: dict[NodeId, dict[int, int]] = {}
+        """Source -> slot -> the grade that came with it."""
+        self._unheard: set[NodeId] = set()
+        """Owners that stay, and for which a hand-over has not waited. They may have writes that this node lacks."""
+        self._newest_ring = NO_RING
+        """The newest ring of a source. It may have dropped slots that it still owns by an older one."""
+        self._lacks_grades = False
+        """Whether a slot was opened at a cluster version whose pages have no grades."""
+        self._finding: LossReport | None = None
+        """The last finding since a slot was opened."""
+        self._corrected: tuple[LossReport, ...] = ()
+        """The reports that `correct_reports` has seen."""
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether each slot has its verdict."""
+        return not (self.open or self._due or self._deferred)
+
+    @property
+    def wants_grades(self) -> bool:
+        """Whether sources should send grades."""
+        return bool(self.open) and not self._lacks_grades
+
+    @property
+    def has_work(self) -> bool:
+        """Whether `poll` would judge slots."""
+        return bool(self._due) and self._record is not None and self._record.version >= self._newest_ring
+
+    # --- the ring ---------------------------------------------------------------------------------------
+
+    def ring_changed(self, record: RingRecord, ring: Ring, former: Ring | None, epoch: int, now: Instant) -> None:
+        """Follow a new record with its rings. `epoch` is that of this process."""
+        own_id, last = self._settings.id, self._record
+        if last is not None and last.cluster_id != record.cluster_id:
+            last = None
+        holders = former if former is not None and record.step == "copy" else ring
+        if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
+            self.copies.leave_out(self._unheard)
+        self._record, self._holders = record, holders
+        place = record.owner_place(own_id)
+        if place is None or last is None or place.since > last.number + 1:
+            self.copies.interrupt()
+        elif (last.places, last.shape, last.former) == (record.places, record.shape, record.former):
+            return
+        if last is not None and record.former is None and set(last.holder_ids).isdisjoint(record.ids):
+            self._predecessors = _with_dead(last) or self._predecessors or ()
+        owned = set(_slots_of(own_id, ring))
+        if former is not None and record.former is not None and own_id not in record.former.lost:
+            owned.update(_slots_of(own_id, former))
+        # A node that was removed keeps its data (`zephyr.replication.repair.departed`).
+        if place is not None or (last is not None and last.is_handing_over(own_id)):
+            self.copies.keep_only(owned)
+        for slots in (self.open, self._due, self._deferred):
+            slots.intersection_update(owned)
+        if last is None and place is not None and place.founder == epoch:
+            self.copies.complete(_slots_of(own_id, self._holders), (), now.unix_ms)
+
+    # --- rebalancing ------------------------------------------------------------------------------------
+
+    def begin(self, slots: list[int], *, is_hand_over: bool) -> None:
+        """Open slots that this node begins to fetch."""
+        opened = slots if is_hand_over else [slot for slot in slots if not self.copies.is_audited(slot)]
+        if not opened:
+            return
+        is_old = self._record is None or self._record.cluster_version < features.LOSS_REPORTS
+        self._lacks_grades, self._finding = is_old or (self._lacks_grades and not self.is_idle), None
+        self._unheard.clear()
+        self.open.update(opened)
+        self._due.difference_update(opened)
+        self._deferred.difference_update(opened)
+        for grades in self._grades.values():
+            for slot in grades.keys() & opened:
+                del grades[slot]
+
+    def take_grades(self, source: NodeId, version: RingVersion, grades: dict[int, int], now: Instant) -> None:
+        """Note the slots that a source has sent in full, while it used the ring of this version."""
+        self._newest_ring = max(self._newest_ring, version)
+        wanted, copies = {slot: grade for slot, grade in grades.items() if slot in self.open}, self.copies
+        self._grades.setdefault(source, {}).update(wanted)
+        filled = [slot for slot, grade in wanted.items() if has_data(grade) or grade == copies.grade(slot) == SAVED]
+        copies.receive(filled, self.log.reports, now.unix_ms)
+
+    def end(self, slots: set[int]) -> None:
+        """Note that these open slots have no source left."""
+        self.open -= slots
+        self._due |= slots
+
+    def resume(self) -> None:
+        """Note that no large collection is missing."""
+        if self._deferred:
+            self._due, self._deferred = self._due | self._deferred, set()
+
+    # --- verdicts ---------------------------------------------------------------------------------------
+
+    def poll(self, unfinished: set[int], now: Instant) -> None:
+        """Judge the next slice of slots, except for the `unfinished` ones, which lack a large collection."""
+        slots = {self._due.pop() for _ in range(min(SLICE_SLOTS, len(self._due)))}
+        self._deferred |= slots & unfinished
+        slots -= unfinished
+        if not self._lacks_grades:
+            self._judge(slots, now)
+        self.copies.complete(slots, self.log.reports, now.unix_ms)
+        if self.is_idle:
+            self.open, self._due, self._grades, self._predecessors = set(), set(), {}, None
+
+    def _judge(self, slots: set[int], now: Instant) -> None:
+        settings, count = self._settings, self._holders.owners_per_slot
+        write_quorum = min(settings.quorum(settings.write_quorum, count), count)
+        affected: list[int] = []
+        emptied: list[int] = []
+        missing: set[NodeId] = set()
+        for slot in slots:
+            owners = self._holders.owners(slot)
+            grades = [self._grade_at(owner, slot) for owner in owners]
+            is_restart = settings.id in owners and not self.copies.is_audited(slot)
+            verdict = judge(grades, write_quorum, is_restart=is_restart)
+            if verdict != "intact":
+                affected.append(slot)
+                missing.update([owner for at, owner in enumerate(owners) if grades[at] < SAVED])
+            if verdict == "lost" and not has_data(self.copies.grade(slot)):  # Another new owner may have had some.
+                emptied.append(slot)
+        if affected:
+            self._report(missing if self._predecessors is None else set(self._predecessors), affected, emptied, now)
+
+    def _grade_at(self, owner: NodeId, slot: int) -> int:
+        if owner == self._settings.id:
+            return self.copies.grade(slot)
+        if owner in self._grades and slot in self._grades[owner]:
+            return self._grades[owner][slot]
+        record = self._record
+        assert record is not None
+        if self.copies.is_audited(slot) and record.place(owner) is not None and owner not in record.holders.lost:
+            self._unheard.add(owner)  # If it has died, the slot is fetched and judged again.
+            return COMPLETE
+        return EMPTY
+
+    def _report(self, nodes: set[NodeId], affected: list[int], emptied: list[int], now: Instant) -> None:
+        """Add a finding. It keeps the time of the last one if it has the same cause, however long healing takes."""
+        last = self._finding
+        at_ms = last.last_unix_ms if last is not None and nodes.issubset(last.nodes) else now.unix_ms
+        named = tuple(sorted(nodes.union(() if last is None else last.nodes))[:MEMBERS_MAX])
+        self._finding = LossReport(at_ms, at_ms, named, slot_set(affected), slot_set(emptied))
+        self.log.add([self._finding], now)
+
+    def correct_reports(self, now: Instant) -> None:
+        """Object where a report says that slots were lost with this node, which still has them."""
+        if self.log.reports is self._corrected:
+            return
+        for report in self.log.reports:
+            if report.lost and self._settings.id in report.nodes:
+                self.log.add([replace(report, survived=self.copies.survivors_of(report))], now)
+        self._corrected = self.log.reports
+
+
+def _slots_of(node_id: NodeId, ring: Ring) -> list[int]:
+    return [slot for slot, owners in enumerate(ring.owners_of_range(range(SLOTS))) if node_id in owners]
+
+
+def _with_dead(record: RingRecord) -> tuple[NodeId, ...]:
+    """Return the members that should have the data, including those that have died during a ring change."""
+    return (*record.holder_ids, *record.holders.lost)

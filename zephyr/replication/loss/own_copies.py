@@ -1,0 +1,94 @@
+"""The grades of this node's own copies (`zephyr.replication.loss.grades`)."""
+
+from __future__ import annotations
+
+from array import array
+from collections.abc import Collection, Container, Iterable
+
+from zephyr.config import SLOTS
+from zephyr.protocol.loss_report import LossReport, slot_set
+from zephyr.protocol.model import NodeId
+from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
+from zephyr.ring.ring import Ring
+
+
+class OwnCopies:
+    """The grade of this node's copy of each slot."""
+
+    def __init__(self, node_id: NodeId, resumed: Container[int]) -> None:
+        """`resumed` has, at any time, the slots that the state file had in full."""
+        self.is_file_intact = False
+        """Whether the check of that file has ended, and has dropped no value for lack of confirmation."""
+        self._id = node_id
+        self._resumed = resumed
+        self._grades = bytearray(SLOTS)
+        self._since_unix_ms = array("q", bytes(8 * SLOTS))
+        """When each slot has ceased to be empty."""
+        self._refilled = 0
+        """The set of the slots that were known to be lost at that time."""
+        self._ceiling = COMPLETE
+        """The best grade of any slot. Left-out copies are not counted by slot."""
+        self._ahead: set[NodeId] = set()
+        """The members that may have copies that this node has left out."""
+
+    def grade(self, slot: int) -> int:
+        """Return the grade of a slot."""
+        grade: int = self._grades[slot]
+        if grade <= PARTIAL and slot in self._resumed:
+            grade = COMPLETE if self.is_file_intact else SAVED if grade == EMPTY else THINNED
+        return min(grade, self._ceiling)
+
+    def is_audited(self, slot: int) -> bool:
+        """Return whether this node has owned a slot without a break since its last verdict."""
+        return self._grades[slot] == COMPLETE
+
+    def survivors_of(self, report: LossReport) -> int:
+        """Return the set of the slots that a report calls emptied, although this node has earlier data of them."""
+        first_ms, last_ms, since = report.first_unix_ms, report.last_unix_ms, self._since_unix_ms
+        held = [slot for slot in range(SLOTS) if self._grades[slot] != EMPTY and since[slot] <= last_ms]
+        older = slot_set([slot for slot in held if since[slot] < first_ms])
+        return report.emptied & (older | slot_set(held) & ~self._refilled)
+
+    def receive(self, slots: Iterable[int], reports: tuple[LossReport, ...], unix_ms: int) -> None:
+        """Note that these slots have got data, at a time when this node knew these reports."""
+        new = [slot for slot in slots if self._grades[slot] == EMPTY]
+        # Whatever the clocks say, a copy that was made after a loss must not seem to have survived it.
+        since_ms, emptied = (max(unix_ms, reports[-1].last_unix_ms), reports[-1].emptied) if reports else (unix_ms, 0)
+        for slot in new:
+            self._grades[slot], self._since_unix_ms[slot] = PARTIAL, since_ms
+        if emptied:
+            self._refilled |= slot_set(new) & emptied
+
+    def complete(self, slots: Collection[int], reports: tuple[LossReport, ...], unix_ms: int) -> None:
+        """Like `receive`, and count the slots as complete from now on."""
+        self.receive(slots, reports, unix_ms)
+        for slot in slots:
+            self._grades[slot] = COMPLETE
+
+    def interrupt(self) -> None:
+        """Note that other owners have written without this node."""
+        self._grades = self._grades.replace(bytes([COMPLETE]), bytes([THINNED]))
+
+    def keep_only(self, slots: Iterable[int]) -> None:
+        """Count all other slots as empty."""
+        grades = bytearray(SLOTS)
+        for slot in slots:
+            grades[slot] = self._grades[slot]
+        self._grades = grades
+
+    def leave_out(self, members: Iterable[NodeId]) -> None:
+        """Note that this node lacks copies that these members may have."""
+        self._ceiling = min(self._ceiling, THINNING)
+        self._ahead.update([item for item in members if item != self._id])
+
+    def owners_changed(self, ring: Ring) -> None:
+        """Follow a ring change. What was left out before it may now be with any member."""
+        if self._ceiling < COMPLETE:
+            self._ahead = {member.id for member in ring.members if member.id != self._id}
+            self._ceiling = THINNED
+
+    def caught_up_with(self, node_id: NodeId) -> None:
+        """Note that anti-entropy has fetched all that a member has."""
+        self._ahead.discard(node_id)
+        if not self._ahead:
+            self._ceiling = COMPLETE
