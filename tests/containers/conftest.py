@@ -13,6 +13,7 @@ from typing import Any
 
 import aiohttp
 import pytest
+from checkouts import COMPOSE, Checkout
 
 from zephyr.chaos.drivers.containers import ComposeProject, Container, run
 
@@ -144,6 +145,23 @@ async def start_cluster() -> AsyncIterator[Callable[[int], Awaitable[ComposeClus
             return cluster
 
         yield start
+
+
+@pytest.fixture
+async def new_checkout(tmp_path, version):
+    """Return a function that makes a checkout with these variables. Its containers are gone after the test."""
+    made = []
+
+    def make(**variables: str) -> Checkout:
+        made.append(Checkout(tmp_path, version, **variables))
+        return made[-1]
+
+    yield make
+    for checkout in made:
+        try:
+            print(await checkout.shell(f"{COMPOSE} logs --no-color --tail 20"))  # noqa: T201  # shown after a failure
+        finally:
+            await checkout.shell(f"{COMPOSE} down --volumes --timeout 0")
 
 
 @pytest.fixture

@@ -9,19 +9,17 @@ import re
 import shutil
 import uuid
 from functools import partial
-from pathlib import Path
 
 import aiohttp
 import pytest
+from checkouts import COMPOSE, ROOT, Checkout
 from waiting import until
 
-from zephyr.chaos.drivers.containers import ComposeProject, run
+from zephyr.chaos.drivers.containers import run
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(600)]
 
-ROOT = Path(__file__).parents[2]
 RELEASE_0_4_0 = "9fef630c"
-COMPOSE = "docker-compose -f deploy/docker-compose.yml"
 FIVE_COMMANDS = """
 docker-compose -f deploy/docker-compose.yml up -d
 curl localhost:8080/healthz
@@ -32,58 +30,6 @@ docker-compose -f deploy/docker-compose.yml up -d --scale node=10
 URL = "http://127.0.0.1:8080"
 each_compose = pytest.mark.parametrize("version", [1, 2])
 each_compose_in_full_runs = pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.repetition)])
-
-
-def folder_of_compose(version: int) -> str:
-    """Return the folder with the `docker-compose` of this major version. .ci/containers installs both."""
-    folder = ROOT / f"build/compose-{version}/bin"
-    if not (folder / "docker-compose").exists():
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"Compose {version} is missing; run .ci/containers")
-    return str(folder)
-
-
-class Checkout(ComposeProject):
-    """A copy of deploy/, with a project name of its own and one version of Compose on PATH."""
-
-    def __init__(self, folder: Path, version: int, **variables: str) -> None:
-        super().__init__(f"zephyrtest{uuid.uuid4().hex[:8]}")
-        self.folder = folder / self.project
-        path = f"{folder_of_compose(version)}:{os.environ['PATH']}"
-        self.variables = {"PATH": path, "COMPOSE_PROJECT_NAME": self.project, **variables}
-        self.update()
-
-    def update(self) -> None:
-        shutil.copytree(ROOT / "deploy", self.folder / "deploy", dirs_exist_ok=True)
-
-    async def shell(self, commands: str) -> str:
-        return await run("sh", "-ec", f'cd "$0"\n{commands}', str(self.folder), environment=self.variables)
-
-    async def published(self) -> dict[str, set[str]]:
-        """Return the host's addresses of each service that has some."""
-        rows = await self.shell(f"docker inspect $({COMPOSE} ps -q)")
-        found: dict[str, set[str]] = {}
-        for row in json.loads(rows):
-            for bindings in filter(None, row["NetworkSettings"]["Ports"].values()):
-                service = row["Config"]["Labels"]["com.docker.compose.service"]
-                found.setdefault(service, set()).update(f"{item['HostIp']}:{item['HostPort']}" for item in bindings)
-        return found
-
-
-@pytest.fixture
-async def new_checkout(tmp_path, version):
-    """Return a function that makes a checkout with these variables. Its containers are gone after the test."""
-    made = []
-
-    def make(**variables: str) -> Checkout:
-        made.append(Checkout(tmp_path, version, **variables))
-        return made[-1]
-
-    yield make
-    for checkout in made:
-        try:
-            print(await checkout.shell(f"{COMPOSE} logs --no-color --tail 20"))  # noqa: T201  # shown after a failure
-        finally:
-            await checkout.shell(f"{COMPOSE} down --volumes --timeout 0")
 
 
 async def ask(method: str, path: str, body: bytes | None = None) -> tuple[int, bytes, str]:
