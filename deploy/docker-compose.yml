@@ -125,8 +125,15 @@ services:
     restart: unless-stopped
     stop_signal: SIGUSR1
     # Unlike a mounted file, a variable needs no permissions on the host, and `up` notices when it changes.
-    entrypoint: [sh, -c, 'printenv CONFIG >/tmp/haproxy.cfg && exec haproxy -db -f /tmp/haproxy.cfg']
+    entrypoint:
+      - sh
+      - -ec
+      - |
+        printenv WATCHDOG >/tmp/watchdog.lua
+        printenv CONFIG REDIS_CONFIG >/tmp/haproxy.cfg
+        exec haproxy -db -f /tmp/haproxy.cfg
     environment:
+      REDIS_CONFIG: ""  # See redis.yml.
       CONFIG: |
         global
             fd-hard-limit 50000             # Docker may allow a billion files, and HAProxy reserves memory for each
@@ -148,6 +155,14 @@ services:
             h1-case-adjust x-zephyr-miss-unix-ms X-Zephyr-Miss-Unix-Ms
             h1-case-adjust x-zephyr-replicas X-Zephyr-Replicas
             h1-case-adjust x-zephyr-ttl X-Zephyr-Ttl
+        .if feature(LUA)
+          .if version_atleast(3.2)
+            tune.lua.bool-sample-conversion normal  # it warns unless one is chosen
+          .endif
+            lua-load /tmp/watchdog.lua
+        .else
+            .warning "This HAProxy has no Lua, so connections to a silent node stay open."
+        .endif
 
         resolvers docker
             parse-resolv-conf
@@ -158,15 +173,17 @@ services:
             timeout client 130s             # above the nodes' own limits
             timeout server 130s
             option redispatch 1             # each retry goes to another node
-
-        listen nodes
-            bind :8080
             balance roundrobin
             option httpchk GET /readyz
             default-server resolvers docker resolve-prefer ipv4 init-addr none inter 1s rise 1 fall 2
         .if defined(PROXY_TLS)
-            mode tcp
             default-server check-ssl verify none
+        .endif
+
+        listen nodes
+            bind :8080
+        .if defined(PROXY_TLS)
+            mode tcp
         .else
             mode http
             option h1-case-adjust-bogus-client
@@ -176,6 +193,9 @@ services:
             http-request disable-l7-retry unless METH_GET
             # A paused node says nothing.
             http-request set-timeout server 5s if METH_GET !{ path /debug/events } !{ url_param(timeout) -m found }
+            # A client that allows more than those 5 s gets its time, even at a silent node.
+            acl short_timeout url_param(timeout) -m reg '^([0-4]([.][0-9]+)?s?|5s?|[0-4]?[0-9]{1,3}ms)$$'
+            use_backend unwatched if { url_param(timeout) -m found } !short_timeout !{ path_beg /debug }
             # These pages describe the node that serves them, so a client stays with one.
             stick-table type ip size 1k expire 1h
             stick on src if { path_beg /debug /info /metrics }
@@ -183,6 +203,60 @@ services:
             server-template node 200 node:8080 check
             # While no node is known to be ready, any node answers for itself.
             server any node:8080 backup resolve-opts allow-dup-ip
+
+        .if !defined(PROXY_TLS)
+        backend unwatched
+            mode http
+            retry-on conn-failure empty-response response-timeout 503
+            http-request disable-l7-retry unless METH_GET
+            server-template node 200 node:8080 check
+            server any node:8080 backup resolve-opts allow-dup-ip
+        .endif
+      # Closes the connections to a node that has gone silent. docs/decisions/0068-one-address.md says why no setting does.
+      WATCHDOG: |
+        -- This follows the 4 s of two failed checks. It exceeds the 5 s after which a read goes to another node.
+        local SILENT_MAX_MS = 5500
+        local STEP_MS = 250
+        local NO_ADDRESS = "<unknown>"
+
+        -- An unready node answers 503. A stopping one refuses new connections while it finishes its requests.
+        local function answers(server)
+            local stats = server:get_stats()
+            return stats.status:find("^UP") or (stats.check_status or ""):find("L7STS") or (stats.last_chk or ""):find("refused")
+        end
+
+        local function watch(nodes)
+            local answering = {}  -- by address, because the server `any` has no check of its own
+            for _, node in ipairs(nodes) do
+                local address = node.server:get_addr()
+                if address ~= NO_ADDRESS then
+                    -- If DNS has dropped a node, another one may take its place.
+                    if node.address and node.address ~= address then node.server:shut_sess() end
+                    node.address = address
+                    answering[address] = answering[address] or answers(node.server)
+                end
+            end
+            for _, node in ipairs(nodes) do
+                node.silent_ms = (not node.address or answering[node.address]) and 0 or node.silent_ms + STEP_MS
+                if node.silent_ms >= SILENT_MAX_MS then
+                    node.server:shut_sess()
+                    node.address, node.silent_ms = nil, 0
+                end
+            end
+        end
+
+        core.register_task(function()
+            local nodes = {}
+            for name, backend in pairs(core.backends) do
+                if name == "nodes" or name == "redis" then
+                    for _, server in pairs(backend.servers) do table.insert(nodes, {server = server, silent_ms = 0}) end
+                end
+            end
+            while true do
+                watch(nodes)
+                core.msleep(STEP_MS)
+            end
+        end)
 
 volumes:
   etcd: {}
