@@ -3,6 +3,7 @@
 #     docker-compose -f deploy/docker-compose.yml -f deploy/monitoring.yml up -d --scale node=10
 #
 # Grafana listens at http://127.0.0.1:3000, and Prometheus at http://127.0.0.1:9090.
+# Neither runs as root, so all users must be able to read monitoring/. The option `z` labels it for SELinux.
 
 services:
   prometheus:
@@ -14,7 +15,7 @@ services:
     ports:
       - "${BIND:-127.0.0.1}:${PROMETHEUS_PORT:-9090}:9090"
     volumes:
-      - ./monitoring:/etc/prometheus:ro
+      - ./monitoring:/etc/prometheus:ro,z
       - prometheus:/prometheus
     read_only: true
     cap_drop: [ALL]
@@ -35,8 +36,8 @@ services:
     ports:
       - "${BIND:-127.0.0.1}:${GRAFANA_PORT:-3000}:3000"
     volumes:
-      - ./monitoring/grafana:/etc/grafana/provisioning:ro
-      - ./monitoring/dashboards:/var/lib/grafana/dashboards:ro
+      - ./monitoring/grafana:/etc/grafana/provisioning:ro,z
+      - ./monitoring/dashboards:/var/lib/grafana/dashboards:ro,z
     cap_drop: [ALL]
     security_opt: ["no-new-privileges:true"]
     depends_on: [prometheus]

@@ -3,6 +3,8 @@
 import ast
 import contextlib
 import runpy
+import subprocess
+import sys
 from functools import cached_property
 from importlib import import_module
 from pathlib import Path
@@ -64,3 +66,11 @@ def test_no_compiled_exception_inherits_weak_references_from_an_interpreted_clas
     bases = {base for kind in classes if issubclass(kind, BaseException) for base in kind.__mro__} - {*classes}
     assert RequestError in bases
     assert [base for base in bases if base.__weakrefoffset__] == []
+
+
+@pytest.mark.thorough
+def test_no_type_error_stops_the_compiler_on_macos():
+    with contextlib.chdir(ROOT):
+        build = runpy.run_path("setup.py")
+        arguments = [*build["MYPY_FLAGS"], *build["compiled_sources"]()]
+        subprocess.run([sys.executable, "-m", "mypy", "--platform", "darwin", *arguments], check=True)

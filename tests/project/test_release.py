@@ -87,6 +87,7 @@ def test_the_files_that_have_checksums_are_published_under_the_owners_name(run, 
     (files / "stray").unlink()
     assert run("publish", **variables).returncode == 0
     calls = (tmp_path / "calls").read_text()
+    assert re.search(r"^docker build .*--build-arg ZEPHYRCACHE_COMPILED=1 ", calls, re.MULTILINE)
     assert f"docker push registry.example/owner/cache:1.2.3-{os.uname().machine}\n" in calls
     assert f"--skip-existing ./{WHEEL} zephyrcache-1.2.3.tar.gz\n" in calls
     assert set(calls.splitlines()[-1].partition(" -- ")[2].split()) == {file.name for file in files.iterdir()}

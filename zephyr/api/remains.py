@@ -53,7 +53,8 @@ class Remains:
         with contextlib.suppress(OSError, AttributeError):  # Without a socket, the stream just ends.
             self._socket = own = socket.socket(fileno=os.dup(broken.get_extra_info("socket").fileno()))
             own.setblocking(False)
-            facts = own.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_AT + 4)
+            option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
+            facts = own.getsockopt(socket.IPPROTO_TCP, option, _LAST_DATA_AT + 4)
             self.silent_s = struct.unpack_from("I", facts, _LAST_DATA_AT)[0] / 1000
         self._protocol = protocol
         self._guard = guard

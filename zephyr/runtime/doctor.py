@@ -283,7 +283,7 @@ def _installation(settings: Settings) -> Iterator[Finding]:
     else:
         advice = (
             "install a C compiler and Python's headers (Debian: gcc libc6-dev python3-dev), then install again with "
-            "ZEPHYRCACHE_COMPILED=1; or use the container image"
+            "ZEPHYRCACHE_COMPILED=1; or build the container image with that variable"
         )
         yield Finding("build", "warning", "this installation is interpreted: a request takes twice the CPU", advice)
     if settings.redis and settings.redis_scripts == "on" and not HAS_LUA:
