@@ -58,7 +58,7 @@ services:
       ZEPHYR_JOIN: dns:node:7946
       ZEPHYR_MEMORY: ${MEMORY:-256MiB}
       ZEPHYR_DRAIN_TIMEOUT: 55s
-      ZEPHYR_LOG_FORMAT: json
+      ZEPHYR_LOG_FORMAT: ${ZEPHYRCACHE_LOG_FORMAT:-json}
     depends_on:
       etcd:
         condition: service_healthy
