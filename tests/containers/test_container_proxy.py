@@ -193,7 +193,7 @@ async def test_reads_and_long_timeouts_outlast_a_pause(proxy):
             reads.append(await at_each_node("GET /kv/missing"))
             await asyncio.sleep(0.25)
         assert await asyncio.gather(*reads) == [[404] * NODES] * len(reads)
-        assert sorted(await hasty) == [201, 201, 502]
+        assert [status for status in await hasty if status != 201] in ([502], [None])  # HAProxy 2.6, and 3.2
         assert not patient.done()
     finally:
         await run("docker", "unpause", victim)
