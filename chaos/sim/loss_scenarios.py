@@ -20,7 +20,7 @@ from itertools import count
 from operator import or_
 
 from zephyr.chaos.sim.cluster_scenarios import log_digest
-from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.faults import PAUSES_S, SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.config import SLOTS, Settings
@@ -177,7 +177,10 @@ class LossRun(LossCluster):
     def __init__(self, seed: int, node_count: int) -> None:
         rng = random.Random(f"settings/{seed}")
         replicas, state_dir = rng.choice((1, 2, 3, 3, 3, 3, 5)), rng.choice(("", "", "state"))
-        super().__init__(seed, node_count, replace(SETTINGS, replicas=replicas, state_dir=state_dir, restart_grace=30))
+        settings = replace(SETTINGS, replicas=replicas, state_dir=state_dir, restart_grace=30)
+        self._has_etcd = seed % 5 != 0
+        """Without etcd, each partition is a split brain, and the ring survives only in a node. So one stays up."""
+        super().__init__(seed, node_count, settings if self._has_etcd else replace(settings, etcd=()))
         self.simulation.copy_s = rng.choice((0.0, 0.05, 0.2))
         self._owners = min(replicas, node_count)
 
@@ -213,10 +216,8 @@ class LossRun(LossCluster):
     def _play_harmless(self, episodes: int, known: tuple[LossReport, ...]) -> None:
         for _ in range(episodes):
             self.write_to_majorities()
-            self._play(
-                self._kill_minority, self._cut_off_minority, self._restart_without_etcd, self._stop_some, self._drain,
-                self._replace_some, self._flush,
-            )  # fmt: skip
+            more = (self._cut_off_minority, self._restart_without_etcd) if self._has_etcd else ()
+            self._play(self._kill_minority, self._stop_some, self._drain, self._replace_some, self._flush, *more)
         assert (reports := self.reports()) == known, f"a false report: {_told(reports)}, after {_told(known)}"
         assert not (lost := self.take_lost()), f"{min(lost)!r} is lost against the guarantees"
 
@@ -268,7 +269,7 @@ class LossRun(LossCluster):
     # --- episodes that may lose data -------------------------------------------------------------------------
 
     def _kill_at_once(self) -> None:
-        victims = self._some(len(self.ids))
+        victims = self._some(len(self.ids) - (not self._has_etcd))
         lost, affected = self.slots_with(victims, self._owners), self.slots_with(victims, self._owners // 2 + 1)
         self.kill(victims)
         for node_id in victims:
@@ -282,13 +283,16 @@ class LossRun(LossCluster):
 
     def _random_faults(self) -> None:
         simulation, rng = self.simulation, self.rng
+        faults = ("kill", "restart") * 3 + ("stop", "pause") + (("split", "etcd") if self._has_etcd else ())
         for _ in range(rng.randint(3, 9)):
-            node_id, fault = rng.choice(self.ids), rng.choice(("kill", "restart") * 3 + ("stop", "split", "etcd"))
+            node_id, fault = rng.choice(self.ids if self._has_etcd else self.ids[1:]), rng.choice(faults)
             simulation.record("fault", f"{fault} {node_id}")
             if node_id not in simulation.nodes:
                 simulation.start(node_id)
             elif fault == "stop":
                 simulation.leave(node_id)
+            elif fault == "pause":
+                simulation.pause(node_id, rng.choice(PAUSES_S))
             elif fault == "split":
                 self.split([] if simulation.cuts else self._some(len(self.ids) - 1), reaches_etcd=rng.random() < 0.5)
             elif fault == "etcd":
@@ -300,8 +304,8 @@ class LossRun(LossCluster):
             self.wait(rng.choice(GAPS_S[: rng.choice((4, len(GAPS_S)))]))
         self.split([])
         self.switch_etcd(is_up=True)
+        self.wait(max(PAUSES_S) + 1)
         self.until(lambda: all(node.member.state == "serving" for node in self.nodes()))
-        self.wait(10)
 
 
 def _told(reports: Iterable[LossReport]) -> list[str]:

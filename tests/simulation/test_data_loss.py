@@ -94,6 +94,31 @@ def test_a_crash_of_all_nodes_loses_everything_even_in_the_first_ring(old, new):
 
 
 @slow
+def test_without_etcd_restarted_owners_are_empty_although_they_founded_a_ring_of_their_own():
+    cluster = started(3, etcd=())
+    cluster.simulation.pause("n1", 3)
+    cluster.kill(["n2", "n3"])
+    cluster.start_all()
+    cluster.wait(2.9)
+    assert [node.record.ids for node in cluster.nodes()] == [("n2", "n3")] * 2
+    cluster.wait(1)
+    cluster.heal()
+    assert [report.nodes for report in cluster.reports()] == [("n2", "n3")]
+
+
+@slow
+def test_no_node_rules_out_a_loss_on_the_word_of_a_process_that_has_died():
+    cluster = started(5)
+    assert cluster.reports() == ()
+    cluster.simulation.copy_s = 1.0
+    cluster.kill(["n4", "n5"])
+    cluster.start_all()
+    for _ in range(60):
+        cluster.wait(0.05)
+        assert all(node.status(cluster.simulation.instant()).data_loss != ((), True) for node in cluster.nodes())
+
+
+@slow
 def test_a_stop_of_all_nodes_without_state_folders_loses_everything():
     cluster = started(3)
     cluster.stop(cluster.ids)
@@ -177,21 +202,27 @@ def test_a_slot_is_not_safe_before_the_members_of_its_large_collections_have_arr
 
 
 @slow
-@pytest.mark.parametrize(("fault", "has_room_again"), [(restart, False), (remove, False), (restart, True)])
-def test_one_death_may_lose_data_while_copies_are_left_out(fault, has_room_again):
+@pytest.mark.parametrize(("fault", "relief"), [(restart, ""), (remove, ""), (restart, "room"), (restart, "turnover")])
+def test_one_death_may_lose_data_while_copies_are_left_out(fault, relief):
     cluster = started(5, full_settings(SETTINGS))
-    for number in range(3 * ROOM):
-        cluster.simulation.submit("n1", WriteRequest(b"filler-%d" % number, VALUE))
-        cluster.wait(0.01)
+
+    def fill(prefix):
+        for number in range(6 * ROOM):
+            cluster.simulation.submit("n1", WriteRequest(b"%s-%d" % (prefix, number), VALUE))
+            cluster.wait(0.002)
+
+    fill(b"filler")
     remove(cluster, cluster.ids.pop())
     assert any(node.rebalancing.transfers.left_out for node in cluster.nodes())
     assert cluster.reports() == ()
-    if has_room_again:
+    if relief == "turnover":
+        fill(b"later")
+    elif relief == "room":
         version = cluster.nodes()[0].clock.stamp(cluster.simulation.instant().unix_ms)
         cluster.simulation.submit("n1", FlushRequest(b"filler", version, 5))
         cluster.wait(2 * ROUND_S)
     fault(cluster, "n4")
-    assert [(it.nodes, it.lost) for it in cluster.reports()] == ([] if has_room_again else [(("n4",), 0)])
+    assert [(it.nodes, it.lost) for it in cluster.reports()] == ([] if relief else [(("n4",), 0)])
 
 
 @slow

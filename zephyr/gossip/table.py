@@ -53,6 +53,8 @@ class MemberStatus(NamedTuple):
     """The payload of its latest ack."""
     payload_s: float = -inf
     """When this node sent the ping for that ack. The payload is no older than that."""
+    life_since_s: float = -inf
+    """When this node learned of the member's current process."""
 
     @property
     def is_live(self) -> bool:
@@ -142,7 +144,7 @@ class Record:
         """Return a snapshot for other packages."""
         return MemberStatus(
             self.member, self.state, self.incarnation, self.since_s, self.heard_s, bool(self.exit_observers),
-            self.is_udp_blocked, self.rtt_s, self.payload, self.payload_s,
+            self.is_udp_blocked, self.rtt_s, self.payload, self.payload_s, self.life_since_s,
         )  # fmt: skip
 
     def learn_extensions(self, source: Member) -> bool:

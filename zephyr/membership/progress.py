@@ -90,6 +90,12 @@ class Progress:
         status = self._swim.status(node_id)
         return Report() if status is None else decode_report(status.payload, status.payload_s)
 
+    def has_copied(self, node_id: NodeId) -> bool:
+        """Return whether another member's current process has said that it uses a ring, and copies nothing."""
+        status, report = self._swim.status(node_id), self.report(node_id)
+        is_current = status is not None and report.asked_s >= status.life_since_s
+        return is_current and report.ring_version != NO_RING and not report.is_copying
+
     def of_live_members(self) -> dict[NodeId, Report]:
         """Return the reports of the other members that are alive or suspected."""
         statuses = self._swim.statuses().items()

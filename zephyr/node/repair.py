@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 
 from zephyr.config import SLOTS, Settings
@@ -43,8 +44,9 @@ class Repair:
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
         self._saves = bool(settings.state_dir)
+        write_quorum = partial(settings.quorum, settings.write_quorum)
         self.rebalancing = Rebalancing(
-            settings.id, ring, transfers, value_max=settings.value_max, write_quorum=settings.write_quorum
+            settings.id, ring, transfers, value_max=settings.value_max, write_quorum=write_quorum
         )
         self.audit = self.rebalancing.audit
         self._is_auditing = False

@@ -222,11 +222,10 @@ def of_data_loss(repair: Repair, cluster: Cluster, view: ClusterView, now: Insta
     if record is None or record.version != view.version or record.cluster_version < features.LOSS_REPORTS:
         return DataLossStatus(reports)
     owners = [row for row in view.members if row.in_ring]
-    progress = [cluster.progress.report(item) for item in record.ids if item != cluster.settings.id]
     is_settled = (
         record.step == "settled" and bool(owners) and all(row.gossip == "alive" and row.routable for row in owners)
     )
-    are_others_done = all(item.ring_version != NO_RING and not item.is_copying for item in progress)
+    are_others_done = all(cluster.progress.has_copied(item) for item in record.ids if item != cluster.settings.id)
     return DataLossStatus(reports, is_settled and are_others_done and repair.audit.is_idle and not repair.is_copying)
 
 

@@ -19,18 +19,19 @@ tells a first start from a restart of all nodes.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from msgspec.structs import replace
 
-from zephyr.config import MEMBERS_MAX, SLOTS, Settings
+from zephyr.config import MEMBERS_MAX, SLOTS
 from zephyr.protocol import features
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, SAVED, has_data, judge
 from zephyr.replication.loss.log import LossLog
 from zephyr.replication.loss.own_copies import OwnCopies
-from zephyr.ring.record import RingRecord
+from zephyr.ring.record import RingRecord, version_of
 from zephyr.ring.ring import Ring
 
 SLICE_SLOTS: Final = 1024
@@ -40,13 +41,17 @@ SLICE_SLOTS: Final = 1024
 class LossAudit:
     """The slots that await their verdict, and what their sources have said."""
 
-    def __init__(self, settings: Settings, ring: Ring, log: LossLog, copies: OwnCopies) -> None:
+    def __init__(
+        self, node_id: NodeId, ring: Ring, log: LossLog, copies: OwnCopies, write_quorum: Callable[[int], int]
+    ) -> None:
+        """`write_quorum` returns how many of a number of owners acknowledge a write."""
         self.log = log
         self.copies = copies
         self.open: set[int] = set()
         self._due: set[int] = set()
         self._deferred: set[int] = set()
-        self._settings = settings
+        self._id = node_id
+        self._write_quorum = write_quorum
         self._record: RingRecord | None = None
         self._holders = ring
         """The ring whose owners should have the data, with its dead members."""
@@ -56,8 +61,8 @@ class LossAudit:
         """Source -> slot -> the grade that came with it."""
         self._unheard: set[NodeId] = set()
         """Owners that stay, and for which a hand-over has not waited. They may have writes that this node lacks."""
-        self._newest_ring = NO_RING
-        """The newest ring of a source. It may have dropped slots that it still owns by an older one."""
+        self._versions: dict[NodeId, RingVersion] = {}
+        """The ring of each source. One that is ahead may have dropped slots that it still owns by this node's ring."""
         self._lacks_grades = False
         """Whether a slot was opened at a cluster version whose pages have no grades."""
         self._finding: LossReport | None = None
@@ -78,19 +83,21 @@ class LossAudit:
     @property
     def has_work(self) -> bool:
         """Whether `poll` would judge slots."""
-        return bool(self._due) and self._record is not None and self._record.version >= self._newest_ring
+        return bool(self._due) and version_of(self._record) >= max(self._versions.values(), default=NO_RING)
 
     # --- the ring ---------------------------------------------------------------------------------------
 
     def ring_changed(self, record: RingRecord, ring: Ring, former: Ring | None, epoch: int, now: Instant) -> None:
         """Follow a new record with its rings. `epoch` is that of this process."""
-        own_id, last = self._settings.id, self._record
+        own_id, last = self._id, self._record
         if last is not None and last.cluster_id != record.cluster_id:
             last = None
+            self.copies.keep_only(())  # They have none of this cluster's writes.
         holders = former if former is not None and record.step == "copy" else ring
         if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
             self.copies.leave_out(self._unheard)
         self._record, self._holders = record, holders
+        self._versions = {item: version for item, version in self._versions.items() if record.owner_place(item)}
         place = record.owner_place(own_id)
         if place is None or last is None or place.since > last.number + 1:
             self.copies.interrupt()
@@ -128,7 +135,7 @@ class LossAudit:
 
     def take_grades(self, source: NodeId, version: RingVersion, grades: dict[int, int], now: Instant) -> None:
         """Note the slots that a source has sent in full, while it used the ring of this version."""
-        self._newest_ring = max(self._newest_ring, version)
+        self._versions[source] = version
         wanted, copies = {slot: grade for slot, grade in grades.items() if slot in self.open}, self.copies
         self._grades.setdefault(source, {}).update(wanted)
         filled = [slot for slot, grade in wanted.items() if has_data(grade) or grade == copies.grade(slot) == SAVED]
@@ -158,15 +165,15 @@ class LossAudit:
             self.open, self._due, self._grades, self._predecessors = set(), set(), {}, None
 
     def _judge(self, slots: set[int], now: Instant) -> None:
-        settings, count = self._settings, self._holders.owners_per_slot
-        write_quorum = min(settings.quorum(settings.write_quorum, count), count)
+        count = self._holders.owners_per_slot
+        write_quorum = min(self._write_quorum(count), count)
         affected: list[int] = []
         emptied: list[int] = []
         missing: set[NodeId] = set()
         for slot in slots:
             owners = self._holders.owners(slot)
             grades = [self._grade_at(owner, slot) for owner in owners]
-            is_restart = settings.id in owners and not self.copies.is_audited(slot)
+            is_restart = self._id in owners and not self.copies.is_audited(slot)
             verdict = judge(grades, write_quorum, is_restart=is_restart)
             if verdict != "intact":
                 affected.append(slot)
@@ -177,7 +184,7 @@ class LossAudit:
             self._report(missing if self._predecessors is None else set(self._predecessors), affected, emptied, now)
 
     def _grade_at(self, owner: NodeId, slot: int) -> int:
-        if owner == self._settings.id:
+        if owner == self._id:
             return self.copies.grade(slot)
         if owner in self._grades and slot in self._grades[owner]:
             return self._grades[owner][slot]
@@ -197,11 +204,11 @@ class LossAudit:
         self.log.add([self._finding], now)
 
     def correct_reports(self, now: Instant) -> None:
-        """Object where a report says that slots were lost with this node, which still has them."""
+        """Correct the reports that call slots lost of which this node still has data, as after a partition."""
         if self.log.reports is self._corrected:
             return
         for report in self.log.reports:
-            if report.lost and self._settings.id in report.nodes:
+            if report.lost and report not in self._corrected:
                 self.log.add([replace(report, survived=self.copies.survivors_of(report))], now)
         self._corrected = self.log.reports
 

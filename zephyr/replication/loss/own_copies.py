@@ -4,39 +4,51 @@ from __future__ import annotations
 
 from array import array
 from collections.abc import Collection, Container, Iterable
+from typing import Final
 
 from zephyr.config import SLOTS
 from zephyr.protocol.loss_report import LossReport, slot_set
 from zephyr.protocol.model import NodeId
 from zephyr.replication.loss.grades import COMPLETE, EMPTY, PARTIAL, SAVED, THINNED, THINNING
 from zephyr.ring.ring import Ring
+from zephyr.store.store import Store
+
+TURNOVERS: Final = 2
+"""A node that has evicted all its entries this often would no longer have the cold copies that it left out before."""
 
 
 class OwnCopies:
     """The grade of this node's copy of each slot."""
 
-    def __init__(self, node_id: NodeId, resumed: Container[int]) -> None:
+    def __init__(self, node_id: NodeId, store: Store, resumed: Container[int]) -> None:
         """`resumed` has, at any time, the slots that the state file had in full."""
         self.is_file_intact = False
         """Whether the check of that file has ended, and has dropped no value for lack of confirmation."""
         self._id = node_id
+        self._store = store
         self._resumed = resumed
         self._grades = bytearray(SLOTS)
         self._since_unix_ms = array("q", bytes(8 * SLOTS))
         """When each slot has ceased to be empty."""
         self._refilled = 0
         """The set of the slots that were known to be lost at that time."""
-        self._ceiling = COMPLETE
-        """The best grade of any slot. Left-out copies are not counted by slot."""
+        self._ceiling = THINNING
+        """The best grade of any slot while copies are left out. Those are not counted by slot."""
         self._ahead: set[NodeId] = set()
         """The members that may have copies that this node has left out."""
+        self._evictions_max = 0
+        """The count of evictions up to which they are missed."""
 
     def grade(self, slot: int) -> int:
         """Return the grade of a slot."""
         grade: int = self._grades[slot]
         if grade <= PARTIAL and slot in self._resumed:
             grade = COMPLETE if self.is_file_intact else SAVED if grade == EMPTY else THINNED
-        return min(grade, self._ceiling)
+        return min(grade, self._ceiling) if self._lacks_copies else grade
+
+    @property
+    def _lacks_copies(self) -> bool:
+        return bool(self._ahead) and self._store.evictions <= self._evictions_max
 
     def is_audited(self, slot: int) -> bool:
         """Return whether this node has owned a slot without a break since its last verdict."""
@@ -78,17 +90,17 @@ class OwnCopies:
 
     def leave_out(self, members: Iterable[NodeId]) -> None:
         """Note that this node lacks copies that these members may have."""
-        self._ceiling = min(self._ceiling, THINNING)
+        if not self._lacks_copies:
+            self._ceiling, self._ahead = THINNING, set()
+        self._evictions_max = self._store.evictions + TURNOVERS * self._store.items
         self._ahead.update([item for item in members if item != self._id])
 
     def owners_changed(self, ring: Ring) -> None:
         """Follow a ring change. What was left out before it may now be with any member."""
-        if self._ceiling < COMPLETE:
+        if self._lacks_copies:
             self._ahead = {member.id for member in ring.members if member.id != self._id}
             self._ceiling = THINNED
 
     def caught_up_with(self, node_id: NodeId) -> None:
         """Note that anti-entropy has fetched all that a member has."""
         self._ahead.discard(node_id)
-        if not self._ahead:
-            self._ceiling = COMPLETE

@@ -41,13 +41,13 @@ member is removed from the ring. `zephyr.replication.loss.audit` then checks whe
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Iterable
+from collections.abc import Callable, Container, Iterable
 from functools import partial
 from math import inf
 from typing import Final
 
 from zephyr.compat.wire.slot_pages import SlotSource
-from zephyr.config import SLOTS, Settings
+from zephyr.config import SLOTS
 from zephyr.protocol.events import Effect, PeerAnswered
 from zephyr.protocol.keys import Key
 from zephyr.protocol.loss_report import pack_reports
@@ -74,6 +74,10 @@ SCAN_SLOTS: Final = 1024
 """Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
 
 
+def _majority(owners: int) -> int:
+    return owners // 2 + 1
+
+
 class Rebalancing:
     """The slots that are in sync, and the transfers of those that are not."""
 
@@ -84,7 +88,7 @@ class Rebalancing:
         transfers: TransferContext,
         *,
         value_max: int = 0,
-        write_quorum: str = "quorum",
+        write_quorum: Callable[[int], int] = _majority,
     ) -> None:
         """Start with an empty ring.
 
@@ -121,8 +125,8 @@ class Rebalancing:
         """Time of the last change of the owners or refetch."""
         self._has_fetched = False
         """Whether slots were being fetched at the last call of `follow_bodies`."""
-        log, copies = LossLog(node_id, transfers.calls), OwnCopies(node_id, self.resumed)
-        self.audit = LossAudit(Settings(id=node_id, write_quorum=write_quorum), ring, log, copies)
+        log, copies = LossLog(node_id, transfers.calls), OwnCopies(node_id, transfers.store, self.resumed)
+        self.audit = LossAudit(node_id, ring, log, copies, write_quorum)
         self._source_count = 0
         """Number of sources when the audit last learned of all slots without one. -1 after a scan."""
 
