@@ -294,12 +294,29 @@ async def test_a_key_is_explained_where_the_node_can(show):
     await expect(page.locator(".key .answer")).to_contain_text("nothing is known of that")
 
 
-async def test_the_facts_share_one_row_on_a_wide_screen(show):
-    upgrade = {"cluster_id": "9ce10a529012cc60", "cluster_version": 2, "state": "finished"}
-    page, _ = await show(Backend(cluster(answer(views("n1", *THREE, upgrade=upgrade)))), width=1280)
-    titles = page.locator(".facts dt")
-    await expect(titles).to_have_count(5)
-    assert len(set(await titles.evaluate_all("all => all.map((title) => title.offsetTop)"))) == 1
+async def test_a_section_is_linked_and_folded_by_keyboard_and_stays_so(new_page):
+    backend = Backend(three(*THREE))
+    page, seen = await new_page(height=500)
+    await page.route("**/*", backend.serve)
+    await page.goto(f"{ORIGIN}/debug#timeline")
+    picture = page.locator(".timeline-picture svg")
+    await expect(picture).to_be_in_viewport(ratio=0.99)
+    await page.keyboard.press("Enter")
+    await expect(picture).to_be_hidden()
+
+    backend.pages |= Backend(three(*KILLED)).pages
+    await expect(page.locator(".banner")).to_contain_text("gossip says dead")
+    await expect(picture).to_be_hidden()
+    await expect(page.locator("#timeline summary")).to_be_focused()
+
+    await page.get_by_role("navigation").get_by_role("link", name="Timeline").press("Enter")
+    await expect(picture).to_be_in_viewport(ratio=0.99)
+    await page.get_by_role("link", name="Link to this section: The ring").press("Enter")
+    await expect(page).to_have_url(f"{ORIGIN}/debug#ring")
+    await page.go_back()
+    await expect(picture).to_be_in_viewport()
+    await page.goto(f"{ORIGIN}/debug#no]such%section")
+    assert seen.complaints == []
 
 
 async def test_hot_keys_are_named_with_the_node_that_they_burden_most(show):

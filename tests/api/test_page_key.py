@@ -48,7 +48,8 @@ async def test_a_link_opens_a_key_of_any_bytes_whose_answer_comes_before_its_ver
     await page.press("#key", "Enter")
     in_order = r"has no value\.\s+It has a value in db 3\.\s+A read misses: it was deleted .*\s+Slot 5[\s\S]*02"
     await expect(page.locator(".key .answer")).to_contain_text(re.compile(in_order))
-    assert page.url == await page.get_by_role("link", name="Link").get_attribute("href") == f"{ORIGIN}/debug#key={key}"
+    link = page.get_by_role("link", name="Link", exact=True)
+    assert page.url == await link.get_attribute("href") == f"{ORIGIN}/debug#key={key}"
     await page.go_back()
     await expect(outcome).to_contain_text("in db 3 is a hash")
     await expect(page.get_by_label("Redis database")).to_have_value("3")

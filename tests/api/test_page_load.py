@@ -74,7 +74,7 @@ async def test_the_cluster_adds_the_load_of_its_nodes_and_a_late_reader_sees_the
     await expect(first).to_have_text(["500/s", "90 %", "1 ms", "1.0 MiB", "3.0/s"])
     await expect(older_release).to_have_text(["\u2013", "\u2013", "\u2013", "1.0 MiB", "\u2013"])
     await expect(page.locator(".cards")).to_contain_text("peak 5\u202f000/s")
-    await expect(page.locator(".figures .panel-head")).to_contain_text("the last 5 min")
+    await expect(page.locator(".figures .beside-title")).to_contain_text("the last 5 min")
     line = await page.locator(".cards .line").first.get_attribute("d")
     assert line.count("M") == 2, "the steps that no node has are a gap"
     assert sum(url.endswith("/debug/history") for url in seen.urls) == 1

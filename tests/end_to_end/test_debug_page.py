@@ -182,8 +182,8 @@ async def walk(page: Any) -> None:
             break
         assert await has_visible_focus(page), f"the focus is seen on {stops[-1]}"
     wanted = (
-        "button  Pause", "input key", "button  Ask", "button  why?", "div", "button  30 s", "button  2 min",
-        "g D n4: declared dead", "div Events", "input prefix", "a  views", "a  metrics",
+        "button  Pause", "button  why?", "input key", "button  Ask", "div", "summary  Timeline", "button  30 s",
+        "button  2 min", "g D n4: declared dead", "div Events", "input prefix", "a  views", "a  metrics",
     )  # fmt: skip
     found = [next((index for index, stop in enumerate(stops) if stop.startswith(item)), -1) for item in wanted]
     assert -1 not in found, stops
@@ -305,7 +305,7 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     await reader.locator("#key").press("Enter")
     await expect(reader.locator(".key .answer")).to_contain_text("other in db 2 is a string of 0 B")
     assert "private" not in await monitor.content()
-    link = await monitor.get_by_role("link", name="Link").evaluate("it => it.href")
+    link = await monitor.get_by_role("link", name="Link", exact=True).evaluate("it => it.href")
     assert link == f"https://{node.http}/debug#key=other", "without the token"
     assert seen.complaints + seen_monitor.complaints_but("403") == []
 

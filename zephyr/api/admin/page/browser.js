@@ -42,8 +42,7 @@ export class KeyBrowser {
   /** It has an element of its own, so that it also works while the page is paused. */
   draw(holder, keyCounts) {
     render(
-      html`<h2>Browse keys</h2>
-        <form @submit=${(event) => this.#submit(event)} autocomplete="off" spellcheck="false">
+      html`<form @submit=${(event) => this.#submit(event)} autocomplete="off" spellcheck="false">
           <label for="prefix" class="spoken-only">Prefix</label>
           <input id="prefix" name="prefix" type="text" autocapitalize="off" placeholder="a prefix, or nothing" />
           ${databaseSelector("Database to browse", keyCounts)}

@@ -23,14 +23,14 @@ const ETCD_STATES = {
 export function facts({ link }) {
   const { views } = link;
   const nodes = observers(views, link.gathered);
-  return html`<section class="panel" aria-label="The ring and its witnesses">
+  return html`<div>
     <dl class="facts">
       ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", witnesses(views), "witnesses")}
       ${fact("etcd", theEtcd(views))} ${views.upgrade ? fact("Cluster version", theVersion(views)) : nothing}
       ${fact("Answered", link.gathered === null ? quiet("asking …") : whoAnswered(nodes, link.gathered.not_asked))}
     </dl>
     ${security(link.gathered?.nodes ?? [])}
-  </section>`;
+  </div>`;
 }
 
 /** Open ports and unusable secret files, with the nodes that report each. They do not change the verdict. */

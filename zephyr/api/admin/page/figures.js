@@ -43,13 +43,11 @@ export function figures(known) {
   const shown = duration(STEP_S * (stretch.last - stretch.first));
   // The nodes share one scale in each column, so that they can be compared.
   const peaks = MEASURES.map((measure) => Math.max(...rows.map((row) => peak(measure, row))));
-  return html`<section class="panel figures">
-    <div class="panel-head">
-      <h2 id="figures-title">Load of the cluster and of each node</h2>
+  return html`<div class="beside-title">
       ${quiet(`the last ${shown}${marks.length ? "; a red line is a death" : ""}`)}
     </div>
     <dl class="cards">${MEASURES.map((measure) => card(measure, cluster, marks))}</dl>
-    <div class="scroll" tabindex="0" role="group" aria-labelledby="figures-title">
+    <div class="scroll" tabindex="0" role="group" aria-labelledby="load-title">
       <table>
         <thead>
           <tr>
@@ -66,8 +64,7 @@ export function figures(known) {
       Requests, hit ratio and p99 are counted at the node that the client asked, and p99 is rounded up. Memory,
       evictions and the ${count(sum("items"))} items count each copy.
     </p>
-    ${shed(answering)} ${hotKeys(answering)}
-  </section>`;
+    ${shed(answering)} ${hotKeys(answering)}`;
 }
 
 /** The places of deaths in the charts. */

@@ -7,6 +7,7 @@
 import { html, nothing, render } from "./vendor/lit-html.js";
 import { DATABASES, databaseSelector } from "./databases.js";
 import { keyAnswer, valueOf } from "./key-answer.js";
+import { addressOf } from "./parts.js";
 import { Question } from "./question.js";
 import { clock, readableKey } from "./words.js";
 
@@ -118,13 +119,12 @@ export class KeyBox {
     return this.#link.get(database === "0" ? path : `${path}?database=${database}`, signal);
   }
 
-  /** A relative link would keep a token with which the page was opened. */
   #origin() {
     if (this.#asked === null) return nothing;
     const found = this.#question.answer;
     return html`<p class="quiet">
       ${found ? `as of ${clock(found.unixMs).slice(0, 8)} ·` : ""}
-      <a href=${location.origin + location.pathname + fragmentOf(this.#asked)}>Link</a>
+      <a href=${addressOf(fragmentOf(this.#asked))}>Link</a>
     </p>`;
   }
 

@@ -21,15 +21,17 @@ import { nearCaches } from "./near-caches.js";
 import { quiet } from "./parts.js";
 import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
+import { revealSection, section, sectionLink } from "./sections.js";
 import { Timeline } from "./timeline.js";
 import { isDown, isRestarting, verdict } from "./words.js";
 
 /** Ages and the timeline move although nothing happens. */
 const TICK_MS = 1000;
-/** Members for whom the matrix has room beside the ring. */
+/** Members for whom the matrix has room beside the key box. */
 const BESIDE_MEMBERS_MAX = 8;
 /** Colours of members; beyond so many they are used again, and the names tell. */
 const COLOURS = 10;
+const SHORTCUTS = ["Ring", "Load", "Timeline", "Errors", "Slow", "Keys"];
 const TITLE_SIGNS = { calm: "", watch: "! ", alarm: "!! ", lost: "? " };
 
 const root = document.getElementById("page");
@@ -47,6 +49,8 @@ let down = new Map();
 /** What the parts were last drawn from. It stays while the page is paused. */
 let known = null;
 let isDrawAsked = false;
+/** Whether the sections have had their content. Before that, a link to one would end at the wrong place. */
+let isLaidOut = false;
 
 /** A member keeps its colour as long as the page is open. Those that do not run have two colours of their own. */
 function colourOf(id) {
@@ -71,7 +75,11 @@ function draw() {
     render(header(), root.querySelector(".top-holder"));
     certificates.draw();
     keyBox.draw(root.querySelector(".key"), known);
-    keyBrowser.draw(root.querySelector(".browser"), known.keyCounts);
+    keyBrowser.draw(root.querySelector(".browser-holder"), known.keyCounts);
+    if (!isLaidOut && link.gathered !== null && link.ring !== null) {
+      isLaidOut = true;
+      revealSection();
+    }
   });
 }
 
@@ -96,17 +104,21 @@ function page(answered, said, found) {
   return html`<div class="top-holder"></div>
     <main id="main">
       ${banner(answered, said, known)}
-      <div class="columns first">
-        <section class="panel key"></section>
-        ${causes(found, known)}
-      </div>
-      ${facts(known)}
       <div class="columns ${link.views.members.length > BESIDE_MEMBERS_MAX ? "stacked" : ""}">
-        ${matrix(known)} ${ring(known)}
+        <div class="for-applications">
+          ${causes(found, known)}
+          <section class="panel key"></section>
+        </div>
+        ${matrix(known)}
       </div>
-      ${figures(known)} ${misses(known)} ${nearCaches(known)}
-      ${timeline.show(known)} ${troubles(known)} ${slowest(known)}
-      <section class="panel browser" id="keys"></section>
+      ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
+      ${section("load", "Load of the cluster and of each node", "figures", figures(known))}
+      ${section("misses", "Why reads miss", "misses", misses(known))}
+      ${section("near-caches", "Near caches", "near-caches", nearCaches(known))}
+      ${section("timeline", "Timeline", "timeline", timeline.show(known))}
+      ${section("errors", "Refused and failed requests", "troubles", troubles(known))}
+      ${section("slow", "Slowest and largest requests", "slowest", slowest(known))}
+      ${section("keys", "Browse keys", "browser", html`<div class="browser-holder"></div>`)}
     </main>
     <footer>
       <p>
@@ -128,7 +140,7 @@ function header() {
       cluster <b>${views.cluster}</b>, as <b>${views.node}</b> sees it
       ${self?.info ? quiet(`· ${self.http} · ${self.info.version}`) : nothing}
     </p>
-    <a href="#keys">Keys</a>
+    <nav aria-label="Sections">${SHORTCUTS.map((name) => sectionLink(name.toLowerCase(), name))}</nav>
     <p class="state ${level}"><span class="dot" aria-hidden="true"></span>${chosen.isPaused ? "paused" : state}</p>
     <button type="button" aria-pressed=${String(chosen.isPaused)} @click=${togglePause}>
       ${chosen.isPaused ? "Go on" : "Pause"}
@@ -147,6 +159,7 @@ function togglePause() {
 }
 
 document.addEventListener("visibilitychange", () => (document.hidden ? link.stop() : link.start()));
+addEventListener("hashchange", revealSection);
 setInterval(draw, TICK_MS);
 if (!document.hidden) link.start();
 draw();

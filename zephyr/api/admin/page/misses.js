@@ -19,9 +19,7 @@ export function misses({ link }) {
     html`<li class=${number ? cause : "none"}>
       <span class="swatch" aria-hidden="true"></span>${NAMES[cause]}: <b>${share(number / total)}</b>
     </li>`;
-  return html`<section class="panel misses">
-    <div class="panel-head">
-      <h2>Why reads miss</h2>
+  return html`<div class="beside-title">
       <p class="quiet">
         ${count(total)} ${total > 1 ? "misses" : "miss"}
         ${summary.is_recent ? "in the last minute" : "since the nodes started"}
@@ -31,6 +29,5 @@ export function misses({ link }) {
     <ul class="legend">
       ${rows.map(item)}
     </ul>
-    ${summary.conclusion ? html`<p class="conclusion"><b>${summary.conclusion}.</b></p>` : nothing}
-  </section>`;
+    ${summary.conclusion ? html`<p class="conclusion"><b>${summary.conclusion}.</b></p>` : nothing}`;
 }

@@ -22,10 +22,8 @@ export function nearCaches(known) {
     html`<p class="reason">
       ${row.identity} does not hear ${listed(row.unfollowed)}, so its clients keep no copies of their keys.
     </p>`;
-  return html`<section class="panel near-caches">
-    <h2 id="near-caches-title">Near caches</h2>
-    ${records("near-caches-title", columns, rows)} ${rows.filter((row) => row.unfollowed.length).map(deaf)}
-  </section>`;
+  return html`${records("near-caches-title", columns, rows)}
+  ${rows.filter((row) => row.unfollowed.length).map(deaf)}`;
 }
 
 function invalidations(row) {

@@ -54,3 +54,8 @@ export function fact(term, text, kind = "") {
     <dd>${text}</dd>
   </div>`;
 }
+
+/** The address of a place on this page. A relative link would keep a token with which the page was opened. */
+export function addressOf(fragment) {
+  return location.origin + location.pathname + fragment;
+}

@@ -91,10 +91,7 @@ export function troubles({ link }) {
     ["error", "detail", (row) => outside(row.detail)],
   ];
   const kindOf = (row) => (row.recent ? "" : "past");
-  return html`<section class="panel troubles">
-    <h2 id="troubles-title">Refused and failed requests</h2>
-    ${table("troubles-title", columns, troublesOf(link.gathered), "None since the nodes started.", kindOf)}
-  </section>`;
+  return table("errors-title", columns, troublesOf(link.gathered), "None since the nodes started.", kindOf);
 }
 
 export function slowest(known) {
@@ -115,11 +112,8 @@ export function slowest(known) {
     html`<li class=${name}><span class="swatch" aria-hidden="true"></span>${name}: ${text}</li>`;
   // The large ones need not be slow, and must not drop out.
   const shown = rows.filter((slow, index) => index < ROWS_MAX / 2 || slow.is_large);
-  return html`<section class="panel slowest">
-    <h2 id="slowest-title">Slowest and largest requests</h2>
-    ${table("slowest-title", columns, shown, "None in the last minutes.")}
-    ${rows.length ? html`<ul class="legend" aria-label="Legend">${PHASES.map(meaning)}</ul>` : nothing}
-  </section>`;
+  return html`${table("slow-title", columns, shown, "None in the last minutes.")}
+    ${rows.length ? html`<ul class="legend" aria-label="Legend">${PHASES.map(meaning)}</ul>` : nothing}`;
 }
 
 function table(title, columns, rows, none, kindOf) {

@@ -18,7 +18,7 @@ const NAMED_SHARE_MIN = 0.035;
 export function ring(known) {
   const { link } = known;
   const document = link.ring;
-  if (document === null) return html`<section class="panel ring"><h2>The ring</h2></section>`;
+  if (document === null) return nothing;
   const infos = new Map((link.gathered?.nodes ?? []).filter((node) => node.info).map((node) => [node.id, node.info]));
   const order = sortedIds(document.owners.map((owner) => owner.id));
   const owners = order.map((id) => document.owners.find((owner) => owner.id === id));
@@ -26,8 +26,7 @@ export function ring(known) {
   const dead = new Set(
     link.views.members.filter((row) => ["dead", "left"].includes(row.gossip.state)).map((row) => row.id),
   );
-  return html`<section class="panel ring">
-    <h2>The ring</h2>
+  return html`<div>
     <div class="ring-body">
       ${picture(owners, copies, infos, dead, known)}
       <div class="scroll" tabindex="0" role="group" aria-label="Shares of the ring">
@@ -46,7 +45,7 @@ export function ring(known) {
     </div>
     ${liveCopies(known)}
     <p class="quiet">${remarks(document, infos)}</p>
-  </section>`;
+  </div>`;
 }
 
 function ownerRow(owner, info, known) {

@@ -78,9 +78,7 @@ export class Timeline {
       this.#isAllListed = !this.#isAllListed;
       this.#changed();
     };
-    return html`<section class="panel timeline">
-      <div class="panel-head">
-        <h2 id="timeline-title">Timeline</h2>
+    return html`<div class="beside-title">
         <div class="choice" role="group" aria-label="Stretch of time">
           ${STRETCHES_S.map(choice)}
         </div>
@@ -105,8 +103,7 @@ export class Timeline {
           <input type="checkbox" .checked=${this.#isAllListed} @change=${toggle} /> list connections and repair, too
         </label>
         ${lost && ` · ${lost}`}
-      </p>
-    </section>`;
+      </p>`;
   }
 
   #picture(entries, known) {
