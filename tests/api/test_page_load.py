@@ -227,7 +227,7 @@ async def test_memory_is_advised_while_recent_misses_are_of_evicted_keys(new_pag
 
 async def test_a_cluster_is_not_called_well_while_health_names_a_problem(new_page):
     page, _ = await open_page(new_page, Backend(with_infos({}, {}, {}, problems=["n2 is not ready", "nor is n3"])))
-    await expect(page.locator(".banner.watch .problems")).to_have_text("Health n2 is not ready, and 1 more")
+    await expect(page.locator(".banner.watch .remark")).to_have_text("Problem n2 is not ready, and 1 more")
     await expect(page.locator(".answers dd").first).to_have_text("Degraded")
     assert "All is well" not in await page.locator(".banner").inner_text()
 
@@ -242,12 +242,16 @@ async def test_a_ring_with_too_few_owners_is_not_well_if_a_member_has_died(new_p
     await expect(page.locator(".answers dd")).to_contain_text([word, "No trouble seen"])
 
 
-async def test_the_notices_of_the_nodes_are_shown_once_each(new_page):
-    infos = {"notices": ["a stop may lose keys", "<b>x</b>"]}, {}, {"notices": ["a stop may lose keys"]}
-    page, _ = await open_page(new_page, Backend(with_infos(*infos)))
-    await expect(page.locator(".notices summary")).to_have_text("Notice n1, n3: a stop may lose keys, and 1 more")
-    await page.locator(".notices summary").click()
-    await expect(page.locator(".notices li")).to_have_text(["n1: <b>x</b>"], use_inner_text=True)
+async def test_the_first_notice_of_health_leads_to_all(new_page):
+    exposed = {"security": {"exposures": ["no token"]}}
+    document = with_infos(exposed, {}, exposed, notices=["n4 is drained", "<b>x</b>"])
+    page, _ = await open_page(new_page, Backend(document))
+    await expect(page.locator(".banner .remark")).to_have_text("Notice n4 is drained, and 1 more")
+    await page.get_by_role("link", name="1 more").click()
+    await expect(page.locator("#health")).to_be_in_viewport()
+    await expect(page.locator("#health li")).to_have_text(
+        ["Notice n4 is drained", "Notice <b>x</b>", "Security no token (n1 and n3)"]
+    )
 
 
 async def test_a_narrow_page_cuts_off_no_cell(new_page):

@@ -295,7 +295,7 @@ async def test_a_browser_signs_in_with_a_token_and_monitor_sees_no_keys(start_cl
     for page, words in ((reader, "has nothing"), (monitor, "needs the role read")):
         await expect(page.locator("header")).to_contain_text("live")
         await expect(page.locator(".facts")).to_contain_text("2 of 2")
-        await expect(page.locator(".security")).to_contain_text("plaintext is still accepted from clients")
+        await expect(page.locator("#health")).to_contain_text("plaintext is still accepted from clients")
         await page.locator("#key").fill("other")
         await page.locator("#key").press("Enter")
         await expect(page.locator(".key .answer")).to_contain_text(words)

@@ -22,7 +22,7 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
@@ -161,20 +161,24 @@ class Gatherer:
         said = await asyncio.gather(*(self._ask(row) for row in asked))
         # Each part became JSON when it arrived. With many members, all at once would block the loop.
         said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
-        nodes, *variants = zip(*said, strict=True)
+        nodes, with_keys, without_keys = zip(*said, strict=True)
         rest = {
             "node": self._node_id,
             "now_unix_ms": mine["views"]["now_unix_ms"],
             "slots_by_copies": await copies.count(nodes),
             "misses": misses_summary(said["info"] for said in nodes),
-            "problems": health_page(self._node_id, nodes, left_out)["problems"],
             "took_ms": _ms_since(began_s),
             "not_asked": left_out,
         }
-        document, without_keys = (
-            f'{json.dumps(rest)[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode() for texts in variants
+
+        def document(texts: Iterable[str], *, sees_keys: bool) -> bytes:
+            health = health_page(self._node_id, nodes, left_out, sees_keys=sees_keys)
+            head = json.dumps({**rest, "problems": health["problems"], "notices": health["notices"]})
+            return f'{head[:-1]}, "nodes": [{", ".join(texts)}]}}\n'.encode()
+
+        return Gathered(
+            document(with_keys, sees_keys=True), list(nodes), left_out, document(without_keys, sees_keys=False)
         )
-        return Gathered(document, list(nodes), left_out, without_keys)
 
     async def _ask_history(self, member: Member) -> str:
         """Return the history of one member as JSON, or nothing."""

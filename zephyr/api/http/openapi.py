@@ -632,7 +632,7 @@ def _schemas() -> dict[str, Json]:
         "Cluster": _object(
             node=_Id, now_unix_ms=int, took_ms=float, not_asked=list[_Id], nodes=[said], slots_by_copies=list[int],
             misses=_object(is_recent=bool, causes=dict[str, int], conclusion=str, needs_memory=bool),
-            problems=list[str],
+            problems=list[str], notices=list[str],
         ),
         "History": _object(nodes=[HISTORY]),
         "Health": _object(

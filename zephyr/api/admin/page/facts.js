@@ -23,29 +23,11 @@ const ETCD_STATES = {
 export function facts({ link }) {
   const { views } = link;
   const nodes = observers(views, link.gathered);
-  return html`<div>
-    <dl class="facts">
-      ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", witnesses(views), "witnesses")}
-      ${fact("etcd", theEtcd(views))} ${views.upgrade ? fact("Cluster version", theVersion(views)) : nothing}
-      ${fact("Answered", link.gathered === null ? quiet("asking …") : whoAnswered(nodes, link.gathered.not_asked))}
-    </dl>
-    ${security(link.gathered?.nodes ?? [])}
-  </div>`;
-}
-
-/** Open ports and unusable secret files, with the nodes that report each. They do not change the verdict. */
-function security(nodes) {
-  const reporters = new Map();
-  for (const { id, info } of nodes) {
-    const { exposures = [], notices = [] } = info?.security ?? {};
-    for (const text of [...exposures, ...notices, info?.keyring?.problem].filter(Boolean)) {
-      reporters.set(text, [...(reporters.get(text) ?? []), id]);
-    }
-  }
-  if (!reporters.size) return nothing;
-  return html`<ul class="security" aria-label="Security warnings">
-    ${[...reporters].map(([text, ids]) => html`<li><b>Security</b> ${text} ${quiet(`(${listed(ids)})`)}</li>`)}
-  </ul>`;
+  return html`<dl class="facts">
+    ${fact("Ring", theRing(link, nodes), "ring-record")} ${fact("Confirmed by", witnesses(views), "witnesses")}
+    ${fact("etcd", theEtcd(views))} ${views.upgrade ? fact("Cluster version", theVersion(views)) : nothing}
+    ${fact("Answered", link.gathered === null ? quiet("asking …") : whoAnswered(nodes, link.gathered.not_asked))}
+  </dl>`;
 }
 
 function witnesses(views) {

@@ -13,6 +13,7 @@ import { Certificates } from "./certificate.js";
 import { keyCounts } from "./databases.js";
 import { facts } from "./facts.js";
 import { figures } from "./figures.js";
+import { health } from "./health.js";
 import { KeyBox } from "./key.js";
 import { Link } from "./link.js";
 import { matrix } from "./matrix.js";
@@ -31,7 +32,7 @@ const TICK_MS = 1000;
 const BESIDE_MEMBERS_MAX = 8;
 /** Colours of members; beyond so many they are used again, and the names tell. */
 const COLOURS = 10;
-const SHORTCUTS = ["Ring", "Load", "Timeline", "Errors", "Slow", "Keys"];
+const SHORTCUTS = ["Ring", "Health", "Load", "Timeline", "Errors", "Slow", "Keys"];
 const TITLE_SIGNS = { calm: "", watch: "! ", alarm: "!! ", lost: "? " };
 
 const root = document.getElementById("page");
@@ -112,6 +113,7 @@ function page(answered, said, found) {
         ${matrix(known)}
       </div>
       ${section("ring", "The ring", "ring", html`<div class="columns">${ring(known)} ${facts(known)}</div>`)}
+      ${section("health", "Health", "health", health(known))}
       ${section("load", "Load of the cluster and of each node", "figures", figures(known))}
       ${section("misses", "Why reads miss", "misses", misses(known))}
       ${section("near-caches", "Near caches", "near-caches", nearCaches(known))}
