@@ -73,7 +73,7 @@ VERDICTS = {
     ),
     "killed": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *KILLED)), silence("n3", "connection refused")),
-        "alarm",
+        "watch",
         [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
          "All 2 nodes that answer report this.")],
     ),
@@ -84,7 +84,7 @@ VERDICTS = {
     ),
     "not known to all": (
         cluster(answer(views("n1", *KILLED)), answer(views("n2", *THREE)), silence("n3", "connection refused")),
-        "alarm",
+        "watch",
         [("n3: gossip says dead for 4.2 s, etcd still holds its lease; it leaves the ring after 5 s. "
          "n1 says dead; n2 says alive.")],
     ),
@@ -131,6 +131,16 @@ VERDICTS = {
         "watch",
         ["n2 relies on gossip alone, n1 on etcd and gossip."],
     ),
+    "another node starts": (
+        cluster(answer(views("n1", *THREE)), answer(views("n2", *THREE, authority="none"))),
+        "watch",
+        ["n2 relies on no witness, n1 on etcd and gossip."],
+    ),
+    "a lease is left": (
+        three(*THREE, dead("n4", in_ring=False, verdict="agree")),
+        "calm",
+        ["All is well: 3 members, one ring. Etcd still lists n4."],
+    ),
     "no ring yet": (
         cluster(answer(views("n1", *THREE, ring=NO_RING, authority="none", authority_since_s=1.0))),
         "alarm",
@@ -150,8 +160,9 @@ VERDICTS = {
 ANSWERS = {
     **dict.fromkeys(VERDICTS, ("Degraded", "No trouble seen", "Agree")),
     **dict.fromkeys(("calm", "drained"), ("Well", "No trouble seen", "Agree")),
-    **dict.fromkeys(("killed", "not known to all"), ("Not well", "Affected", "Disagree on n3")),
+    **dict.fromkeys(("killed", "not known to all"), ("Degraded", "No trouble seen", "Disagree on n3")),
     **dict.fromkeys(("no ring yet", "nobody"), ("Not well", "Not known", "Agree")),
+    "a lease is left": ("Well", "No trouble seen", "Disagree on n4"),
     "alone": ("Well", "No trouble seen", "No etcd is used"),
     "known to others alone": ("Degraded", "No trouble seen", "Disagree on n3"),
     "etcd is away": ("Degraded", "No trouble seen", "etcd is unreachable"),

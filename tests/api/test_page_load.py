@@ -189,7 +189,7 @@ async def test_a_refusal_and_a_flush_are_called_what_they_are(new_page):
     await expect(page.locator(".ring-change-name")).to_have_text("keys flushed")
 
 
-async def test_only_the_dead_are_red_and_each_mark_of_the_timeline_is_explained(new_page):
+async def test_no_member_is_red_and_each_mark_of_the_timeline_is_explained(new_page):
     members = (*(member(f"n{number}") for number in range(1, 25)), dead("n25"))
     events = tuple(
         {"at_unix_ms": time.time_ns() // 1_000_000, "kind": kind, "member": "n25", "source": source, "detail": ""}
@@ -202,10 +202,11 @@ async def test_only_the_dead_are_red_and_each_mark_of_the_timeline_is_explained(
     )
     swatches = page.locator(".matrix thead .swatch")
     colours = await swatches.evaluate_all("all => all.map((it) => getComputedStyle(it).backgroundColor)")
-    *living, red = (colorsys.rgb_to_hsv(*map(int, re.findall(r"\d+", colour)))[0] for colour in colours)
+    *living, _ = (colorsys.rgb_to_hsv(*map(int, re.findall(r"\d+", colour)))[0] for colour in colours)
+    red = 355 / 360
     assert len(living) == 24
     shapes = await swatches.evaluate_all("all => all.map((it) => getComputedStyle(it).clipPath)")
-    assert [shape != "none" for shape in shapes] == [False] * 24 + [True], "the red is a cross, and no member's colour"
+    assert [shape != "none" for shape in shapes] == [False] * 24 + [True], "the dead one has a cross"
     assert min(min(abs(hue - red), 1 - abs(hue - red)) for hue in living) > 1 / 8
 
 

@@ -46,6 +46,8 @@ async def test_a_killed_container_is_named_known_to_all_removed_and_then_all_agr
         await expect(row.locator("td").nth(column)).to_have_text(re.compile("dead"))
     await expect(verdict).to_contain_text(f"{NODES - 1} members, one ring.")
     figure("all agree again", time.monotonic() - killed_s)
+    story = rf"^{victim.id} died .* Gossip noticed after .*, etcd after .* No slot lost its data, .* Healed in"
+    await expect(page.locator(".story p")).to_have_text(re.compile(story))
     told = await page.locator(".events tbody tr td:nth-child(3)").all_inner_texts()
     told = [text.split(" why?")[0] for text in reversed(told)]
     assert told.index(f"{victim.id} declared dead") < told.index(f"ring changed: \u2212{victim.id}")

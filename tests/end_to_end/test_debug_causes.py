@@ -90,16 +90,15 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
     page, seen = await show(new_page, n1)
     await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
 
-    async def named(what: str, *patterns: str) -> None:
+    async def named(what: str, *patterns: str, part: str = ".causes") -> None:
         began_s = time.monotonic()
         for pattern in patterns:
-            await expect(page.locator(".causes")).to_contain_text(re.compile(pattern.replace(" ", r"\s+"), re.DOTALL))
+            await expect(page.locator(part)).to_contain_text(re.compile(pattern.replace(" ", r"\s+"), re.DOTALL))
         figure(f"the page names {what}", time.monotonic() - began_s)
         assert time.monotonic() - began_s < promised(NAMED_MAX_S)
 
     async with contextlib.AsyncExitStack() as running:
         await running.enter_async_context(application(n1, "shop", browse, 0.02))
-        await asyncio.sleep(PICTURES_AFTER_S if PICTURES_FOLDER else 0)
         await running.enter_async_context(application(n1, "worker", pop_jobs, 0.2))
         await named("an unknown command", r"XREAD is not supported\. .* last from worker \(127\.0\.0\.1:\d+\) at n1")
         await running.enter_async_context(application(n2, "reports", read_report, 0.3, database=2))
@@ -111,16 +110,15 @@ async def test_each_cause_of_trouble_is_named_within_ten_seconds(start_cluster, 
         await page.evaluate("scrollTo(0, 0)")
         await asyncio.sleep(PICTURES_AFTER_S / 2 if PICTURES_FOLDER else 0)
         n4.kill()
-        await named("a death", r"n4 died\.", r"7\d % of the slots have 2 live copies\. Healing begins when n4")
-        await asyncio.sleep(2 if PICTURES_FOLDER else 0)  # Until the charts reach the death.
-        await take_pictures(page, "debug-causes", ".ring")
+        await named("a death", "n4 died", r"7\d % of the slots have 2 live copies", part=".story")
+        await take_pictures(page, "debug-causes", ".matrix")
         await expect(page.locator(".ring .shares tbody tr")).to_have_count(3)
         await expect(page.locator(".live-copies")).to_contain_text("3 live copies: 16\u202f384")
     if PICTURES_FOLDER:
         await take_picture_of_keys(page, n1)
 
     late, seen_late = await show(new_page, n2)
-    await expect(late.locator(".causes")).to_contain_text("n4 died.")
+    await expect(late.locator(".story")).to_contain_text("n4 died")
     await expect(late.locator(".troubles tr", has_text="XREAD")).to_contain_text("not supported")
     await expect(late.locator(".slowest tr", has_text=HUGE_KEY).first).to_contain_text("900 KiB")
     histories = (await cluster.json(n2, "/debug/history"))["nodes"]

@@ -53,7 +53,9 @@ async def test_the_first_screen_has_the_answers_and_the_key_box_before_and_durin
 
     n4.kill()
     for page, _ in shown:
-        await see_first_screen(page, "kill", ["Not well", "Affected", "Disagree on n4"], ["n4 died.", "2 live copies"])
+        await expect(page.locator(".story")).to_contain_text(re.compile(r"etcd not yet\. The other .* 2 live copies"))
+        await see_first_screen(page, "kill", ["Degraded", "No trouble seen", "Disagree on n4"], ["No refused"])
+    await expect(wide.locator(".matrix table")).to_be_in_viewport(ratio=0.99)
     await expect(wide.locator(".key .owners li", has_text="n4")).to_have_text("n4 cannot be asked")
     assert (await cluster.json(n1, "/debug/cluster"))["problems"][0].startswith("n4: gossip says dead")
     assert [seen.complaints for _, seen in shown] == [[], []]

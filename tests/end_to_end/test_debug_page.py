@@ -139,7 +139,7 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await expect(page.locator("#spoken")).to_contain_text("n4: gossip says dead, etcd still holds its lease")
     await expect(page.locator(".facts")).to_contain_text("4 of 5 not n4")
     await expect(page.locator(".live-copies")).to_contain_text(re.compile(r"2 live copies: (9|10)\u202f\d{3}"))
-    assert "!!" in await page.title()
+    assert (await page.title()).startswith("! ")
 
     await expect(verdict(page)).to_contain_text("4 members, one ring.")
     figure("all agree again", time.monotonic() - began_s)
@@ -162,7 +162,6 @@ async def see_it_die(cluster, new_page, figure) -> None:
     await take_pictures(page, "debug-certificate")
     await dialog.get_by_role("button", name="Close").click()
     await expect(dialog).to_be_hidden()
-    await take_pictures(page, "debug-after")
     await page.get_by_role("button", name="2 min").click()  # On a slow machine, the death is 30 s ago by now.
     await walk(page)
 
@@ -182,7 +181,7 @@ async def walk(page: Any) -> None:
             break
         assert await has_visible_focus(page), f"the focus is seen on {stops[-1]}"
     wanted = (
-        "button  Pause", "button  why?", "input key", "button  Ask", "div", "summary  Timeline", "button  30 s",
+        "button  Pause", "button  Evidence", "input key", "button  Ask", "div", "summary  Timeline", "button  30 s",
         "button  2 min", "g D n4: declared dead", "div Events", "input prefix", "a  views", "a  metrics",
     )  # fmt: skip
     found = [next((index for index, stop in enumerate(stops) if stop.startswith(item)), -1) for item in wanted]

@@ -30,6 +30,7 @@ from zephyr.api.admin.experience import experience
 from zephyr.api.admin.gather import Gathered, Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import History
+from zephyr.api.admin.incident import latest_incident
 from zephyr.api.admin.peer_pages import OwnPage, PeerPages
 from zephyr.api.admin.reservations import Disk, Reservations
 from zephyr.api.admission import Caller
@@ -323,6 +324,7 @@ class Pages:
         page["state_file"] |= {"problems": problems, "notices": notices}
         page["notices"] = [notice for source in self.notices for notice in source()]
         page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
+        page["incident"] = latest_incident(node.timeline)
         page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}
         return {**page, "redis_port": self.redis_port, **recent, **self.security_status()}

@@ -538,6 +538,10 @@ INFO = _object(
     troubles=[_TROUBLE], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
     notices=list[str],
     items_by_database=dict[str, int],
+    incident=_object(
+        kind=str | None, members=list[_Id], began_unix_ms=int | None, last_began_unix_ms=int | None,
+        gossip_s=float | None, etcd_s=float | None, back_s=float | None, healed_s=float | None,
+    ),
     state_file=_object(
         losses=list[str], waiting_values=int, waiting_for=list[_Id], problems=list[str], notices=list[str]
     ),

@@ -1,16 +1,15 @@
 /** The three questions of a person who opens the page, each with an answer of a few words. */
 
-import { copyGroups } from "./copies.js";
-import { isRestarting, listed, observers } from "./words.js";
+import { shortage } from "./copies.js";
+import { lossAnswer } from "./losses.js";
+import { gravest, isDeadWithLease, isRestarting, listed, observers } from "./words.js";
 
 const CLUSTER_WORDS = { calm: "Well", watch: "Degraded", alarm: "Not well", lost: "Not known" };
 const NOT_KNOWN = { level: "lost", text: "Not known" };
 
 /** Whether copies are missing or health names a problem, although the members may all agree. */
 export function dataLevel(link) {
-  const levels = copyGroups(link).flatMap(({ slots, level }) => (slots ? [level] : []));
-  if (levels.includes("alarm") || levels.includes("gone")) return "alarm";
-  return levels.includes("watch") || link.gathered?.problems?.length || hasShrunk(link) ? "watch" : "calm";
+  return shortage(link)?.level ?? (link.gathered?.problems?.length || hasShrunk(link) ? "watch" : "calm");
 }
 
 /** Whether deaths have left fewer owners than a key should have copies. */
@@ -24,18 +23,20 @@ function hasShrunk({ gathered, views }) {
  * @returns {{question: string, level: string, text: string}[]} the answer about the cluster first
  */
 export function answers(link, verdictLevel, suffered) {
-  const level = ["lost", "alarm", "watch", "calm"].find((each) => [verdictLevel, dataLevel(link)].includes(each));
+  const level = gravest([verdictLevel, dataLevel(link)]);
   const isLost = level === "lost";
   return [
-    { question: "Cluster", level, text: CLUSTER_WORDS[level] },
+    { question: "Cluster", level, text: level === "calm" && lossAnswer(link.views) ? "Well again" : CLUSTER_WORDS[level] },
     { question: "Applications", ...(isLost ? NOT_KNOWN : ofApplications(link, level, suffered)) },
     { question: "Gossip and etcd", ...(isLost ? NOT_KNOWN : ofWitnesses(link)) },
   ];
 }
 
 function ofApplications(link, clusterLevel, suffered) {
-  if (suffered.length)
-    return { level: suffered.some(({ level }) => level === "alarm") ? "alarm" : "watch", text: "Affected" };
+  const level = gravest(suffered.map((cause) => cause.level));
+  const loss = lossAnswer(link.views);
+  if (loss && gravest([loss.level, level]) === loss.level) return loss;
+  if (suffered.length) return { level, text: "Affected" };
   // A node that is cut off sees little of the others' clients.
   return link.gathered === null || clusterLevel === "alarm" ? NOT_KNOWN : { level: "calm", text: "No trouble seen" };
 }
@@ -46,11 +47,13 @@ function ofWitnesses({ views, gathered }) {
   const others = observers(views, gathered).filter((node) => node.answered && node.id !== views.node);
   const rows = [views, ...others.map((node) => node.views)].flatMap(({ members }) => members);
   const disputed = new Set(rows.filter(isDisputed).map((row) => row.id));
-  return disputed.size ? { level: "watch", text: `Disagree on ${listed(disputed)}` } : { level: "calm", text: "Agree" };
+  const whom = disputed.size > 1 ? `${disputed.size} nodes` : listed(disputed);
+  return disputed.size ? { level: "watch", text: `Disagree on ${whom}` } : { level: "calm", text: "Agree" };
 }
 
 /** Whether only one of the two witnesses says that a member runs. */
 function isDisputed(row) {
-  if (row.verdict === "agree" || isRestarting(row) || !["registered", "absent"].includes(row.etcd.state)) return false;
+  if (row.verdict === "agree") return isDeadWithLease(row);
+  if (isRestarting(row) || !["registered", "absent"].includes(row.etcd.state)) return false;
   return (row.gossip.state === "alive") !== (row.etcd.state === "registered");
 }

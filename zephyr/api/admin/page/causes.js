@@ -1,17 +1,17 @@
 /**
- * What applications suffer, each cause in plain words: a death, missing copies, a refused command, a huge key, a cache
- * that thrashes, a slow request. The panels further down have the details.
+ * What applications suffer, each cause in plain words: too few copies, a refused command, a huge key, a cache that
+ * thrashes, a slow request. The sections further down have the details.
  *
- * A cause has a level, a `title` that names it, and a `text`. One of level "past" is over, but explains the charts,
- * and one of level "tip" is no trouble.
+ * A cause has a level, a `title` that names it, and a `text`. The level is "alarm" if the cluster does not serve valid
+ * requests, and "tip" if it is no trouble.
  */
 
 import { html } from "./vendor/lit-html.js";
-import { copiesName, copyGroups, healing } from "./copies.js";
+import { shortage } from "./copies.js";
 import { hitRatio, present, total } from "./history.js";
-import { SIGNS, outside, why } from "./parts.js";
-import { clientOf, keyOf, longestPhase, reasonOf, slowOf, troublesOf } from "./requests.js";
-import { GONE_SHOWN_S, SLOTS, count, duration, isRestarting, latency, listed, share, size } from "./words.js";
+import { SIGNS, outside } from "./parts.js";
+import { clientOf, isFailure, keyOf, longestPhase, reasonOf, slowOf, troublesOf } from "./requests.js";
+import { count, duration, latency, listed, share, size } from "./words.js";
 
 /** How long a request remains a cause. */
 const RECENT_S = 60;
@@ -33,8 +33,7 @@ export function findCauses(known) {
   const { gathered } = known.link;
   const slow = slowOf(gathered).filter((row) => row.age_s < RECENT_S);
   return [
-    ...deaths(known),
-    ...missingCopies(known.link),
+    ...[shortage(known.link)].filter((lack) => lack?.level === "alarm"),
     ...thrashing(gathered?.nodes ?? []),
     ...refusals(gathered),
     ...hugeKeys(slow, known),
@@ -60,42 +59,6 @@ export function causes(found, { link }) {
       ${found.length ? found.map(line) : html`<li class="none quiet">${none}</li>`}
     </ul>
   </section>`;
-}
-
-function deaths(known) {
-  const dead = known.link.views.members
-    .filter((row) => row.gossip.state === "dead" && !isRestarting(row))
-    .filter((row) => row.in_ring || row.gossip.since_s < GONE_SHOWN_S)
-    .sort((one, other) => one.gossip.since_s - other.gossip.since_s);
-  if (!dead.length) return [];
-  const [latest] = dead;
-  const who = dead.length > 1 ? latest.id : "it";
-  const ring = latest.in_ring ? "it is still in the ring" : "it has left the ring";
-  return [
-    {
-      level: dead.some((row) => row.in_ring) ? "alarm" : "past",
-      title: `${listed(dead.map((row) => row.id))} died`,
-      text: html`Gossip declared ${who} dead ${duration(latest.gossip.since_s)} ago, and ${ring}.
-      ${why(latest.id, known)}`,
-    },
-  ];
-}
-
-function missingCopies(link) {
-  const short = copyGroups(link).filter(({ slots, level }) => slots && level !== "calm");
-  if (!short.length) return [];
-  const told = short.reverse().map(({ copies, slots }, index) => {
-    const part = slots < SLOTS / 100 ? count(slots) : share(slots / SLOTS);
-    return `${part}${index ? "" : " of the slots have"} ${copiesName(copies)}`;
-  });
-  const { done, text } = healing(link);
-  return [
-    {
-      level: short[0].level === "watch" ? "watch" : "alarm",
-      title: told.join(", "),
-      text: done === null ? text : `Healing is at ${share(done)}: ${text}`,
-    },
-  ];
 }
 
 /** Owners evict, but hits are counted where the client asks. So any node's clients may be those that miss. */
@@ -128,9 +91,10 @@ function evictedMisses(summary) {
 
 function refusals(gathered) {
   const recent = troublesOf(gathered).filter((row) => row.recent > 0);
+  recent.sort((one, other) => isFailure(other) - isFailure(one));
   const others = recent.length - ALIKE_MAX;
   return recent.slice(0, ALIKE_MAX).map((row, index) => ({
-    level: "watch",
+    level: isFailure(row) ? "alarm" : "watch",
     title: refusalTitle(row),
     text: html`${times(row.recent)} in the last minute, last from ${clientOf(row)} at ${row.node}.
     ${row.summary === NOT_SUPPORTED && row.detail ? html`<span class="advice">${outside(row.detail)}.</span>` : ""}

@@ -6,23 +6,45 @@ import { SLOTS, count, duration, isDown, listed, share } from "./words.js";
 /**
  * The slots by their number of live copies, the most copies first; empty while that is unknown.
  *
- * A ring with fewer owners than the replication factor cannot have more copies, so that alone is no trouble.
+ * A ring with fewer owners than the replication factor cannot have more copies, so that alone is no trouble. Missing
+ * copies hurt applications if none is left, or if owners are down and the others are no majority.
  */
-export function copyGroups({ gathered, views }) {
+function copyGroups({ gathered, views }) {
   const slotsByCopies = views.ring.owners.length ? (gathered?.slots_by_copies ?? []) : [];
   const possible = Math.min(slotsByCopies.length - 1, views.ring.owners.length);
-  const level = (copies) => (copies >= possible ? "calm" : copies > 1 ? "watch" : copies ? "alarm" : "gone");
+  const needed = absentOwners(views).length ? Math.floor(possible / 2) + 1 : 1;
+  const level = (copies) => (copies >= possible ? "calm" : copies >= needed ? "watch" : copies ? "alarm" : "gone");
   return slotsByCopies.map((slots, copies) => ({ copies, slots, level: level(copies) })).reverse();
 }
 
-export function copiesName(copies) {
+function absentOwners(views) {
+  return views.members.filter((row) => row.in_ring && isDown(row)).map((row) => row.id);
+}
+
+/** The copies that are missing, as a `title`, and a `text` on their healing; null if all are there. */
+export function shortage(link) {
+  const short = copyGroups(link).filter(({ slots, level }) => slots && level !== "calm");
+  if (!short.length) return null;
+  const told = short.reverse().map(({ copies, slots }, index) => {
+    const part = slots < SLOTS / 100 ? count(slots) : share(slots / SLOTS);
+    return `${part}${index ? "" : " of the slots have"} ${copiesName(copies)}`;
+  });
+  const { done, text } = healing(link);
+  return {
+    level: short[0].level === "watch" ? "watch" : "alarm",
+    title: told.join(", "),
+    text: done === null ? text : `Healing is at ${share(done)}: ${text}`,
+  };
+}
+
+function copiesName(copies) {
   return copies === 0 ? "no live copy" : copies === 1 ? "1 live copy" : `${copies} live copies`;
 }
 
 /** The progress of the slowest node that fetches slots, since healing ends with it; and that in words. */
-export function healing({ gathered, views }) {
+function healing({ gathered, views }) {
   const fetching = (gathered?.nodes ?? []).filter((node) => node.info?.slots_pending > 0);
-  const absent = views.members.filter((row) => row.in_ring && isDown(row)).map((row) => row.id);
+  const absent = absentOwners(views);
   const wait = `${listed(absent)} ${absent.length > 1 ? "return or leave" : "returns or leaves"} the ring.`;
   if (!fetching.length) return { done: null, text: absent.length ? `Healing begins when ${wait}` : "" };
   const infos = fetching.map((node) => node.info);

@@ -44,7 +44,7 @@ export function figures(known) {
   // The nodes share one scale in each column, so that they can be compared.
   const peaks = MEASURES.map((measure) => Math.max(...rows.map((row) => peak(measure, row))));
   return html`<div class="beside-title">
-      ${quiet(`the last ${shown}${marks.length ? "; a red line is a death" : ""}`)}
+      ${quiet(`the last ${shown}${marks.length ? "; a vertical line is a death" : ""}`)}
     </div>
     <dl class="cards">${MEASURES.map((measure) => card(measure, cluster, marks))}</dl>
     <div class="scroll" tabindex="0" role="group" aria-labelledby="load-title">

@@ -2,6 +2,7 @@
 
 import { html, nothing } from "./vendor/lit-html.js";
 import { databaseButtons } from "./databases.js";
+import { reportsOf } from "./losses.js";
 import { keyName, named, quiet } from "./parts.js";
 import { typeName } from "./preview.js";
 import { clock, size } from "./words.js";
@@ -39,7 +40,7 @@ export function keyAnswer({ key, database, slot, owners, explanation, refusal },
   const buttons = databaseButtons(elsewhere, (other) => known.askKey(key, other));
   return html`<p class="outcome"><b>${keyName(key)}</b> in db ${database} ${outcome(explanation, refusal)}.</p>
     ${elsewhere.length ? html`<p class="elsewhere">It has a value in ${buttons}.</p>` : nothing}
-    ${missed(explanation?.miss)}
+    ${missed(explanation?.miss, reportsOf(explanation).at(-1))}
     <h3>Slot ${slot}, which ${owners.length ? "belongs to" : "nobody owns"}</h3>
     <ol class="owners">
       ${owners.map(holder)}
@@ -65,10 +66,15 @@ function outcome(explanation, refusal) {
   return html`is a <b>${typeName(value.type)}</b> of <b>${size(value.size_bytes)}</b>${until}`;
 }
 
-function missed(miss) {
+function missed(miss, loss) {
   if (!miss) return nothing;
-  const why = (MISSES[miss.cause] ?? MISSES.unknown)(moment(miss.unix_ms), miss.node);
-  return html`<p class="miss">A read misses: ${why}.</p>`;
+  const told = (MISSES[miss.cause] ?? MISSES.unknown)(moment(miss.unix_ms), miss.node);
+  return html`<p class="miss">A read misses: ${loss && miss.cause === "unknown" ? perhapsLost(loss) : told}.</p>`;
+}
+
+function perhapsLost(report) {
+  const what = report.slot_state === "lost" ? "lost all its copies" : "may have lost writes";
+  return html`it <b>may have been lost</b> with its nodes. Its slot ${what}, as found at ${moment(report.at_unix_ms)}`;
 }
 
 function moment(unixMs) {

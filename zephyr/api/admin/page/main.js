@@ -16,6 +16,7 @@ import { figures } from "./figures.js";
 import { health } from "./health.js";
 import { KeyBox } from "./key.js";
 import { Link } from "./link.js";
+import { lossAnswer } from "./losses.js";
 import { matrix } from "./matrix.js";
 import { misses } from "./misses.js";
 import { nearCaches } from "./near-caches.js";
@@ -23,8 +24,9 @@ import { quiet } from "./parts.js";
 import { slowest, troubles } from "./requests.js";
 import { ring } from "./ring.js";
 import { revealSection, section, sectionLink } from "./sections.js";
+import { story } from "./story.js";
 import { Timeline } from "./timeline.js";
-import { isDown, isRestarting, verdict } from "./words.js";
+import { gravest, isDown, isRestarting, verdict, withoutAges } from "./words.js";
 
 /** Ages and the timeline move although nothing happens. */
 const TICK_MS = 1000;
@@ -92,19 +94,23 @@ function drawCluster() {
   known = { link, colourOf, chosen, draw, openCertificate, askKey, keyCounts: keyCounts(link), membership };
   const found = findCauses(known);
   const suffered = found.filter(isSuffered);
-  const said = verdict(link.views, link.gathered, link, suffered.length > 0 || dataLevel(link) !== "calm");
+  const loss = lossAnswer(link.views);
+  const isSuffering = suffered.length > 0 || loss !== null || dataLevel(link) !== "calm";
+  const said = verdict(link.views, link.gathered, link, isSuffering);
+  const told = story(link);
   const answered = answers(link, said.level, suffered);
-  render(page(answered, said, found), root);
+  render(page(answered, said, told, found), root);
   timeline.observe(root.querySelector(".timeline-picture"));
-  const level = answered[0].level === "calm" && suffered.length ? "watch" : answered[0].level;
+  const level = answered[1].level === "lost" ? answered[0].level : gravest([answered[0].level, answered[1].level]);
   document.title = `${TITLE_SIGNS[level]}${link.views.cluster} · ${link.views.node} · ZephyrCache`;
-  if (spoken.textContent !== said.spoken) spoken.textContent = said.spoken;
+  const speech = [loss && `${loss.text}.`, told && withoutAges(told.subject), said.spoken].filter(Boolean).join(" ");
+  if (spoken.textContent !== speech) spoken.textContent = speech;
 }
 
-function page(answered, said, found) {
+function page(answered, said, told, found) {
   return html`<div class="top-holder"></div>
     <main id="main">
-      ${banner(answered, said, known)}
+      ${banner(answered, said, told, known)}
       <div class="columns ${link.views.members.length > BESIDE_MEMBERS_MAX ? "stacked" : ""}">
         <div class="for-applications">
           ${causes(found, known)}

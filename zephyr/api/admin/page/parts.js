@@ -22,10 +22,10 @@ export function keyName(encoded) {
 }
 
 /** A button that opens the death certificate of a member. */
-export function why(member, known) {
+export function why(member, known, text = "why?") {
   const open = () => known.openCertificate(member);
   const more = spoken(` Death certificate of ${member}`);
-  return html`<button type="button" class="plain" @click=${open}>why?${more}</button>`;
+  return html`<button type="button" class="plain" @click=${open}>${text}${more}</button>`;
 }
 
 /** Words for screen readers, in place of a sign. */

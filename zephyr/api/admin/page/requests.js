@@ -16,6 +16,16 @@ const PHASES = [
   ["reply_s", "replying", "encoding, and earlier replies"],
 ];
 
+/** Reasons for which a valid request was not served (errors.py). All others are the application's own mistakes. */
+const FAILURES = new Set(
+  `unavailable outcome-unknown conflict not-ready deadline-passed clock-skew internal-error overloaded too-many-bodies
+  too-many-connections cannot-flush flush-unconfirmed`.split(/\s+/),
+);
+
+export function isFailure(row) {
+  return FAILURES.has(row.reason);
+}
+
 /** The refusals and failures of all nodes by command and reason, the most frequent of the last minute first. */
 export function troublesOf(gathered) {
   const rows = merged(gathered, "troubles", (row) => [row.protocol, row.command, row.reason]).map((group) => ({

@@ -77,6 +77,7 @@ const EVENTS = {
   "flush-proposed": ["F", "flush proposed"],
   flush: ["F", "keys flushed"],
   "ring-changed": ["◯", "ring changed"],
+  "data-lost": ["!", "data loss"],
   authority: ["a", "other witnesses"],
   "saving-unrecorded": ["H", "saves, although the ring does not show its stop"],
   "handing-off": ["H", "cannot keep its place"],
@@ -93,8 +94,14 @@ const FLUSH_KINDS = new Map([
   ["ring-record", "flush"],
 ]);
 const ONLY_FLUSH = /^number \d+ by \S+: an operator removed keys \(/;
-const GRAVE = new Set([
-  "member-dead",
+/** Red is kept for what hurts applications. A death need not, and has a colour of its own. */
+const EVENT_LEVELS = { "data-lost": "alarm", "member-dead": "dead" };
+const WATCHED = new Set([
+  "member-suspected",
+  "owner-unfit",
+  "udp-blocked",
+  "foreign-cluster",
+  "etcd-watch-ended",
   "registration-gone",
   "etcd-unreachable",
   "etcd-wiped",
@@ -104,12 +111,15 @@ const GRAVE = new Set([
   "settings-differ",
   "unusable-key",
 ]);
-const WATCHED = new Set(["member-suspected", "owner-unfit", "udp-blocked", "foreign-cluster", "etcd-watch-ended"]);
 
 /** A kind of event: its letter, what it means, how grave it is. Kinds of a later version have a letter of their own. */
 export function eventWords(kind) {
   const [letter, words] = EVENTS[kind] ?? [kind.slice(0, 1).toUpperCase() || "?", kind.replaceAll("-", " ")];
-  return { letter, words, level: GRAVE.has(kind) ? "alarm" : WATCHED.has(kind) ? "watch" : "calm" };
+  return { letter, words, level: EVENT_LEVELS[kind] ?? (WATCHED.has(kind) ? "watch" : "calm") };
+}
+
+export function gravest(levels) {
+  return LEVELS.find((level) => levels.includes(level)) ?? "calm";
 }
 
 export function sortedIds(ids) {
@@ -216,6 +226,11 @@ export function isGone(row) {
   return ["dead", "left"].includes(row.gossip.state) && !row.in_ring && row.etcd.state !== "registered";
 }
 
+/** A lease can outlast the member's place in the ring. */
+export function isDeadWithLease(row) {
+  return row.gossip.state === "dead" && row.etcd.state === "registered";
+}
+
 /** Whether a member is known not to run. */
 export function isDown(row) {
   return ["dead", "left"].includes(row.gossip.state) || isRestarting(row);
@@ -320,18 +335,22 @@ export function ringReason(ring) {
 }
 
 function memberLines(views, then, nodes) {
-  const lines = [];
+  const texts = new Map();
   for (const row of views.members) {
     const opinions = opinionsOn(row.id, nodes);
     const isSplit = opinions.size > 1 && !isGone(row) && !isRestarting(row);
     if (!isSplit && (row.verdict === "agree" || isToldOfAll(row, views))) continue;
-    const isGrave = row.in_ring && ["dead", "left"].includes(row.gossip.state) && !isRestarting(row);
+    const isMissed = row.in_ring && ["dead", "left"].includes(row.gossip.state) && !isRestarting(row);
     const said = stateOf(row.id, then);
     const what = row.verdict === "agree" ? "the members do not agree." : sentence(row.reason);
-    const who = isSplit ? ` ${bySide(opinions, views.node, said)}` : isGrave ? knownBy(opinions.get(said)) : "";
-    lines.push({ level: isGrave ? "alarm" : "watch", subject: row.id, text: `: ${what}${who}` });
+    const who = isSplit ? ` ${bySide(opinions, views.node, said)}` : isMissed ? knownBy(opinions.get(said)) : "";
+    texts.set(row.id, `: ${what}${who}`);
   }
-  return lines;
+  const doubted = views.members.filter(({ id }) => texts.has(id));
+  return [...grouped(doubted, ({ id }) => withoutAges(texts.get(id))).values()].map(([first, ...alike]) => {
+    const likewise = alike.length ? ` Likewise ${listed(alike)}.` : "";
+    return { level: "watch", subject: first, text: texts.get(first) + likewise };
+  });
 }
 
 /** While a node cannot reach etcd, the same is true of every living member: one sentence says so already. */
@@ -388,8 +407,7 @@ function differenceLines(then, nodes) {
   for (const [authority, ids] of grouped(others, (node) => node.views.authority ?? "nobody")) {
     const relies = ` ${ids.length > 1 ? "rely" : "relies"} on ${witnessWord(authority)}`;
     const text = `${relies}, ${then.node} on ${witnessWord(then.authority)}.`;
-    const level = authority === "none" ? "alarm" : "watch";
-    if (authority !== then.authority) lines.push({ level, subject: listed(ids), text });
+    if (authority !== then.authority) lines.push({ level: "watch", subject: listed(ids), text });
   }
   return lines;
 }
@@ -410,6 +428,7 @@ function otherRing(ring, ids, then) {
   return ` ${has} ${theirs}${reasonOfTheirs}, ${then.node} has ${ours}${reasonOfOurs}.`;
 }
 
+/** Key -> the ids of the nodes that have it. */
 function grouped(nodes, keyOf) {
   const found = new Map();
   for (const node of nodes) found.set(keyOf(node), [...(found.get(keyOf(node)) ?? []), node.id]);
@@ -420,7 +439,9 @@ function calmLine(views, nodes, isSuffering) {
   const owners = views.ring.owners.length;
   const who = owners === 1 ? "1 member owns all data" : `${owners} members, one ring`;
   const said = nodes.filter((node) => node.answered).length;
-  const witness = views.etcd.state === "off" ? "Gossip hears everybody." : "Etcd and gossip agree on every member.";
+  const leased = views.members.filter(isDeadWithLease).map((row) => row.id);
+  const etcd = leased.length ? `Etcd still lists ${listed(leased)}.` : "Etcd and gossip agree on every member.";
+  const witness = views.etcd.state === "off" ? "Gossip hears everybody." : etcd;
   const drained = views.ring.drained ?? [];
   const empty = drained.length ? ` ${listed(drained)} ${drained.length === 1 ? "is" : "are"} drained.` : "";
   const well = isSuffering ? "" : "All is well: ";
@@ -433,7 +454,9 @@ function calmLine(views, nodes, isSuffering) {
 
 /** A sentence without its durations. It is spoken again only when something else than time has changed. */
 export function withoutAges(text) {
-  return text.replace(/ (for|after) [\d.]+ (s|min|h|d)\b/g, "").replace(/ [\d.]+ (s|min|h|d) ago\b/g, "");
+  return text
+    .replace(/ (for|after) [\d.]+ (s|min|h|d)\b/g, "")
+    .replace(/( between .+? and)? [\d.]+ (s|min|h|d) ago\b/g, "");
 }
 
 /** The owners that joined and left between two lists; `before` is null if it is unknown. */
