@@ -23,7 +23,7 @@ from zephyr.telemetry.request_counts import RequestCounts
         ({"deleted": 4, "flushed": 4, "unknown": 4}, ""),
         (
             {"unknown": 9, "of a later release": 50},
-            "100 % of the misses are of keys that were never written, or went too long ago to tell",
+            "100 % of the misses are of keys that were never written, lost with their nodes, or gone too long to tell",
         ),
     ],
 )

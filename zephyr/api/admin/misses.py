@@ -14,7 +14,7 @@ CONCLUSIONS = (
     ("expired", 0.5, "expired keys; longer TTLs would help"),
     ("deleted", 0.5, "keys that clients have deleted"),
     ("flushed", 0.5, "keys under a flush"),
-    ("unknown", 0.5, "keys that were never written, or went too long ago to tell"),
+    ("unknown", 0.5, "keys that were never written, lost with their nodes, or gone too long to tell"),
 )
 """(cause, least share of the misses, words). The first that applies is drawn."""
 
