@@ -177,6 +177,16 @@ async def test_no_role_sees_a_secret_and_monitor_sees_no_text_of_clients():
         assert ("ALICE", "unknown-command") in await troubles(served, "read")
 
 
+async def test_the_debug_page_gets_the_notices_that_health_gives_the_same_role():
+    async with serving(tokens="file") as served:
+        served.api.commands.access.load(LINES)
+        await (await served.connect())("AUTH the-secret-of-write", *["alice"] * 30)
+        for role in ("monitor", "read"):
+            page, health = [await http(served, "GET", path, role) for path in ("/debug/cluster", "/cluster/health")]
+            assert json.loads(page)["notices"] == json.loads(health)["notices"] != []
+            assert (b"ALICE" in page) == (role == "read")
+
+
 @pytest.mark.parametrize(
     ("query", "detail"),
     [
