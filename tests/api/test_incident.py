@@ -35,6 +35,7 @@ SILENT = [(10, "member-suspected", "n3", "by n2"), (14, "member-dead", "n3", "de
 OUTAGE = [(30, "etcd-unreachable", "", "connection refused"), (34, "etcd-connected", "", "after 4.0 s")]
 CASES: dict[str, tuple[Entries, dict[str, Any]]] = {
     "a kill": (HEALED, {"kind": "exit", "began_unix_ms": 10_000, "gossip_s": 0.3, "etcd_s": 9, "healed_s": 6}),
+    "a later join": ([*HEALED, *ring(30, "n1, n2, n4")], {"healed_s": 6, "owners_left": 2}),
     "still copying": (HEALED[:-2], {"etcd_s": None, "healed_s": None}),
     "a change that keeps the dead": ([*killed(10, "n3"), *ring(11, "n1, n3")], {"healed_s": None}),
     "a second kill meanwhile": (

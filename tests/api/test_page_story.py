@@ -53,6 +53,7 @@ async def test_the_story_claims_only_what_the_nodes_know(new_page):
         (after_a_kill(uptime_s=5, incident=None), "and n2 and n3 refused no request."),
         (after_a_kill(copies_left_out=7), "The ring settled in 6.0 s."),
         (after_a_kill(incident=KILL | {"members": ["n2", "n3"]}), "n4 died 12 s ago, as n2 saw it."),
+        (after_a_kill(incident=KILL | {"owners_left": 2}), "The ring settled in 6.0 s."),
         (after_a_kill(incident=KILL | {"kind": "silence"}), "n4 went silent 12 s ago. From the first suspicion"),
     ):
         backend.pages |= Backend(document).pages

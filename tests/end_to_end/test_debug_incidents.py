@@ -19,7 +19,7 @@ WATCH_FOR_RED = """() => {
   setInterval(() => document.querySelectorAll("main [class]").forEach((it) => {
     if (!it.getBoundingClientRect().width) return;
     const { color, backgroundColor, fill, stroke } = getComputedStyle(it);
-    if ([color, backgroundColor, fill, stroke].some(isRed)) red.add(`${it.getAttribute("class")}: ${it.textContent}`);
+    if ([color, backgroundColor, fill, stroke].some(isRed)) red.add(it.parentNode.textContent);
   }), 500);
 }"""
 
@@ -86,6 +86,7 @@ async def test_three_kills_of_five_are_red_and_their_loss_stays_on_the_page(star
     assert load.failed
     assert "of the slots have no live copy" in await page.evaluate("[...red].join()")
     await expect(page.locator("#health")).to_contain_text("fewer members (2) than --replicas")
+    await expect(page.locator(".events")).to_contain_text("Data was lost")
 
     cluster.start(victims[0])
     await cluster.wait_ready(victims[0])
@@ -94,7 +95,7 @@ async def test_three_kills_of_five_are_red_and_their_loss_stays_on_the_page(star
     health = await cluster.json(victims[0], "/cluster/health")
     summary, banner = health["data_loss"]["reports"][-1]["summary"], await page.locator(".banner").inner_text()
     assert banner.count(summary) == 1
-    assert not re.search("All is well|No slot lost", banner)
+    assert not re.search("All is well|No slot lost|Healed", banner)
     await expect(page.locator("#health")).to_contain_text(summary)
     await page.press("#key", "Enter")
     await expect(page.locator(".key .answer")).to_contain_text("Its slot lost all its copies")

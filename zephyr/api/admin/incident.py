@@ -35,6 +35,8 @@ class _Incident:
     back_s: float | None = None
     healed_s: float | None = None
     """Until the ring had settled without the dead. One that returns to its place fetches its slots unseen."""
+    owners_left: int | None = None
+    """The size of that ring."""
 
 
 @dataclass
@@ -70,7 +72,8 @@ class _Reader:
         self._dead: dict[NodeId, _Signs] = {}
         self._ended_unix_ms: int | None = None
         """When the last of `_dead` was back or replaced."""
-        self._is_healed = False
+        self._owners_left: int | None = None
+        """The size of the ring then, if all were replaced."""
         self._owners: list[NodeId] | None = None
         self._is_settled = True
         self._outage = _Incident()
@@ -83,7 +86,9 @@ class _Reader:
         if self._dead and self._ended_unix_ms is None and self._is_settled:
             placed = [signs for member, signs in self._dead.items() if self._owners is None or member in self._owners]
             if all(signs.back for signs in placed):
-                self._ended_unix_ms, self._is_healed = entry.at_unix_ms, entry.source == "ring" and not placed
+                self._ended_unix_ms = entry.at_unix_ms
+                if entry.source == "ring" and not placed:
+                    self._owners_left = len(self._owners or ())
 
     def incident(self) -> _Incident:
         if not self._dead:
@@ -100,7 +105,8 @@ class _Reader:
             gossip_s=_longest_s(starts, [signs.declared for signs in dead]),
             etcd_s=_longest_s(starts, [signs.lease_ended for signs in dead]),
             back_s=_longest_s(firsts, [signs.back for signs in dead]),
-            healed_s=_longest_s([min(firsts)], [self._ended_unix_ms]) if self._is_healed else None,
+            healed_s=_longest_s([min(firsts)], [self._ended_unix_ms]) if self._owners_left else None,
+            owners_left=self._owners_left,
         )
 
     def _read_of_member(self, entry: TimelineEntry) -> None:
@@ -142,7 +148,7 @@ class _Reader:
         if self._ended_unix_ms is not None and self._ended_unix_ms < signs.first():
             self._dead = {}
         self._dead[member] = signs
-        self._ended_unix_ms, self._is_healed = None, False
+        self._ended_unix_ms = self._owners_left = None
 
 
 def _longest_s(starts: Iterable[int | None], ends: Iterable[int | None]) -> float | None:

@@ -540,7 +540,7 @@ INFO = _object(
     items_by_database=dict[str, int],
     incident=_object(
         kind=str | None, members=list[_Id], began_unix_ms=int | None, last_began_unix_ms=int | None,
-        gossip_s=float | None, etcd_s=float | None, back_s=float | None, healed_s=float | None,
+        gossip_s=float | None, etcd_s=float | None, back_s=float | None, healed_s=float | None, owners_left=int | None,
     ),
     state_file=_object(
         losses=list[str], waiting_values=int, waiting_for=list[_Id], problems=list[str], notices=list[str]

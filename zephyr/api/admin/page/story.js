@@ -5,6 +5,7 @@
  */
 
 import { shortage } from "./copies.js";
+import { reportsOf } from "./losses.js";
 import { isFailure } from "./requests.js";
 import { duration, isDown, listed } from "./words.js";
 
@@ -101,9 +102,12 @@ function ofReturn({ members, back_s: backS }) {
 
 /** Any node may be the first to know of a loss, or of a reason to doubt. */
 function hasKeptAllData(incident, { views, gathered }) {
-  const isEarlier = (report) => report.at_unix_ms < incident.began_unix_ms - 1000 * UNNOTICED_S;
   const all = [views, ...gathered.nodes.filter((node) => node.answered).map((node) => node.views)];
-  return all.every(({ data_loss: loss }) => loss?.assessed && loss.reports.every(isEarlier));
+  return all.every((each) => each.data_loss?.assessed && !reportsLoss(incident, each));
+}
+
+function reportsLoss(incident, views) {
+  return reportsOf(views).some((report) => report.at_unix_ms >= incident.began_unix_ms - 1000 * UNNOTICED_S);
 }
 
 /** Only a process that answers, and has run since before the incident, can vouch for its requests. */
@@ -123,10 +127,12 @@ function ofRequests({ members }, ageS, { views, gathered }) {
   return `${who} refused no ${vouching.flatMap(errorsOf).length ? "valid " : ""}request`;
 }
 
-/** A ring can settle with too few nodes, or too little memory, for all copies. */
-function ofHealing({ healed_s: healedS }, { views, gathered }) {
+/** A ring can settle without some data, or with too few nodes or too little memory for all copies. */
+function ofHealing(incident, { views, gathered }) {
+  const { healed_s: healedS, owners_left: ownersLeft } = incident;
   const isWhole =
-    views.ring.owners.length >= gathered.slots_by_copies.length - 1 &&
+    !reportsLoss(incident, views) &&
+    (ownersLeft ?? views.ring.owners.length) >= gathered.slots_by_copies.length - 1 &&
     !gathered.nodes.some(({ info }) => info?.copies_left_out);
   if (healedS !== null) return `${isWhole ? "Healed" : "The ring settled"} in ${duration(healedS)}`;
   return isWhole && !gathered.problems.length ? "Healed" : "";

@@ -62,7 +62,7 @@ export class Timeline {
 
   show(known) {
     const entries = withRingChanges(known.link.events.values());
-    const shown = this.#isAllListed ? entries : entries.filter((entry) => !BACKGROUND.has(entry.source));
+    const shown = this.#isAllListed ? entries : entries.filter(isNotable);
     const newest = shown.slice(-LISTED_MAX).reverse();
     const lost = known.link.lostEvents ? `${known.link.lostEvents} earlier entries are no longer kept` : "";
     const choose = (seconds) => () => {
@@ -127,6 +127,8 @@ export class Timeline {
     </svg>`;
   }
 }
+
+const isNotable = (entry) => !BACKGROUND.has(entry.source) || eventWords(entry.kind).level === "alarm";
 
 /** An event keeps its row, and so the focus and a click that has begun, when newer ones come above it. */
 const rowKey = (entry) => entry.sequence;
