@@ -12,7 +12,12 @@ from zephyr.api import errors
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(120)]
 
 NOW_MS = 1_800_000_000_000
-MEMBERS = (member("n1"), member("n2"), member("n3"), dead("n4", in_ring=False, verdict="agree"))
+MEMBERS = (
+    member("n1"),
+    member("n2"),
+    member("n3"),
+    dead("n4", in_ring=False, verdict="agree", etcd={"state": "absent"}),
+)
 KILL = {
     "kind": "exit", "members": ["n4"], "began_unix_ms": NOW_MS - 12_000, "last_began_unix_ms": NOW_MS - 12_000,
     "gossip_s": 0.3, "etcd_s": 9, "back_s": None, "healed_s": 6,

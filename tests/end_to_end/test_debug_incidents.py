@@ -75,7 +75,8 @@ async def test_three_kills_of_five_are_red_and_their_loss_stays_on_the_page(star
     for key in map(str, range(500)):
         if not {n1.id, n2.id} & {*(await cluster.json(n1, f"/debug/ring?key={key}"))["owners"]}:
             break
-    assert (await cluster.request(n1, "PUT", f"/kv/{key}", b"x"))[0] == 201
+    # For an owner that dies before it answers, n1 would keep the value as a hint.
+    assert (await cluster.request(n1, "PUT", f"/kv/{key}?w=all", b"x"))[0] == 201
 
     async def kill() -> None:
         for node in victims:
