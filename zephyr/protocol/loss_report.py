@@ -10,9 +10,9 @@ A set of slots is an integer with one bit for each slot.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from datetime import UTC, datetime
 from typing import Annotated, Final, Literal
 
+from msgpack import Timestamp
 from msgspec import DecodeError, Meta, Struct, ValidationError, msgpack
 
 from zephyr.config import MEMBERS_MAX, SLOTS
@@ -116,7 +116,7 @@ def _joined(one: LossReport, other: LossReport) -> LossReport:
 
 
 def _moment(unix_ms: int) -> str:
-    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    return f"{Timestamp(unix_ms // 1000).to_datetime():%Y-%m-%d %H:%M:%S} UTC"
 
 
 def _listed(nodes: tuple[NodeId, ...]) -> str:
