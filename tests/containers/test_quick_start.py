@@ -140,7 +140,8 @@ async def test_projects_with_ports_for_their_nodes_alone_run_side_by_side(new_ch
 @each_compose_in_full_runs
 async def test_with_the_overlays_tls_passes_through_and_keys_outlast_the_containers(new_checkout):
     checkout = new_checkout(PORTS="18411-18419", PROXY_PORT="18410", REDIS_PORTS="18420-18429", BIND="127.0.0.2")
-    overlays = ("proxy-port", "locked", "keep-state", "monitoring", "locked-monitoring")
+    checkout.variables |= {"PROXY_REDIS_PORT": "18409", "ZEPHYRCACHE_LOG_FORMAT": "console"}
+    overlays = ("proxy-port", "locked", "redis", "keep-state", "monitoring", "locked-monitoring")
     compose = " -f ".join([COMPOSE, *(f"deploy/{name}.yml" for name in overlays)])
     up = f"{compose} up -d --scale node=3 ready"  # Prometheus and Grafana have no stand-ins.
     curl = 'curl -fsS --cacert deploy/secrets/ca.crt --oauth2-bearer "$(cat deploy/secrets/app.token)"'
@@ -150,6 +151,7 @@ async def test_with_the_overlays_tls_passes_through_and_keys_outlast_the_contain
     (proxy,) = json.loads(await run("docker", "inspect", *await checkout.containers_of("proxy")))
     assert proxy["Mounts"] == []
     before = await checkout.containers_of("node")
+    assert re.search(r"started .*build=", await checkout.shell(f"docker logs {before[0]} 2>&1"))
     assert await checkout.shell(f"MEMORY=128MiB {up}; {curl}") == "bar"
     assert not set(before) & set(await checkout.containers_of("node"))
     await run("docker", "kill", (await checkout.nodes())[0].id)
