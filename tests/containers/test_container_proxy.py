@@ -37,6 +37,9 @@ class Connection:
     node: str = ""
     """The node that sent the last HTTP response."""
 
+    def abort(self) -> None:
+        self.writer.transport.abort()
+
     async def until(self, end: bytes) -> bytes:
         """Read up to these bytes. Return nothing if the connection ends first."""
         try:
@@ -83,8 +86,9 @@ class Proxy:
 
     async def connect(self, port: int = HTTP_PORT) -> Connection:
         reader, writer = await asyncio.open_connection(HOST, port, ssl=self.tls, limit=1 << 18)
-        self.stack.callback(writer.transport.abort)
-        return Connection(reader, writer, self.token)
+        connection = Connection(reader, writer, self.token)
+        self.stack.callback(connection.abort)  # This keeps the writer alive, which warns if it is collected while open.
+        return connection
 
     async def redis(self) -> Connection:
         connection = await self.connect(REDIS_PORT)
