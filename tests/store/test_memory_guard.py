@@ -1,6 +1,7 @@
 """The guard that lowers the store's limit when the process nears that of its container."""
 
 import asyncio
+import sys
 from unittest.mock import Mock
 
 import pytest
@@ -159,6 +160,16 @@ async def test_compaction_evicts_nothing_from_a_full_store(monkeypatch):
         store.expire(1000, 100)
     await compacting
     assert (store.items, store.memory.grace_bytes) == (400, 0)
+
+
+async def test_compaction_frees_the_names_that_the_interpreter_has_cached(monkeypatch):
+    """Each JSON decoder leaves such names behind, and each of them can pin an arena."""
+    process = Process(monkeypatch, Settings(memory=192 * MIB))
+    names = [f"name_{number}" for number in range(100)]
+    unshared = sum(map(sys.getrefcount, names))
+    assert not any(hasattr(process, name) for name in names)
+    await process.guard._compact(0)
+    assert sum(map(sys.getrefcount, names)) == unshared
 
 
 def test_the_limits_are_in_order_and_within_the_formula_at_each_size():

@@ -22,7 +22,6 @@ And it returns the pages of a state file as they are checked, because small entr
 from __future__ import annotations
 
 import asyncio
-import gc
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -216,7 +215,7 @@ class MemoryGuard:
         self._allow_for_moving(0)
         for compact in self._others:
             compact()
-        gc.collect()  # This empties the interpreter's lists of reusable objects, each of which may pin an arena.
+        heap.clear_interpreter_caches()
         log.info("compacted", resident_bytes_before=before_bytes, resident_bytes=heap.resident_bytes())
 
     def _allow_for_moving(self, size_bytes: int) -> None:

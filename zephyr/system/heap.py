@@ -5,6 +5,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import mmap
+import sys
 from pathlib import Path
 
 _STATM = Path("/proc/self/statm")
@@ -42,6 +43,19 @@ def private_bytes() -> int | None:
     except OSError:
         return None
     return (int(resident) - int(shared)) * mmap.PAGESIZE
+
+
+def clear_interpreter_caches() -> None:
+    """Free the small objects that only the interpreter holds. Each of them may pin an arena.
+
+    The attribute cache keeps up to 4,096 names, and C code makes a new name for each lookup. A full collection empties
+    the lists of reusable objects.
+    """
+    if sys.version_info >= (3, 13):
+        sys._clear_internal_caches()  # noqa: SLF001  # both are documented
+    else:
+        sys._clear_type_cache()  # noqa: SLF001
+    gc.collect()
 
 
 def trim() -> None:
