@@ -14,6 +14,7 @@ from zephyr.protocol.peer import Operation
 from zephyr.redis.requests import request_for
 from zephyr.replication.loss import audit
 from zephyr.replication.repair.anti_entropy import ROUND_S
+from zephyr.replication.repair.departed import DepartedSlots
 from zephyr.ring.slots import key_slot
 
 slow, thorough = pytest.mark.slow, pytest.mark.thorough
@@ -176,6 +177,22 @@ def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
     [after] = cluster.reports()
     assert before.lost
     assert (after.lost, after.at_risk) == (0, before.affected)
+
+
+@slow
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_a_slot_that_returns_to_a_former_owner_is_lost_only_if_that_has_dropped_it(is_dropped, monkeypatch):
+    cluster = started(1, replicas=1)
+    keys = cluster.acknowledged()
+    if not is_dropped:
+        monkeypatch.setattr(DepartedSlots, "ring_changed", lambda *_, **__: None)  # As if the ring never rested.
+    cluster.ids.append("n2")
+    cluster.heal()
+    moved = {key for key in keys if cluster.nodes()[0].ring.owners(key_slot(key)) == ("n2",)}
+    remove(cluster, "n2")
+    [report] = cluster.reports()
+    assert {report.state_of(key_slot(key)) for key in moved} == {"lost" if is_dropped else "at-risk"}
+    assert cluster.take_lost() & keys == (moved if is_dropped else set())
 
 
 @slow

@@ -116,7 +116,7 @@ class Repair:
 
     def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
         """Do one slice of each kind of work."""
-        self.departed.poll(ring)
+        self.audit.copies.forget(self.departed.poll(ring))
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done

@@ -92,7 +92,7 @@ class LossAudit:
         own_id, last = self._id, self._record
         if last is not None and last.cluster_id != record.cluster_id:
             last = None
-            self.copies.keep_only(())  # They have none of this cluster's writes.
+            self.copies.forget(range(SLOTS))
         holders = former if former is not None and record.step == "copy" else ring
         if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
             self.copies.leave_out(self._unheard)
@@ -111,6 +111,7 @@ class LossAudit:
         # A node that was removed keeps its data (`zephyr.replication.repair.departed`).
         if place is not None or (last is not None and last.is_handing_over(own_id)):
             self.copies.keep_only(owned)
+            self._corrected = ()  # A slot may have returned with its data.
         for slots in (self.open, self._due, self._deferred):
             slots.intersection_update(owned)
         if last is None and place is not None and place.founder == epoch:

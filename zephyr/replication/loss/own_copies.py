@@ -30,6 +30,8 @@ class OwnCopies:
         self._grades = bytearray(SLOTS)
         self._since_unix_ms = array("q", bytes(8 * SLOTS))
         """When each slot has ceased to be empty."""
+        self._departed: set[int] = set()
+        """The slots that this node no longer owns, and has not dropped yet."""
         self._refilled = 0
         """The set of the slots that were known to be lost at that time."""
         self._ceiling = THINNING
@@ -81,12 +83,19 @@ class OwnCopies:
         """Note that other owners have written without this node."""
         self._grades = self._grades.replace(bytes([COMPLETE]), bytes([THINNED]))
 
-    def keep_only(self, slots: Iterable[int]) -> None:
-        """Count all other slots as empty."""
-        grades = bytearray(SLOTS)
+    def keep_only(self, slots: set[int]) -> None:
+        """Count all other slots as empty. One that returns before the store has dropped it has data again."""
+        before, grades = self._grades, bytearray(SLOTS)
+        held = {slot for slot in self._store.occupied_slots() if before[slot] != EMPTY or slot in self._departed}
         for slot in slots:
-            grades[slot] = self._grades[slot]
-        self._grades = grades
+            grades[slot] = max(before[slot], PARTIAL if slot in held else EMPTY)
+        self._grades, self._departed = grades, held - slots
+
+    def forget(self, slots: Iterable[int]) -> None:
+        """Note that the store has none of the cluster's writes in these slots."""
+        for slot in slots:
+            self._grades[slot] = EMPTY
+            self._departed.discard(slot)
 
     def leave_out(self, members: Iterable[NodeId]) -> None:
         """Note that this node lacks copies that these members may have."""

@@ -54,13 +54,18 @@ class DepartedSlots:
         has_copies = is_settled and (is_member or self._is_emptied)
         self._unseen = deque(self._store.occupied_slots() if has_copies else ())
 
-    def poll(self, ring: Ring) -> None:
-        """Examine the next slots, and drop those that this node does not own."""
+    def poll(self, ring: Ring) -> list[int]:
+        """Examine the next slots, and drop those that this node does not own. Return the ones that are gone."""
+        dropped: list[int] = []
         keys = slots = 0
         while self._unseen and keys < SLICE_KEYS and slots < SLICE_SLOTS:
             slot = self._unseen[0]
             slots += 1
-            if self._id not in ring.owners(slot):
+            is_departed = self._id not in ring.owners(slot)
+            if is_departed:
                 keys += self._store.drop_slot(slot, SLICE_KEYS - keys)
             if keys < SLICE_KEYS:  # At the limit, a part of a large slot may remain.
                 self._unseen.popleft()
+                if is_departed:
+                    dropped.append(slot)
+        return dropped
