@@ -180,6 +180,34 @@ def test_owners_that_were_only_cut_off_turn_lost_into_may_have():
 
 
 @slow
+@pytest.mark.parametrize("end", [LossCluster.kill, LossCluster.stop])
+def test_a_removed_node_that_takes_over_a_deserted_ring_lacks_the_later_writes(end):
+    cluster = started(3)
+    cluster.split(["n3"])
+    cluster.until(lambda: (cluster.nodes()[0].record.ids, cluster.nodes()[0].record.step) == (("n1", "n2"), "settled"))
+    cluster.write_to_majorities()
+    end(cluster, ["n1", "n2"])
+    cluster.split([])
+    cluster.until(cluster.is_healed)
+    assert cluster.take_lost()
+    assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(("n1", "n2"), 1)]
+
+
+@slow
+@pytest.mark.parametrize("victims", [("n3",), ("n2", "n3")])
+def test_draining_nodes_that_take_over_count_as_the_owners_that_they_were(victims):
+    cluster = started(3)
+    cluster.simulation.copy_s = 1.0
+    for node_id in ("n1", "n2"):
+        cluster.simulation.drain(node_id, "n1", is_drained=True)
+    cluster.until(lambda: cluster.nodes()[0].record.ids == ("n3",))
+    cluster.kill(victims)
+    cluster.simulation.copy_s = 0.0
+    cluster.until(lambda: "n1" in cluster.nodes()[0].record.ids)
+    assert [(it.nodes, slot_share(it.at_risk)) for it in cluster.reports()] == [(victims, 1)] * (len(victims) - 1)
+
+
+@slow
 @pytest.mark.parametrize("is_dropped", [False, True])
 def test_a_slot_that_returns_to_a_former_owner_is_lost_only_if_that_has_dropped_it(is_dropped, monkeypatch):
     cluster = started(1, replicas=1)

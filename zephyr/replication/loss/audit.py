@@ -13,6 +13,8 @@ in a hand-over by the owners that remain. Each source sends the grade of its cop
 A copy that has lost data therefore counts as complete afterwards, so that one loss is reported once. The source's
 newest report travels with its grades, so the finding survives as long as anything that relies on them.
 
+Nodes that take over a ring whose members are all gone judge all their slots, by the owners in that ring.
+
 The processes that found a cluster are complete from the start. The ring record names them (`Place.founder`), which
 tells a first start from a restart of all nodes.
 """
@@ -55,8 +57,8 @@ class LossAudit:
         self._record: RingRecord | None = None
         self._holders = ring
         """The ring whose owners should have the data, with its dead members."""
-        self._predecessors: tuple[NodeId, ...] | None = None
-        """If this ring has replaced one without survivors: the members of that one."""
+        self._deserted: Ring | None = None
+        """The holders before a take-over, until its slots are judged."""
         self._grades: dict[NodeId, dict[int, int]] = {}
         """Source -> slot -> the grade that came with it."""
         self._unheard: set[NodeId] = set()
@@ -96,15 +98,14 @@ class LossAudit:
         holders = former if former is not None and record.step == "copy" else ring
         if self._unheard and holders.owners_per_slot < self._holders.owners_per_slot:
             self.copies.leave_out(self._unheard)
-        self._record, self._holders = record, holders
+        earlier_holders = self._holders
+        self._record, self._holders = record, holders if holders.members else earlier_holders
         self._versions = {item: version for item, version in self._versions.items() if record.owner_place(item)}
         place = record.owner_place(own_id)
         if place is None or last is None or place.since > last.number + 1:
             self.copies.interrupt()
         elif (last.places, last.shape, last.former) == (record.places, record.shape, record.former):
             return
-        if last is not None and record.former is None and set(last.holder_ids).isdisjoint(record.ids):
-            self._predecessors = _with_dead(last) or self._predecessors or ()
         owned = set(_slots_of(own_id, ring))
         if former is not None and record.former is not None and own_id not in record.former.lost:
             owned.update(_slots_of(own_id, former))
@@ -116,6 +117,11 @@ class LossAudit:
             slots.intersection_update(owned)
         if last is None and place is not None and place.founder == epoch:
             self.copies.complete(_slots_of(own_id, self._holders), (), now.unix_ms)
+        if last is not None and owned and record.former is None and set(last.ids).isdisjoint(record.ids):
+            self._deserted = earlier_holders
+            held = [slot for slot in owned if self.copies.is_audited(slot)]  # Rebalancing fetches only the others.
+            self.begin(held, is_hand_over=True)
+            self.end(set(held))
 
     # --- rebalancing ------------------------------------------------------------------------------------
 
@@ -163,16 +169,17 @@ class LossAudit:
             self._judge(slots, now)
         self.copies.complete(slots, self.log.reports, now.unix_ms)
         if self.is_idle:
-            self.open, self._due, self._grades, self._predecessors = set(), set(), {}, None
+            self.open, self._due, self._grades, self._deserted = set(), set(), {}, None
 
     def _judge(self, slots: set[int], now: Instant) -> None:
-        count = self._holders.owners_per_slot
+        holders = self._holders if self._deserted is None else self._deserted
+        count = holders.owners_per_slot
         write_quorum = min(self._write_quorum(count), count)
         affected: list[int] = []
         emptied: list[int] = []
         missing: set[NodeId] = set()
         for slot in slots:
-            owners = self._holders.owners(slot)
+            owners = holders.owners(slot)
             grades = [self._grade_at(owner, slot) for owner in owners]
             is_restart = self._id in owners and not self.copies.is_audited(slot)
             verdict = judge(grades, write_quorum, is_restart=is_restart)
@@ -182,7 +189,7 @@ class LossAudit:
             if verdict == "lost" and not has_data(self.copies.grade(slot)):  # Another new owner may have had some.
                 emptied.append(slot)
         if affected:
-            self._report(missing if self._predecessors is None else set(self._predecessors), affected, emptied, now)
+            self._report(missing, affected, emptied, now)
 
     def _grade_at(self, owner: NodeId, slot: int) -> int:
         if owner == self._id:
@@ -216,8 +223,3 @@ class LossAudit:
 
 def _slots_of(node_id: NodeId, ring: Ring) -> list[int]:
     return [slot for slot, owners in enumerate(ring.owners_of_range(range(SLOTS))) if node_id in owners]
-
-
-def _with_dead(record: RingRecord) -> tuple[NodeId, ...]:
-    """Return the members that should have the data, including those that have died during a ring change."""
-    return (*record.holder_ids, *record.holders.lost)

@@ -37,7 +37,7 @@ def judge(grades: list[int], write_quorum: int, *, is_restart: bool) -> Verdict:
     Copies that were left out after a ring change did not cause a loss in that change, but count at a later restart.
     """
     complete = grades.count(COMPLETE) + (0 if is_restart else grades.count(THINNING))
-    if complete > len(grades) - write_quorum or min(grades) >= SAVED:
+    if complete > len(grades) - write_quorum or min(grades, default=EMPTY) >= SAVED:
         return "intact"
     has_any = 2 * grades.count(SAVED) > len(grades) or any(has_data(grade) for grade in grades)
     return "at-risk" if has_any else "lost"
