@@ -18,6 +18,7 @@ from collections.abc import Hashable, Iterator
 from math import inf
 from typing import Final
 
+from zephyr.chaos.sim.loss_scenarios import SPREAD_S
 from zephyr.chaos.sim.operations.keys import Keys, ViolationError
 from zephyr.chaos.sim.operations.steps import (
     LASTING_PHASES,
@@ -147,6 +148,13 @@ class Play:
             self._judge_loss_reports()
 
     def _judge_loss_reports(self) -> None:
+        if self.keys.lost_with_nodes:
+            # The loss may have been found a moment ago. Until the report has spread, no node may rule it out.
+            for node in self.world.running().values():
+                status = node.status(self.world.instant()).data_loss
+                if status.is_assessed and not status.reports:
+                    raise ViolationError(f"silent: {node.settings.id} says that no data was lost")
+            self._wait(SPREAD_S)
         for node in self.world.running().values():
             reports = node.status(self.world.instant()).data_loss.reports
             if reports and not self.keys.lost_nodes:
