@@ -283,7 +283,7 @@ class LossRun(LossCluster):
 
     def _random_faults(self) -> None:
         simulation, rng = self.simulation, self.rng
-        faults = ("kill", "restart") * 3 + ("stop", "pause") + (("split", "etcd") if self._has_etcd else ())
+        faults = ("kill", "restart") * 3 + ("stop", "pause", "drain") + (("split", "etcd") if self._has_etcd else ())
         for _ in range(rng.randint(3, 9)):
             node_id, fault = rng.choice(self.ids if self._has_etcd else self.ids[1:]), rng.choice(faults)
             simulation.record("fault", f"{fault} {node_id}")
@@ -291,6 +291,8 @@ class LossRun(LossCluster):
                 simulation.start(node_id)
             elif fault == "stop":
                 simulation.leave(node_id)
+            elif fault == "drain":
+                simulation.drain(node_id, node_id, is_drained=True)
             elif fault == "pause":
                 simulation.pause(node_id, rng.choice(PAUSES_S))
             elif fault == "split":
@@ -306,6 +308,11 @@ class LossRun(LossCluster):
         self.switch_etcd(is_up=True)
         self.wait(max(PAUSES_S) + 1)
         self.until(lambda: all(node.member.state == "serving" for node in self.nodes()))
+        self.start_all()
+        self.until(lambda: not any(node.readiness() for node in self.nodes()))
+        for node_id in self.ids:
+            simulation.drain(node_id, self.ids[0], is_drained=False)
+        self.until(lambda: not any(node.is_drained for node in self.nodes()))
 
 
 def _told(reports: Iterable[LossReport]) -> list[str]:

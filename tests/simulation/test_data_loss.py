@@ -289,7 +289,7 @@ def test_nothing_is_claimed_below_cluster_version_6_and_the_upgrade_reports_noth
 
 
 @thorough
-@pytest.mark.parametrize("seed", range(1, 7))
+@pytest.mark.parametrize("seed", [*range(1, 7), pytest.param(100, id="a-source-dies-within-a-page")])
 def test_the_reports_of_a_random_run_match_its_losses(seed):
     assert run_case(Case("losses", seed=seed, nodes=3 + seed % 3)).failure == ""
 

@@ -143,8 +143,12 @@ class LossAudit:
     def take_grades(self, source: NodeId, version: RingVersion, grades: dict[int, int], now: Instant) -> None:
         """Note the slots that a source has sent in full, while it used the ring of this version."""
         self._versions[source] = version
+        self._grades.setdefault(source, {}).update({slot: grade for slot, grade in grades.items() if slot in self.open})
+        self.take_data(grades, now)
+
+    def take_data(self, grades: dict[int, int], now: Instant) -> None:
+        """Note that at least a part of these slots has arrived, from copies of these grades."""
         wanted, copies = {slot: grade for slot, grade in grades.items() if slot in self.open}, self.copies
-        self._grades.setdefault(source, {}).update(wanted)
         filled = [slot for slot, grade in wanted.items() if has_data(grade) or grade == copies.grade(slot) == SAVED]
         copies.receive(filled, self.log.reports, now.unix_ms)
 

@@ -370,6 +370,10 @@ class Rebalancing:
         is_complete = source.take(event, now)
         if self.transfers.left_out > left_out:
             self.audit.copies.leave_out([member.id for member in self.ring.members])
+        self.audit.log.add(source.loss_reports, now)
+        # These records stay, even if the source dies before the page counts.
+        size = self.transfers.store.size
+        self.audit.take_data({slot: grade for slot, grade in source.grades.items() if size(slot)}, now)
         if is_complete and source.version < self.version:
             source.caller.accept(now, min(now.monotonic_s - self._changed_s, OLDER_RING_RETRY_S))
             source.restart()
@@ -379,7 +383,6 @@ class Rebalancing:
         if is_complete:
             sent, held = source.complete(), self.transfers.held_ghosts
             sources.pass_on(sent)
-            self.audit.log.add(source.loss_reports, now)
             self.audit.take_grades(source.source, source.version, source.grades, now)
             self._end_audit_of(sent)
             for slot in sent if held.slots else []:
