@@ -22,7 +22,7 @@ from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.dumps import dump
 from zephyr.redis.replies import Array, Error, as_resp2
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 RELEASE = "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0"
 SWAP = "local v = redis.call('get', KEYS[1]) if v == ARGV[1] then redis.call('set', KEYS[1], ARGV[2]) end return v"

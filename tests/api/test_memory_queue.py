@@ -10,8 +10,8 @@ from zephyr.api._memory_queue import MemoryQueues
 from zephyr.api.queues import BEHIND_TRANSFERS_S_MAX, Stage, Waiter
 from zephyr.api.reservation import Reservation
 from zephyr.config import Settings
-from zephyr.protocol._accounts import MIB
-from zephyr.protocol._ledger import Ledger
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import MIB
 
 SETTINGS = Settings(id="n1", memory=192 * MIB)
 """One request can have 58 MiB."""

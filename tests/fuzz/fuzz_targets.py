@@ -44,7 +44,6 @@ from zephyr.peer.tls import PeerKeys, Session
 from zephyr.protocol import frames
 from zephyr.protocol import gossip as messages
 from zephyr.protocol import peer as peer_wire
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.identity import Identity
 from zephyr.protocol.keyring import Keyring
 from zephyr.protocol.limits import RING_RECORD_BYTES_MAX
@@ -52,6 +51,7 @@ from zephyr.protocol.model import RING_VERSION_BYTES, Member, UpdateRequest
 from zephyr.protocol.operations import OPERATIONS, ForwardUpdate, UpdateOutcome
 from zephyr.protocol.tokens import parse_tokens
 from zephyr.redis.replies import Error, pack_reply
+from zephyr.resources.ledger import Ledger
 from zephyr.ring.record import decode_record
 from zephyr.system.pauses import Pauses
 from zephyr.text import readers

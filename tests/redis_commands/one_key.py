@@ -6,9 +6,9 @@ from zephyr.redis.blocks import run_block
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error, opened, pack_reply, unpack_reply
 from zephyr.redis.requests import command_reply, replies_for, request_for
+from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.head import is_head
 from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.store.slices import Meter, Sliced
 from zephyr.updates.large_reads import Reading
 from zephyr.updates.updater import Base, Updater
 

@@ -8,7 +8,7 @@ import pytest
 
 from zephyr.redis import globs
 from zephyr.redis.globs import Glob
-from zephyr.store.slices import SLICE_WORK
+from zephyr.resources.slices import SLICE_WORK
 
 TOKENS = {b"a": b"a", b"b": b"b", b"?": b"ab*", b"[^a]": b"b*", b"\\*": b"*", b"[b-a]": b"ab", b"[]": b"", b"*": None}
 """Token -> the bytes of `NAMES` that it matches."""

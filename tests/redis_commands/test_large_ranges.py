@@ -6,10 +6,10 @@ import pytest
 from one_key import KEY, OneKey
 
 from zephyr.redis._types import pruning
+from zephyr.resources.slices import Meter, at_once
 from zephyr.store.large.body import empty_body
 from zephyr.store.large.head import NO_STATE, applying, base_of, is_head, pairs_in
 from zephyr.store.record import record_value
-from zephyr.store.slices import Meter, at_once
 
 COUNT = 2000
 

@@ -8,7 +8,7 @@ from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
 from zephyr.redis.missing import IN_SCRIPTS_OF_REDIS
 from zephyr.redis.replies import ACROSS_KEYS, TOO_LARGE, UNSUPPORTED, Error
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 VALUE_MAX = 1000
 REFUSED = {

@@ -8,7 +8,7 @@ from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis._lua.values import Copier
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error, LimitError
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 
 def words_for(script):

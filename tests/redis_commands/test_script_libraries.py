@@ -10,7 +10,7 @@ from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.blocks import objection
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 
 @pytest.fixture(scope="module")

@@ -8,7 +8,7 @@ from zephyr.api.resp.wire.encoding import encode
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import pack_reply, reply_bytes, unpack_reply
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 RESULTS = [
     "{double = 3.5}, {double = 3}, {double = -1/0}, {double = 0.1}, {double = 2^70}, {double = '1'}",

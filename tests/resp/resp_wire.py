@@ -12,9 +12,9 @@ from waiting import NEVER_S, WAIT_MAX_S
 from zephyr.api.resp.server import RedisApi
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings, parse_address
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Effect, TimerFired
 from zephyr.protocol.model import Outcome
+from zephyr.resources.ledger import Ledger
 from zephyr.runtime.driver import Driver
 from zephyr.telemetry.metrics import Metrics
 

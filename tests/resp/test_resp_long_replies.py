@@ -12,7 +12,7 @@ from zephyr.protocol.model import Failure
 from zephyr.redis import listings
 from zephyr.redis._types import combining
 from zephyr.redis.replies import Array, Error, Packed, opened, pack_reply, unpack_reply, unpacking_reply
-from zephyr.store.slices import Meter, at_once
+from zephyr.resources.slices import Meter, at_once
 from zephyr.system.heap import YOUNG_COLLECTIONS_MAX, YOUNG_COLLECTIONS_USUAL
 
 ITEMS = [b"%d" % number for number in range(10)]

@@ -9,8 +9,8 @@ from resp_wire import PATIENT, packed, serving
 from test_resp_replies import empty, fill
 from waiting import until
 
-from zephyr.protocol._accounts import MIB
 from zephyr.protocol.model import Failure
+from zephyr.resources.limits import MIB
 
 FIELDS = [b"%d" % number for number in range(30)]
 VALUE = bytes(100_000)

@@ -6,11 +6,11 @@ from math import inf
 import pytest
 
 from zephyr.config import Settings
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.calls import Calls
 from zephyr.protocol.events import TimerFired
 from zephyr.protocol.model import ReadRequest
 from zephyr.replication.requests import Requests, Waiter
+from zephyr.resources.ledger import Ledger
 from zephyr.runtime import driver
 from zephyr.runtime.driver import GATHER_MAX_S, GATHER_WAITING_MIN, Driver, now
 

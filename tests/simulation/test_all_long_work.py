@@ -9,8 +9,8 @@ from test_update_rounds import KEY
 
 from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, ReadRequest, SubscribeRequest, TrackRequest
 from zephyr.protocol.posts import CHANNEL
-from zephyr.store import _scheduler, slices
-from zephyr.store._scheduler import Kind
+from zephyr.resources import slices
+from zephyr.resources.scheduler import Kind
 
 SCALE = 100
 SLICE_WORK = slices.SLICE_WORK // SCALE
@@ -40,7 +40,7 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
 
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     for name in "SLICE_WORK", "TURN_WORK_MAX", "SHARE_WORK_MIN":
-        monkeypatch.setattr(_scheduler, name, getattr(_scheduler, name) // SCALE)
+        monkeypatch.setattr(scheduler, name, getattr(scheduler, name) // SCALE)
     spend = scheduler.spend
     monkeypatch.setattr(scheduler, "spend", lambda work: (turns.update({scheduler.turn: work}), spend(work)))
     flood = [scene.begin(here, block([b"hmget", KEY, *[*FIELDS][:100]])) for _ in range(100)]

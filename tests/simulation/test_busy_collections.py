@@ -11,8 +11,8 @@ from zephyr.protocol.operations import Batch, WriteRecord, call_of
 from zephyr.protocol.peer import Operation
 from zephyr.redis._types import pruning
 from zephyr.redis.dumps import reference_to
+from zephyr.resources import scheduler, slices
 from zephyr.ring.slots import key_slot
-from zephyr.store import _scheduler, slices
 from zephyr.store.large import body
 from zephyr.store.large.head import pack_step, state_of
 from zephyr.store.record import ValueType, head_extensions, pack_record, record_value
@@ -266,8 +266,8 @@ def test_many_steps_in_one_frame_take_several_turns(monkeypatch):
     scene = Large()
     node, now = scene.node(scene.third), scene.simulation.instant()
     monkeypatch.setattr(slices, "SLICE_WORK", 200_000)
-    monkeypatch.setattr(_scheduler, "TURN_WORK_MAX", 300_000)
-    monkeypatch.setattr(_scheduler, "SHARE_WORK_MIN", 50_000)
+    monkeypatch.setattr(scheduler, "TURN_WORK_MAX", 300_000)
+    monkeypatch.setattr(scheduler, "SHARE_WORK_MIN", 50_000)
     heads, made = following_heads(node, 100, now)
     calls = [call_of(WriteRecord(KEY, head)) for head in heads]
     node.serve_peer(Operation.MANY, Batch(tuple(calls)).encode(), node.view.version, now)

@@ -7,8 +7,8 @@ from test_update_rounds import KEY, Scene, increment, passed_over
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
 from zephyr.replication.large import body_reads
 from zephyr.replication.repair.restore import Restore
-from zephyr.store import _scheduler, slices
-from zephyr.store._scheduler import Kind, Worker
+from zephyr.resources import scheduler, slices
+from zephyr.resources.scheduler import Kind, Worker
 
 pytestmark = pytest.mark.slow
 anywhere = pytest.mark.parametrize("role", [pytest.param("first", marks=pytest.mark.thorough), "outsider"])
@@ -16,7 +16,7 @@ NAMES = [*FIELDS][:50]
 
 
 def keep_busy(scene, monkeypatch):
-    monkeypatch.setattr(_scheduler, "REST_S", 0.02)
+    monkeypatch.setattr(scheduler, "REST_S", 0.02)
     Worker(scene.node(scene.first).store.scheduler, Kind.BODIES, lambda _now: False).wake()
 
 
@@ -71,7 +71,7 @@ class Burst(Large):
     def __init__(self, monkeypatch, role="outsider", count=40, version=CLUSTER_VERSION_MAX):
         super().__init__()
         monkeypatch.setattr(slices, "SLICE_WORK", 100_000)
-        monkeypatch.setattr(_scheduler, "REST_S", 0.02)
+        monkeypatch.setattr(scheduler, "REST_S", 0.02)
         for node_id in self.simulation.nodes:
             self.node(node_id).calls.cluster_version = lambda: version
         self.coordinator = getattr(self, role)

@@ -11,8 +11,8 @@ from zephyr.redis import replies
 from zephyr.redis.replies import Error
 from zephyr.replication.updates import dispatch, fitness
 from zephyr.replication.updates.deciding import SHORT_TURNS_MAX
-from zephyr.store import _scheduler, slices
-from zephyr.store._scheduler import Kind
+from zephyr.resources import scheduler, slices
+from zephyr.resources.scheduler import Kind
 from zephyr.store.record import record_value
 from zephyr.updates.updater import Decision
 
@@ -35,7 +35,7 @@ class Slow(Large):
                 advance(decision)
 
         monkeypatch.setattr(Decision, "advance", counted)
-        monkeypatch.setattr(_scheduler, "REST_S", slice_s / 2)
+        monkeypatch.setattr(scheduler, "REST_S", slice_s / 2)
 
     def share(self, node_id, kind=Kind.LONG_UPDATES):
         return self.node(node_id).coordinator.scheduler.shares[kind]
@@ -188,7 +188,7 @@ def test_a_change_of_the_ring_between_two_slices_applies_the_command_once(monkey
 
 @pytest.mark.thorough
 def test_only_a_few_long_commands_hold_memory_and_all_end(scene, monkeypatch):
-    monkeypatch.setattr(_scheduler, "UNDER_WAY_MAX", 2)
+    monkeypatch.setattr(scheduler, "UNDER_WAY_MAX", 2)
     keys = [b"{%b}%d" % (KEY, number) for number in range(5)]
     results = [scene.begin(scene.outsider, block(hset(FIELDS, key))) for key in keys]
     scene.until(lambda: len(scene.share(scene.first).tasks) == len(keys))
@@ -214,7 +214,7 @@ def test_long_reads_take_turns_and_show_one_state(scene, monkeypatch, role):
 
 @pytest.mark.thorough
 def test_reads_beyond_the_work_of_a_turn_wait_for_the_next(scene, monkeypatch):
-    monkeypatch.setattr(_scheduler, "TURN_WORK_MAX", SLICE_WORK)
+    monkeypatch.setattr(scheduler, "TURN_WORK_MAX", SLICE_WORK)
     for node_id in scene.first, scene.outsider:
         results = [scene.begin(node_id, block([b"hget", KEY, name])) for name in [*FIELDS][:100]]
         scene.until(lambda: any(scene.share(owner, Kind.READS).tasks for owner in scene.owners(KEY)))

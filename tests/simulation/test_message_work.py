@@ -9,8 +9,8 @@ from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
 from zephyr.protocol.posts import CHANNEL, LOST, PATTERN
 from zephyr.redis.globs import Glob
-from zephyr.store import _scheduler
-from zephyr.store.slices import SLICE_WORK
+from zephyr.resources import scheduler
+from zephyr.resources.slices import SLICE_WORK
 
 LONG = b"a" * 1024
 COSTLY = tuple(b"*" + b"?" * 500 + b"%d*" % number for number in range(125))
@@ -33,7 +33,7 @@ class Busy(Cluster):
             glob._matcher = glob._matcher or True
             return glob.pattern == b"*" or name.endswith(glob.pattern.strip(b"*?"))
 
-        monkeypatch.setattr(_scheduler, "REST_S", TURN_S / 2)
+        monkeypatch.setattr(scheduler, "REST_S", TURN_S / 2)
         monkeypatch.setattr(Glob, "matches", counted_test)
 
     def turn(self):
@@ -112,7 +112,7 @@ def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
 @pytest.mark.slow
 def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch):
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
-    monkeypatch.setattr(_scheduler, "REST_S", 0.05)
+    monkeypatch.setattr(scheduler, "REST_S", 0.05)
     cluster.submit("n1", PublishRequest(numbered(1)))
     cluster.wait(8)
     assert (cluster.got, cluster.dropped) == ({1: [b"0"]}, {})
@@ -163,6 +163,6 @@ def test_a_question_about_many_long_names_takes_several_turns(cluster, publisher
 @anywhere
 def test_a_question_that_takes_too_long_fails_and_leaves_no_node_out(cluster, publisher, monkeypatch):
     cluster.add("n2", 1, CHANNEL, *[b"%1000d" % number for number in range(1000)])
-    monkeypatch.setattr(_scheduler, "REST_S", 0.1)
+    monkeypatch.setattr(scheduler, "REST_S", 0.1)
     outcome = cluster.ask(publisher, CensusRequest(CHANNEL, COSTLY[0]))
     assert (outcome.failure, "too long" in outcome.detail) == (Failure.OVERLOADED, True)

@@ -13,7 +13,7 @@ from zephyr.pubsub.farewell import Parting
 from zephyr.pubsub.inbox import Inbox
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import Watch
-from zephyr.store.slices import SLICE_WORK
+from zephyr.resources.slices import SLICE_WORK
 
 RECEIVE = Inbox.receive
 

@@ -8,7 +8,7 @@ from test_update_rounds import Scene
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
-from zephyr.store._scheduler import REST_S
+from zephyr.resources.scheduler import REST_S
 
 
 def keys_of(scene, owner, count):

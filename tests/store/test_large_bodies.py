@@ -8,8 +8,9 @@ import pytest
 from msgspec.msgpack import encode
 
 from zephyr.protocol.model import Instant
+from zephyr.resources import slices
+from zephyr.resources.slices import Meter, Sliced, at_once
 from zephyr.ring.slots import key_slot
-from zephyr.store import slices
 from zephyr.store.large import body as body_module
 from zephyr.store.large import ordered, sharing
 from zephyr.store.large.body import Snapshot, empty_body
@@ -17,7 +18,6 @@ from zephyr.store.large.head import NO_STATE, applying, changes_in, join_steps, 
 from zephyr.store.large.states import IDLE_MS
 from zephyr.store.large.steps import LOG_MS
 from zephyr.store.record import HybridLogicalClock, ValueType, head_extensions, pack_record, record_is_valid
-from zephyr.store.slices import Meter, Sliced, at_once
 from zephyr.store.store import Store
 
 NOW_MS, KEY = 1_700_000_000_000, b"key"

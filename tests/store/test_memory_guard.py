@@ -8,8 +8,8 @@ import pytest
 from test_full_store import Cache
 
 from zephyr.config import Settings
-from zephyr.protocol._accounts import least_total_bytes
-from zephyr.protocol._ledger import Ledger
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import least_total_bytes
 from zephyr.ring.slots import key_slot
 from zephyr.runtime import memory_guard
 from zephyr.store.record import HybridLogicalClock, pack_record

@@ -6,8 +6,8 @@ from fractions import Fraction
 
 from tools.reference.tables import with_table
 from zephyr.config import Settings
-from zephyr.protocol._accounts import BUFFERS, MIB, STORE_PARTS, ceilings, total_bytes_of
-from zephyr.protocol._ledger import Ledger
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import BUFFERS, MIB, STORE_PARTS, ceilings, total_bytes_of
 
 _EXAMPLES = [Settings(id="n1", memory=memory_mib * MIB) for memory_mib in (192, 1024)]
 

@@ -15,7 +15,7 @@ from zephyr.api import errors
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.queues import Queue, Stage, Waiter
 from zephyr.api.reservation import Reservation
-from zephyr.protocol._ledger import ClientAccount, Ledger
+from zephyr.resources.ledger import ClientAccount, Ledger
 from zephyr.system.clock import monotonic_s
 
 

@@ -27,7 +27,7 @@ from zephyr.api.faults import report_fault
 from zephyr.api.queues import Gate, Stage, Turn, Waiter, Window
 from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
-from zephyr.protocol._ledger import ClientAccount, Ledger
+from zephyr.resources.ledger import ClientAccount, Ledger
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 

@@ -37,8 +37,8 @@ from zephyr.api.faults import report_fault
 from zephyr.api.remains import Remains, has_client_closed
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
-from zephyr.protocol._ledger import ClientAccount
 from zephyr.protocol.model import Instant
+from zephyr.resources.ledger import ClientAccount
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Backlog, descriptor_of
 from zephyr.system.tasks import Tasks

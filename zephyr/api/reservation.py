@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from zephyr.protocol._ledger import ClientAccount
+from zephyr.resources.ledger import ClientAccount
 
 SMALL_BYTES: Final = 16 << 10
 """Size of a body or a response that each connection may hold without drawing on an account."""

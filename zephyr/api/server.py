@@ -16,9 +16,9 @@ from zephyr.api.http.limits import HttpLimits
 from zephyr.api.listener import Listener
 from zephyr.config import Settings, format_address
 from zephyr.node import Node
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.events import OperatorEvent
 from zephyr.protocol.model import Address, Instant
+from zephyr.resources.ledger import Ledger
 from zephyr.system.addresses import open_listener
 from zephyr.system.pauses import Pauses
 from zephyr.system.turn import TurnEnd

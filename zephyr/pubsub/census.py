@@ -20,7 +20,7 @@ from zephyr.protocol.peer import Status
 from zephyr.pubsub.peers import Peers
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.redis.globs import Glob
-from zephyr.store._scheduler import Kind, Scheduler, Worker
+from zephyr.resources.scheduler import Kind, Scheduler, Worker
 
 WAIT_S: Final = 1.0
 """The subscribers of a node that has not answered by then are left out."""

@@ -17,8 +17,8 @@ from zephyr.protocol.posts import CHANNEL, LOST, PATTERN, SHARD_CHANNEL, Post
 from zephyr.pubsub.peers import PATIENCE_S, Peers
 from zephyr.pubsub.subscribers import PUSH_WORK, Subscribers
 from zephyr.redis.globs import TEST_WORK
-from zephyr.store._scheduler import Kind, Scheduler, Worker
-from zephyr.store.slices import SLICE_WORK
+from zephyr.resources.scheduler import Kind, Scheduler, Worker
+from zephyr.resources.slices import SLICE_WORK
 
 RECEIVER_WORK: Final = 4096
 """The work of queueing an encoded message for one subscriber."""

@@ -17,7 +17,6 @@ from typing import Final
 
 from zephyr.config import Settings
 from zephyr.protocol import features
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.calls import Calls, Later, Services
 from zephyr.protocol.events import Effect
 from zephyr.protocol.model import (
@@ -42,7 +41,8 @@ from zephyr.pubsub.outbox import Outbox
 from zephyr.pubsub.peers import QUIET_S, Peers, stream_of
 from zephyr.pubsub.subscribers import Subscribers
 from zephyr.pubsub.watch import NO_MAJORITY, Watch
-from zephyr.store._scheduler import Scheduler
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 
 NO_RING: Final = "this node has no ring yet"
 

@@ -13,7 +13,6 @@ from math import inf
 from typing import Final
 
 from zephyr.config import Settings
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.events import PeerAnswered
 from zephyr.protocol.limits import BATCH_BYTES_MAX, BATCH_CALLS_MAX, transfer_s
 from zephyr.protocol.model import Failure, Instant, NodeId, Outcome
@@ -22,6 +21,7 @@ from zephyr.protocol.posts import Post
 from zephyr.pubsub.deliveries import Deliveries, Delivery
 from zephyr.pubsub.peers import KEPT_S, PATIENCE_S, QUIET_S, SPARE_S, Peers, age_ms
 from zephyr.pubsub.subscribers import Subscribers
+from zephyr.resources.ledger import Account
 
 POST_BYTES: Final = 256
 """Memory of a kept message beyond its channel and text."""

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from math import inf
 from typing import Final
 
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.posts import CHANNEL, NAME_BYTES_MAX, PATTERN, SHARD_CHANNEL
 from zephyr.pubsub.patterns import Patterns
 from zephyr.pubsub.peers import Peers
+from zephyr.resources.ledger import Account
 
 SUBSCRIPTION_BYTES: Final = 400
 """Memory of a subscription beyond its name, here and in its connection."""

@@ -23,10 +23,10 @@ from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.declaration import GROW, READ, Group, Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import OK, CommandError, Reply, UnsupportedError
+from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.entry import pack_entry
 from zephyr.store.large.head import standstill
 from zephyr.store.record import STEP_BYTES_MIN, VERSION_ZERO, ValueType, record_type
-from zephyr.store.slices import ITEM_WORK, Work
 
 DUMPS: Final = Group("Keys")
 BUSY: Final = "BUSYKEY Target key name already exists."

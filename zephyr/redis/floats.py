@@ -14,7 +14,7 @@ from typing import Final
 
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import CommandError
-from zephyr.store.slices import ITEM_WORK
+from zephyr.resources.slices import ITEM_WORK
 
 NOT_A_FLOAT: Final = "ERR value is not a valid float"
 TEXT_BYTES_MAX: Final = 5119

@@ -13,7 +13,7 @@ import re
 from typing import Final
 
 from zephyr.redis.replies import TooLargeError
-from zephyr.store.slices import Meter, Work
+from zephyr.resources.slices import Meter, Work
 
 PATTERN_BYTES_MAX: Final = 1024
 TEST_WORK: Final = 256

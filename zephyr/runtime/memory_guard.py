@@ -29,8 +29,8 @@ from typing import NamedTuple
 import structlog
 
 from zephyr.config import Settings
-from zephyr.protocol._accounts import excess_bytes, least_total_bytes
-from zephyr.protocol._ledger import Ledger
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import excess_bytes, least_total_bytes
 from zephyr.store.store import Store
 from zephyr.system import heap
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes

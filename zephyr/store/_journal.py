@@ -16,10 +16,10 @@ from itertools import islice
 from typing import Final
 
 from zephyr.config import KEY_BYTES_MAX
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.keys import DATABASES, Key, in_database, key_database, key_name
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.protocol.model import Version
+from zephyr.resources.ledger import Account
 from zephyr.store.record import VERSION_BYTES
 
 NAME_AT: Final = VERSION_BYTES + 2

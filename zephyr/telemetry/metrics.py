@@ -30,14 +30,14 @@ from zephyr.compat.metrics import OLD_METRIC_NAMES
 from zephyr.config import MEMBERS_MAX
 from zephyr.node import Node
 from zephyr.node.status import GossipStatus, NodeStatus
-from zephyr.protocol._accounts import BUFFERS
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.gossip import GossipState
 from zephyr.protocol.limits import GHOST_BYTES, memory_shares
 from zephyr.protocol.loss_report import slot_share
 from zephyr.protocol.model import Authority, ClusterView, Instant
 from zephyr.protocol.versions import release_of
 from zephyr.replication.requests import REQUESTS_MAX
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import BUFFERS
 from zephyr.store.endings import CAUSES
 from zephyr.system.cgroup import process_limit_bytes
 from zephyr.telemetry._causes import causes

@@ -11,8 +11,8 @@ from collections import Counter, OrderedDict
 from math import inf
 from typing import Final
 
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.model import Version
+from zephyr.resources.ledger import Account
 from zephyr.tracking._readers import Reader, Reason
 
 REPEAT_S: Final = 2.0

@@ -17,9 +17,9 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import NO_RING, Instant, Version
 from zephyr.protocol.operations import AskChanges, Changes, reply_of
 from zephyr.replication.jobs import Context
+from zephyr.resources.scheduler import Kind, Worker
 from zephyr.ring.transition import AnyRing
 from zephyr.store._journal import line_end, line_is_tombstone, line_key
-from zephyr.store._scheduler import Kind, Worker
 from zephyr.store.record import VERSION_BYTES
 from zephyr.tracking._feeds import SILENCE_S, Feed, Feeds
 from zephyr.tracking._source import Source

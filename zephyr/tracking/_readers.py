@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, Literal, TypeAlias, get_args
 
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.keys import Key, key_name
+from zephyr.resources.ledger import Account
 
 Reason: TypeAlias = Literal["change", "expiry", "age", "table-full", "unfollowed", "gap", "lost", "flush", "backlog"]
 REASONS: Final[tuple[str, ...]] = get_args(Reason)

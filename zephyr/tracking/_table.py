@@ -11,9 +11,9 @@ from heapq import heappop, heappush
 from math import inf
 from typing import Final
 
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
+from zephyr.resources.ledger import Account
 from zephyr.tracking._readers import Reader, Reason
 
 COPY_BYTES: Final = 380

@@ -26,8 +26,8 @@ from zephyr.protocol.requests import READ_AFTER_WRITE, READ_BEFORE_WRITE
 from zephyr.protocol.versions import needs_version
 from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.jobs import refused
+from zephyr.resources.scheduler import Kind, Worker
 from zephyr.ring.slots import key_slot
-from zephyr.store._scheduler import Kind, Worker
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix_ms, record_is_tombstone
 from zephyr.tracking._broadcast import Broadcast
 from zephyr.tracking._feeds import SILENCE_S, Feeds

@@ -16,8 +16,8 @@ from zephyr.protocol.requests import NO_SIGNAL, Signal
 from zephyr.redis.blocks import BRIEF_REPLY_BYTES_MAX, Block, has_brief_replies
 from zephyr.redis.dumps import lends, reference_in
 from zephyr.redis.replies import REFUSALS_MAX, Error, Reply, pack_reply, unpack_reply, unpacking_reply
+from zephyr.resources.slices import Meter, Work
 from zephyr.store.record import VERSION_BYTES, record_is_valid
-from zephyr.store.slices import Meter, Work
 
 UPDATE_BYTES: Final = 2 * KEY_BYTES_MAX
 """Upper bound for an update without its value and conditions, and for its outcome."""

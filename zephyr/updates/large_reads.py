@@ -28,10 +28,10 @@ from zephyr.redis.replies import (
     reply_bytes,
     unpack_reply,
 )
+from zephyr.resources.slices import Meter, Work
 from zephyr.store.entry import unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import without_change
-from zephyr.store.slices import Meter, Work
 from zephyr.updates.codec import decode_block
 
 PART_BYTES_USUAL: Final = 256 << 10

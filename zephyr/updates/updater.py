@@ -23,11 +23,11 @@ from zephyr.redis._types.large import Growth
 from zephyr.redis.blocks import BlockRun, has_script, objection, reply_bytes_max
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import Error
+from zephyr.resources.slices import SLICE_WORK
 from zephyr.store.endings import DELETION, retold
 from zephyr.store.entry import Entry, pack_entry, unpack_entry
 from zephyr.store.large.body import Body
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, pack_record
-from zephyr.store.slices import SLICE_WORK
 from zephyr.updates._peaks import peak_bytes
 from zephyr.updates.http import run_http
 
@@ -87,7 +87,7 @@ class Decision:
         self.outcomes: list[Outcome] = []
         """One for each update, or for the first ones if `ROUND_WORK_MAX` is used up."""
         self.work = 0
-        """That of the last slice, in the unit of `zephyr.store.slices`."""
+        """That of the last slice, in the unit of `zephyr.resources.slices`."""
         self.replaced_bytes = 0
         """Memory of the leaves and nodes that the updates have made again."""
         self.fault = ""

@@ -13,13 +13,13 @@ from typing import Final
 
 from zephyr.node import Node
 from zephyr.protocol import features
-from zephyr.protocol._ledger import Account
 from zephyr.protocol.model import Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Done, Fields, ShareScript, call_of
 from zephyr.redis._lua.interpreter import Interpreter, script_sha
 from zephyr.redis._lua.kinds import is_plainly_atomic
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.publishing import may_publish
+from zephyr.resources.ledger import Account
 
 SCRIPT_OVERHEAD_BYTES: Final = 256
 CLEARING_MAX: Final = 4

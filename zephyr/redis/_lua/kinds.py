@@ -38,7 +38,7 @@ from zephyr.redis.commands import COMMANDS
 from zephyr.redis.declaration import EVAL_RO, Words
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import AcrossKeysError, Error, LimitError
-from zephyr.store.slices import Work
+from zephyr.resources.slices import Work
 
 REMOVALS: Final = (b"del", b"unlink", b"zrem", b"srem")
 REHEARSALS_MAX: Final = 64

@@ -35,8 +35,8 @@ from zephyr.redis.replies import (
     one_line,
     opened,
 )
+from zephyr.resources.slices import Sliced, Work, is_work
 from zephyr.ring.slots import key_slot
-from zephyr.store.slices import Sliced, Work, is_work
 
 NAME_BYTES_MAX: Final = 64
 """Limit of a command's name in an error."""

@@ -9,7 +9,7 @@ from zephyr.protocol import features
 from zephyr.redis.arguments import INTEGER_MAX, INTEGER_MIN
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import DEPTH_MAX, CommandError, Error, LimitError, Reply, Typed, double_text, one_line
-from zephyr.store.slices import ITEM_WORK
+from zephyr.resources.slices import ITEM_WORK
 
 if HAS_LUA:
     from lupa.lua51 import lua_type

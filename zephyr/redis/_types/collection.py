@@ -10,10 +10,10 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.redis.replies import ITEM_BYTES, packed_bytes
+from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import RANKED_VALUE_BYTES
 from zephyr.store.record import ValueType, type_extension
-from zephyr.store.slices import ITEM_WORK, Meter, Work
 
 SCORE_BYTES: Final = RANKED_VALUE_BYTES
 PIECE_MEMBERS_MAX: Final = 1500

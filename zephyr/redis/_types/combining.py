@@ -13,7 +13,7 @@ from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from zephyr.redis.replies import OK, Array, Packed, Reply, pieces_of, reply_bytes
-from zephyr.store.slices import at_once
+from zephyr.resources.slices import at_once
 
 Combining: TypeAlias = Generator[None, None, Reply]
 Combine: TypeAlias = Callable[[list[Any]], Combining]

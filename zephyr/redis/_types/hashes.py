@@ -16,8 +16,8 @@ from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Gro
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import long_double, long_sum
 from zephyr.redis.replies import ITEM_BYTES, OK, ArityError, CommandError, Reply, reply_bytes
+from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.record import ValueType
-from zephyr.store.slices import ITEM_WORK, Work
 
 _decode: Final[Callable[[bytes], dict[bytes, bytes]]] = Decoder(dict[bytes, bytes]).decode
 

@@ -15,12 +15,12 @@ from zephyr.protocol.limits import step_bytes_max
 from zephyr.protocol.versions import needs_version
 from zephyr.redis._types.collection import Collection, Kind, Members, Ranked
 from zephyr.redis.replies import LimitError, StepTooLargeError, TooLargeError
+from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
 from zephyr.store.entry import Entry
 from zephyr.store.large.body import Body, Changes, empty_body
 from zephyr.store.large.head import NO_STATE, join_steps, pack_cut, pack_pair, pack_step, state_of, step_of
 from zephyr.store.large.ordered import LEAF_BYTES_MAX, LEAF_WORK
 from zephyr.store.record import ValueType, head_extensions
-from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 PACKED_MEMBER_BYTES: Final = 32
 """A member counts as at least this large for `--packed-max`, because decoding costs by the member."""

@@ -12,8 +12,8 @@ from zephyr.redis.arguments import SYNTAX_ERROR, count_of, index_span, integer
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, GROW, READ, WRITE, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, OK, CommandError, Reply, packed_bytes
+from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.record import ValueType
-from zephyr.store.slices import ITEM_WORK, Meter, Work
 
 MOVE_WORK: Final = 8
 """The work of moving an item within a list."""

@@ -17,8 +17,8 @@ from zephyr.redis._types.packed import PackedRanked
 from zephyr.redis.arguments import INTEGER_MAX, SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Packed, Reply, packed_bytes, reply_bytes
+from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.record import ValueType
-from zephyr.store.slices import ITEM_WORK, Work
 
 DRAW_WORK: Final = 32 * ITEM_WORK
 """The work of choosing one member at random."""

@@ -11,7 +11,7 @@ from msgspec.msgpack import Decoder, encode
 
 from zephyr.redis._types.collection import SCORE_BYTES, Kind, Members, Ranked
 from zephyr.redis.replies import ITEM_BYTES
-from zephyr.store.slices import ITEM_WORK
+from zephyr.resources.slices import ITEM_WORK
 
 decode_array: Final[Callable[[bytes], list[bytes]]] = Decoder(list[bytes]).decode
 

@@ -21,7 +21,7 @@ from zephyr.redis._types.members import rank_pieces
 from zephyr.redis._types.packed import PackedRanked
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, LimitError, packed_bytes
-from zephyr.store.slices import ITEM_WORK, Work
+from zephyr.resources.slices import ITEM_WORK, Work
 
 NAMED_BYTES_MAX: Final = 16 << 10
 """A range is short while the step would stay below this."""

@@ -12,7 +12,7 @@ from zephyr.redis.arguments import SYNTAX_ERROR, integer
 from zephyr.redis.draft import Draft
 from zephyr.redis.globs import STRETCH_BYTES, Glob
 from zephyr.redis.replies import CommandError, Reply
-from zephyr.store.slices import ITEM_WORK, Work
+from zephyr.resources.slices import ITEM_WORK, Work
 
 PAGE_COUNT: Final = 10
 PAGE_COUNT_MAX: Final = 1000

@@ -27,8 +27,8 @@ from zephyr.redis.arguments import SYNTAX_ERROR, count_of
 from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, Group
 from zephyr.redis.draft import Draft
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, packed_bytes
+from zephyr.resources.slices import ITEM_WORK, Work
 from zephyr.store.record import ValueType
-from zephyr.store.slices import ITEM_WORK, Work
 
 
 class _Set(Kind):

@@ -18,8 +18,8 @@ from zephyr.redis.declaration import FAST_GROW, FAST_READ, FAST_WRITE, READ, WRI
 from zephyr.redis.draft import Draft
 from zephyr.redis.floats import double
 from zephyr.redis.replies import ITEM_BYTES, Array, CommandError, Reply, double_text, packed_bytes
+from zephyr.resources.slices import ITEM_WORK, Meter, Work
 from zephyr.store.record import ValueType
-from zephyr.store.slices import ITEM_WORK, Meter, Work
 
 _ADD_OPTIONS: Final = (b"nx", b"xx", b"gt", b"lt", b"ch", b"incr")
 

@@ -12,7 +12,6 @@ from math import inf
 from typing import Final
 
 from zephyr.protocol import features
-from zephyr.protocol._ledger import NO_MEMORY
 from zephyr.protocol.calls import Later, Services
 from zephyr.protocol.events import AnswerPeer
 from zephyr.protocol.keys import Key
@@ -22,11 +21,12 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context
 from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.requests import REQUESTS_MAX
-from zephyr.store._scheduler import Deferred, Kind, Task
+from zephyr.resources.ledger import NO_MEMORY
+from zephyr.resources.scheduler import Deferred, Kind, Task
+from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body
 from zephyr.store.large.head import is_head, state_of
 from zephyr.store.record import record_is_valid
-from zephyr.store.slices import Meter, Sliced
 from zephyr.updates._peaks import decoded_bytes
 from zephyr.updates.large_reads import Part, Reading, reading_for
 

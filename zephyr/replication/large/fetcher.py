@@ -42,8 +42,8 @@ from zephyr.protocol.peer import Status
 from zephyr.replication import pacing
 from zephyr.replication.jobs import Context
 from zephyr.replication.pacing import PacedCaller
+from zephyr.resources.scheduler import Kind, Worker
 from zephyr.ring.slots import key_slot
-from zephyr.store._scheduler import Kind, Worker
 from zephyr.store.large.body import Snapshot
 from zephyr.store.large.head import NO_STATE, base_of, is_head, state_of
 from zephyr.store.large.holding import Holding, Lack

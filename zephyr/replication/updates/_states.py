@@ -21,7 +21,7 @@ from zephyr.replication.updates.lineage import Inquiry, is_applied
 from zephyr.replication.updates.phases import Accept, FastAccept, Prepare
 from zephyr.replication.write_states import OwnerState
 from zephyr.replication.writes import new_version, outbid
-from zephyr.store._scheduler import Kind
+from zephyr.resources.scheduler import Kind
 from zephyr.store.record import VERSION_BYTES, pack_record, record_is_tombstone, version_is_of_update
 from zephyr.updates.updater import Base, Decision
 

@@ -9,7 +9,7 @@ from typing import Final
 from zephyr.protocol.model import Instant
 from zephyr.replication.jobs import Context
 from zephyr.replication.updates._transitions import State
-from zephyr.store._scheduler import Deferred, Kind
+from zephyr.resources.scheduler import Deferred, Kind
 
 SMALL_RECORD_BYTES: Final = 4096
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from zephyr.protocol.model import Instant
 from zephyr.replication.updates._queue import QueuedUpdate, in_time
-from zephyr.store._scheduler import Task
+from zephyr.resources.scheduler import Task
 from zephyr.updates.updater import Decision
 
 SHORT_TURNS_MAX: Final = 3

@@ -19,7 +19,8 @@ from __future__ import annotations
 from collections.abc import Container
 
 from zephyr.protocol.keys import Key
-from zephyr.store._scheduler import Share
+from zephyr.resources.scheduler import Share
+from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body, Snapshot, empty_body
 from zephyr.store.large.head import (
     CHANGES_MAX,
@@ -40,7 +41,6 @@ from zephyr.store.large.sharing import Unfreed, unshared_bytes
 from zephyr.store.large.states import KEPT_BYTES, Link, States
 from zephyr.store.large.steps import Backlogs, Log
 from zephyr.store.record import record_value
-from zephyr.store.slices import Meter, Sliced
 
 
 class _Build:

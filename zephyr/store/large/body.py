@@ -15,8 +15,8 @@ from typing import Final, TypeAlias
 from mmh3 import mmh3_32_digest
 from msgspec.msgpack import Decoder, encode
 
+from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
 from zephyr.store.large.ordered import EMPTY, LEAF_ENTRIES_MAX, Loader, Ordered, bound_between
-from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 Changes: TypeAlias = dict[bytes, bytes | None]
 """Member -> its new value, or None to remove it."""

@@ -21,9 +21,9 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
+from zephyr.resources.slices import ITEM_WORK, Meter, Work, at_once
 from zephyr.store.large.body import Body, Changes, Span
 from zephyr.store.record import FLAG_LARGE, FLAGS_AT, HEADER_BYTES, STEP_BYTES_MIN, VERSION_ZERO, record_value_at
-from zephyr.store.slices import ITEM_WORK, Meter, Work, at_once
 
 NO_STATE: Final = VERSION_ZERO
 BODY_OVERHEAD_BYTES: Final = 640

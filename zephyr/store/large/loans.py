@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from zephyr.protocol._accounts import STORE_PARTS
+from zephyr.resources.limits import STORE_PARTS
 from zephyr.store.large.body import Body
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import Decoder, Encoder
 
-from zephyr.store.slices import ITEM_WORK, Meter, Work
+from zephyr.resources.slices import ITEM_WORK, Meter, Work
 
 LEAF_ENTRIES_MAX: Final = 32
 LEAF_BYTES_MAX: Final = 4096

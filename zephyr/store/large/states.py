@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from zephyr.protocol._accounts import STORE_PARTS
+from zephyr.resources.limits import STORE_PARTS
 from zephyr.store.large.body import Body
 from zephyr.store.large.ordered import EMPTY, Ordered
 from zephyr.store.large.sharing import Unfreed, unshared_bytes

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from zephyr.protocol._accounts import STORE_PARTS
+from zephyr.resources.limits import STORE_PARTS
 from zephyr.store.large.head import base_of, state_of
 from zephyr.store.large.holding import Holding, Lack
 from zephyr.store.large.states import KEPT_BYTES

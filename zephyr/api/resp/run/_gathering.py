@@ -27,7 +27,7 @@ from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteR
 from zephyr.redis.listings import compacted
 from zephyr.redis.replies import CommandError, Error, Reply, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
-from zephyr.store.slices import Work, at_once
+from zephyr.resources.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
 
 LIGHT_KEYS_MAX: Final = 32

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from zephyr.protocol._ledger import Account
+from zephyr.resources.ledger import Account
 from zephyr.system.clock import monotonic_s
 
 PUSH_OVERHEAD_BYTES: Final = 48

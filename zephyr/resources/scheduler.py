@@ -20,9 +20,9 @@ from enum import Enum
 from math import inf
 from typing import Any, Final
 
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.model import Instant
-from zephyr.store.slices import SLICE_WORK, Sliced, Work
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.slices import SLICE_WORK, Sliced, Work
 
 TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
 """No slice begins in a turn that has had this much work."""
@@ -77,6 +77,7 @@ class Deferred(Task):
         self._call = call
 
     def advance(self, now: Instant) -> bool:
+        """Make the call."""
         self._call(now)
         return True
 
@@ -99,9 +100,11 @@ class WorkTask(Task):
         self._sliced: Sliced[Any] | None = None
 
     def is_wanted(self, now: Instant) -> bool:
+        """Ask `on_turn`."""
         return self._on_turn(now)
 
     def advance(self, now: Instant) -> bool:
+        """Run one slice, and pass on the result after the last."""
         sliced = self._sliced = self._sliced or Sliced(self._begin())
         self._scheduler.spend(SLICE_WORK)
         if not sliced.advance():
@@ -110,6 +113,7 @@ class WorkTask(Task):
         return True
 
     def forget(self) -> None:
+        """Drop the work that is done so far."""
         self._sliced = None
 
 
@@ -130,6 +134,7 @@ class Worker(Task):
             self._scheduler.add(self._kind, self)
 
     def advance(self, now: Instant) -> bool:
+        """Run one slice, and leave the queue if no work is left."""
         self.is_queued = not self._run_slice(now)
         return not self.is_queued
 

@@ -4,10 +4,10 @@ from collections import Counter
 from math import inf
 
 from zephyr.config import Settings
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.model import Instant
-from zephyr.store._scheduler import REST_S, SHARE_WORK_MIN, TURN_WORK_MAX, Kind, Scheduler, Task
-from zephyr.store.slices import SLICE_WORK
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import REST_S, SHARE_WORK_MIN, TURN_WORK_MAX, Kind, Scheduler, Task
+from zephyr.resources.slices import SLICE_WORK
 
 
 class Loop(Scheduler):

@@ -1,4 +1,4 @@
-"""The ledger: every buffer of a node is an account under one total (`zephyr.protocol._accounts`).
+"""The ledger: every buffer of a node is an account under one total (`zephyr.resources.limits`).
 
 Bytes must fit under the ceiling of their account, and under the total. The end of the total is a *reserve*:
 
@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.config import Settings
-from zephyr.protocol._accounts import ceilings, reserve_bytes_of, total_bytes_of
 from zephyr.protocol.limits import SHARED_BYTES_MAX
+from zephyr.resources.limits import ceilings, reserve_bytes_of, total_bytes_of
 
 NO_MEMORY: Final = "it has no memory left for large commands"
 MODEST_PART: Final = 4

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from zephyr.config import Settings
-from zephyr.protocol._accounts import BUFFERS, MIB, excess_bytes
-from zephyr.protocol._ledger import Ledger
 from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.limits import BUFFERS, MIB, excess_bytes
 from zephyr.runtime.memory_guard import PRIVATE_BYTES
 
 
