@@ -9,6 +9,9 @@ from collections.abc import Callable
 
 from bench.keys import key_of, value_of
 from bench.rows import ROUNDS, Measured, median, rounded, row
+from zephyr.config import Settings
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.store.store import Store
@@ -28,6 +31,7 @@ def make_store(*, memory_bytes_max: int = 8 << 30, eviction: str = "slru", ghost
         ghosts_max=ghosts_max,
         eviction=eviction,
         slot_of=key_slot,
+        scheduler=Scheduler(Ledger(Settings())),
     )
 
 

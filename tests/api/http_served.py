@@ -28,6 +28,7 @@ from zephyr.config import Settings, parse_address
 from zephyr.node import Node
 from zephyr.protocol.events import CompleteRequest, CompleteSurvey, Event, Started, TimerFired
 from zephyr.protocol.model import AnyRequest, Instant, Member, Outcome, SurveyRequest
+from zephyr.resources.ledger import Ledger
 from zephyr.ring.slots import key_slot
 from zephyr.runtime.client_security import ClientSecurity
 from zephyr.store.record import (
@@ -268,7 +269,15 @@ async def serving(
 ) -> AsyncIterator[Served]:
     config = replace(Settings(id="n1", http="127.0.0.1:0"), **values)
     node, metrics = TappedNode(real_node, config), Metrics()
-    api = HttpApi(config, backend=node, dispatch=node.dispatched.append, now=clock, metrics=metrics, limits=limits)
+    api = HttpApi(
+        config,
+        backend=node,
+        dispatch=node.dispatched.append,
+        now=clock,
+        metrics=metrics,
+        limits=limits,
+        ledger=Ledger(config),
+    )
     await api.bind()
     api.serve(node.core)
     served = Served(api, node, metrics)
@@ -301,6 +310,7 @@ def a_member() -> Member:
 
 
 def _a_new_node(settings: Settings, ledger=None) -> Node:
+    ledger = ledger or Ledger(settings)
     return Node(replace(settings, etcd=()), a_member(), random.Random(1), _before(now(), START_STEPS), ledger)
 
 

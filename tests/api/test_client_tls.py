@@ -22,6 +22,7 @@ from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.errors import ConfigError
 from zephyr.etcd.tls import Certificates
+from zephyr.resources.ledger import Ledger
 from zephyr.runtime.client_security import ClientSecurity
 from zephyr.telemetry.metrics import Metrics
 
@@ -228,7 +229,7 @@ async def test_a_certificate_of_the_chain_that_expires_first_counts_but_stops_no
     expiry = datetime(2001, 1, 1, tzinfo=UTC)
     expired = files.ca.issue_cert("intermediate", not_after=expiry).cert_chain_pems[0].bytes()
     settings = Settings(**files.tls_settings, etcd_cert=str(files.cert), etcd_key=str(files.key))
-    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics())
+    api = HttpApi(settings, backend=None, dispatch=id, now=now, metrics=Metrics(), ledger=Ledger(settings))
     security = ClientSecurity(settings, api)
     watch = asyncio.create_task(security.watch())
     files.cert.write_bytes(files.cert.read_bytes() + expired)

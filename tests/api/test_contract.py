@@ -25,6 +25,7 @@ from zephyr.api.limits import TTL_MS_MAX
 from zephyr.config import Settings
 from zephyr.protocol.limits import TRANSFER_BYTES_PER_S
 from zephyr.protocol.model import Condition, Failure, Outcome, ReadRequest, UpdateRequest, WriteRequest
+from zephyr.resources.ledger import Ledger
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.system.pauses import Pauses
 from zephyr.telemetry.metrics import Metrics
@@ -646,7 +647,8 @@ def test_a_large_value_has_more_time_unless_the_client_named_its_own(query, valu
     write.value = bytes(value_bytes)
     node = TappedNode()
     node.decide = lambda _request: Outcome()
-    commands = Commands(Settings(id="n1", value_max=64 << 20), node, now, Metrics(), Pauses())
+    settings = Settings(id="n1", value_max=64 << 20)
+    commands = Commands(settings, node, now, Metrics(), Pauses(), ledger=Ledger(settings))
     commands.node = node.started()
     commands.submit(commands.admission.new_caller(commands.access.anonymous), write, now(), print)
     assert write.timeout_s == timeout_s

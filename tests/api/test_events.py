@@ -20,6 +20,7 @@ from zephyr.node.timeline import TIMELINE_MAX
 from zephyr.protocol.events import DatagramReceived, DrainRequested, EvictionRequested, Started
 from zephyr.protocol.gossip import Dead, Packet, Suspect
 from zephyr.protocol.model import Instant, Member, TimelineEntry
+from zephyr.resources.ledger import Ledger
 from zephyr.ring.record import ClusterShape, Orders, Place, first_record
 
 
@@ -272,7 +273,8 @@ async def test_head_asks_for_no_events():
 
 def a_witness() -> tuple[Node, float]:
     """Return a node without etcd that knows n2, n3 and n4, and the second it lives in."""
-    node = Node(Settings(id="n1", etcd=()), a_member(), random.Random(1), Instant(0.0, 1_000_000))
+    settings = Settings(id="n1", etcd=())
+    node = Node(settings, a_member(), random.Random(1), Instant(0.0, 1_000_000), Ledger(settings))
     others = [Member(f"n{number}", f"h{number}:1", f"h{number}:2", f"h{number}:3", 1) for number in (2, 3, 4)]
     node.swim.assume(others, Instant(0.0, 1_000_000))
     node.handle(Started(), Instant(0.0, 1_000_000))
@@ -365,7 +367,8 @@ async def test_no_death_and_no_id_are_404():
 
 def a_node_in_a_ring() -> Node:
     """A node whose ring has n1 and n2, and that has no objection to the removal of n2."""
-    node = Node(Settings(id="n1"), a_member(), random.Random(1), now())
+    settings = Settings(id="n1")
+    node = Node(settings, a_member(), random.Random(1), now(), Ledger(settings))
     node._rings.view = changed(node.view, owners=("n1", "n2"))
     node.eviction_objection = lambda node_id: "" if node_id == "n2" else f"{node_id} is not in the ring"
     return node

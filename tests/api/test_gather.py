@@ -28,6 +28,7 @@ from zephyr.gossip.certificate import Stub
 from zephyr.node import Node
 from zephyr.protocol.model import MemberView
 from zephyr.protocol.operations import PageText, bad_request
+from zephyr.resources.ledger import Ledger
 
 VIEWS = {"node": "n2", "authority": "both", "ring": {"digest": "00", "owners": ["n2"]}, "members": []}
 SHORT_S = 0.4
@@ -43,7 +44,8 @@ def a_row(node_id: str, http: str, **values: Any) -> MemberView:
 
 def a_node(*rows: MemberView) -> Node:
     """A node n1 whose member list has these rows besides its own."""
-    node = Node(Settings(id="n1", etcd=()), a_member(), random.Random(1), now())
+    settings = Settings(id="n1", etcd=())
+    node = Node(settings, a_member(), random.Random(1), now(), Ledger(settings))
     mine = a_row("n1", "127.0.0.1:1")
     node._rings.view = replace(node.view, members=(mine, *rows), owners=tuple(row.member.id for row in (mine, *rows)))
     return node

@@ -21,6 +21,7 @@ from zephyr.api.server import HttpApi
 from zephyr.compat import routes as old_routes
 from zephyr.config import Settings
 from zephyr.protocol.model import Instant
+from zephyr.resources.ledger import Ledger
 from zephyr.telemetry.metrics import Metrics
 
 DOCUMENT = openapi.document(Settings(id="n1"))
@@ -76,7 +77,15 @@ def test_every_path_is_described_and_no_other(free_standing_api):
 @pytest.fixture
 def free_standing_api() -> HttpApi:
     backend = create_autospec(Backend, instance=True)
-    return HttpApi(Settings(id="n1"), backend=backend, dispatch=print, now=lambda: Instant(0.0, 0), metrics=Metrics())
+    settings = Settings(id="n1")
+    return HttpApi(
+        settings,
+        backend=backend,
+        dispatch=print,
+        now=lambda: Instant(0.0, 0),
+        metrics=Metrics(),
+        ledger=Ledger(settings),
+    )
 
 
 def test_every_problem_is_described_where_it_may_happen():

@@ -12,6 +12,7 @@ from api.http_served import TappedNode, now
 from zephyr.api.server import HttpApi
 from zephyr.config import Settings
 from zephyr.protocol.model import FlushRequest
+from zephyr.resources.ledger import Ledger
 from zephyr.telemetry.metrics import Metrics
 
 HEAD = re.compile(rb"HTTP/1\.1 \d{3} [\w' -]*(?=\r\n).*?(?=\r\n\r\n)", re.DOTALL)
@@ -71,7 +72,10 @@ async def exchange(api: HttpApi, *pieces: bytes) -> list[int]:
 def server() -> tuple[asyncio.AbstractEventLoop, HttpApi, TappedNode]:
     loop, backend = asyncio.new_event_loop(), TappedNode()
     atexit.register(loop.close)
-    api = HttpApi(Settings(id="n1"), backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics())
+    settings = Settings(id="n1")
+    api = HttpApi(
+        settings, backend=backend, dispatch=lambda _: None, now=now, metrics=Metrics(), ledger=Ledger(settings)
+    )
     api.serve(backend.started())
     loop.run_until_complete(api.pages.start())
     return loop, api, backend

@@ -25,6 +25,7 @@ from zephyr.protocol.limits import frame_bytes_max
 from zephyr.protocol.model import PROTOCOL_MAX, PROTOCOL_MIN, Address, Member, NodeId
 from zephyr.protocol.operations import Relay
 from zephyr.protocol.peer import Frame, Hello, Operation, Request, Status
+from zephyr.resources.ledger import Ledger
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 
@@ -95,7 +96,7 @@ class Node:
             cluster=lambda: self.identity,
             serves_version_1=lambda: self.serves_version_1,
         )
-        return PeerTransport(self.settings, host, random.Random(7))
+        return PeerTransport(self.settings, host, random.Random(7), Ledger(self.settings))
 
     async def start(self, address: Address = ANY_PORT) -> Node:
         self.settings = replace(self.settings, peer=address)

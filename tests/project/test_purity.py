@@ -32,6 +32,7 @@ PROGRAM = textwrap.dedent(
     )
     from zephyr.protocol.model import Instant, Member, Outcome, ReadRequest, WriteRequest
     from zephyr.node import Node
+    from zephyr.resources.ledger import Ledger
 
     clock = [0.0]
     def now():
@@ -39,7 +40,8 @@ PROGRAM = textwrap.dedent(
         return Instant(clock[0], 1_700_000_000_000 + int(clock[0] * 1000))
 
     member = Member("n1", "h:1", "h:2", "h:3", 1)
-    node = Node(Settings(id="n1"), member, random.Random(1), now())
+    settings = Settings(id="n1")
+    node = Node(settings, member, random.Random(1), now(), Ledger(settings))
     assert ReadSnapshot() in node.handle(Started(), now())
     effects = node.handle(EtcdSnapshotRead(1, ()), now())
     assert GrantLease(10) in effects

@@ -13,6 +13,7 @@ from zephyr.node import Node
 from zephyr.protocol.events import DatagramReceived, Started, TimerFired
 from zephyr.protocol.gossip import Alive, Dead, Packet
 from zephyr.protocol.model import Instant, Member
+from zephyr.resources.ledger import Ledger
 
 NOW = Instant(1.0, 1_700_000_000_000)
 
@@ -22,7 +23,8 @@ def member(node_id: str) -> Member:
 
 
 def a_node() -> Node:
-    node = Node(Settings(id="me", etcd=(), memory=1 << 24), member("me"), random.Random(1), NOW)
+    settings = Settings(id="me", etcd=(), memory=1 << 24)
+    node = Node(settings, member("me"), random.Random(1), NOW, Ledger(settings))
     node.handle(Started(), NOW)
     node.handle(DatagramReceived("a:2", Packet("a", 1, (Alive(member("a"), 0), Alive(member("b"), 0)))), NOW)
     while node.deadline() <= NOW.monotonic_s:

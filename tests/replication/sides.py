@@ -14,6 +14,8 @@ from zephyr.replication.coordinator import Coordinator
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
 from zephyr.replication.replica import Replica
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.ring import Ring, RingMember, build_ring
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_ZERO, HybridLogicalClock, pack_record, record_version
@@ -36,7 +38,7 @@ def ring(*ids: str, replicas: int = 3):
 def empty_store(memory: int = 64 << 20, ghosts: int = 1000, tombstone_bytes: int = 1 << 20) -> Store:
     return Store(
         memory_bytes_max=memory, tombstone_bytes_max=tombstone_bytes, tombstone_grace_ms=3_600_000, ghosts_max=ghosts,
-        eviction="slru", slot_of=key_slot,
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
     )  # fmt: skip
 
 

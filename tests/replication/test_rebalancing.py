@@ -29,6 +29,7 @@ from zephyr.protocol.peer import Operation, Status
 from zephyr.replication import pacing
 from zephyr.replication.repair.rebalancing import SCAN_SLOTS, Rebalancing
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.resources.ledger import Ledger
 from zephyr.ring.record import ClusterShape, Place, first_record
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
@@ -574,7 +575,8 @@ class Loner:
 
     def __init__(self) -> None:
         self.members = {node_id: Member(node_id, "h:1", "h:2", "h:3", epoch=1) for node_id in ("n1", *"abcde")}
-        self.node = Node(Settings(id="n1", etcd=(), memory=1 << 24), self.members["n1"], random.Random(1), at(1))
+        settings = Settings(id="n1", etcd=(), memory=1 << 24)
+        self.node = Node(settings, self.members["n1"], random.Random(1), at(1), Ledger(settings))
         self.second = 1.0
         self.node.handle(Started(), at(1))
         self.settle(1)

@@ -7,8 +7,11 @@ from itertools import pairwise
 import pytest
 from msgspec.msgpack import encode
 
+from zephyr.config import Settings
 from zephyr.protocol.model import Instant
 from zephyr.resources import slices
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 from zephyr.resources.slices import Meter, Sliced, at_once
 from zephyr.ring.slots import key_slot
 from zephyr.store.large import body as body_module
@@ -176,7 +179,13 @@ class Writer:
 
 def make_store(size_bytes):
     limits = {"tombstone_bytes_max": 10_000, "tombstone_grace_ms": 1000, "ghosts_max": 100}
-    return Store(memory_bytes_max=size_bytes, eviction="slru", slot_of=key_slot, **limits)
+    return Store(
+        memory_bytes_max=size_bytes,
+        eviction="slru",
+        slot_of=key_slot,
+        scheduler=Scheduler(Ledger(Settings())),
+        **limits,
+    )
 
 
 def test_the_log_and_past_states_stay_within_their_share_and_end():

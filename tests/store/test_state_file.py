@@ -5,12 +5,14 @@ from zlib import crc32
 
 import pytest
 
-from zephyr.config import SLOTS
+from zephyr.config import SLOTS, Settings
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.model import FlushMark
 from zephyr.protocol.pages import unpack_page
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record
 from zephyr.store.state_file import ENTRY_BYTES_MIN, MAGIC, SMALL_PAGE_BYTES, StateReader, StateWriter
@@ -26,7 +28,7 @@ HEAD_BYTES = 17
 def filled(values):
     store = Store(
         memory_bytes_max=64 << 20, tombstone_bytes_max=1 << 20, tombstone_grace_ms=60_000, ghosts_max=100,
-        eviction="slru", slot_of=key_slot,
+        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
     )  # fmt: skip
     records = {
         key: pack_record(CLOCK.stamp(NOW_MS), value or b"", tombstone=not value) for key, value in values.items()

@@ -5,8 +5,10 @@ from sys import getsizeof
 
 import pytest
 
-from zephyr.config import SLOTS
+from zephyr.config import SLOTS, Settings
 from zephyr.protocol.model import Applied, FlushMark
+from zephyr.resources.ledger import Ledger
+from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.memory import COLD_FILL_MAX
@@ -35,6 +37,7 @@ def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 
         ghosts_max=ghosts,
         eviction=policy,
         slot_of=key_slot,
+        scheduler=Scheduler(Ledger(Settings())),
     )
 
 

@@ -41,10 +41,10 @@ class HttpApi:
         dispatch: Callable[[OperatorEvent], None],
         now: Callable[[], Instant],
         metrics: Metrics,
+        ledger: Ledger,
         limits: HttpLimits | None = None,
         pauses: Pauses | None = None,
         turn: TurnEnd | None = None,
-        ledger: Ledger | None = None,
     ) -> None:
         self._limits = limits or HttpLimits(idle_s=settings.idle_timeout)
         self.commands = Commands(settings, backend, now, metrics, pauses or Pauses(), turn=turn, ledger=ledger)

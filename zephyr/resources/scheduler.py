@@ -170,6 +170,7 @@ class Scheduler:
     """The allowance and the run queue of one node."""
 
     def __init__(self, ledger: Ledger) -> None:
+        self.ledger = ledger
         self.account = ledger.accounts["work"]
         self.turn = 0
         self.work = 0
@@ -183,7 +184,6 @@ class Scheduler:
         self._due_s = -inf
         """Monotonic second at which the rest begins or ends. -inf until the turn has ended."""
         self._is_resting = self._is_running = False
-        self._ledger = ledger
         self._reserved: dict[Task, int] = {}
         self._unreserved: dict[Task, tuple[Kind, int]] = {}
         """The tasks that wait for memory, in order, each with its peak."""
@@ -214,7 +214,7 @@ class Scheduler:
         tasks.append(task)
 
     def _reserves(self, task: Task, peak_bytes: int) -> bool:
-        if self._ledger.reserves_work(peak_bytes):
+        if self.ledger.reserves_work(peak_bytes):
             self._reserved[task] = peak_bytes
         return task in self._reserved
 
@@ -235,7 +235,7 @@ class Scheduler:
             elif is_next := is_next and self._reserves(task, peak_bytes):
                 del self._unreserved[task]
                 self.shares[kind].tasks.append(task)
-        self._ledger.waiting_tasks = len(self._unreserved)
+        self.ledger.waiting_tasks = len(self._unreserved)
 
     def is_busy(self) -> bool:
         """Return whether the node has more work than one turn allows."""
