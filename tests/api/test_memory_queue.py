@@ -12,6 +12,7 @@ from zephyr.api.reservation import Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import MIB
+from zephyr.resources.request_policy import take
 
 SETTINGS = Settings(id="n1", memory=192 * MIB)
 """One request can have 58 MiB."""
@@ -44,7 +45,7 @@ class Request:
         elif self.state == "running":
             name, mebibytes = self.steps.pop(0)
             queue = getattr(self.world.memory, name)
-            if not queue.account.take(self.holder, int(mebibytes * MIB)):
+            if not take(queue.account, self.holder, int(mebibytes * MIB)):
                 self.state = "waiting"
                 waiter = Waiter(
                     bool, self.resume, lambda no: self.end(no.problem.name), World.now_s, 2, self.is_patient

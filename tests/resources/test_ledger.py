@@ -8,6 +8,7 @@ from zephyr.config import Settings
 from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import BUFFERS, MIB, excess_bytes
+from zephyr.resources.request_policy import request_bytes_max, take
 from zephyr.runtime.memory_guard import PRIVATE_BYTES
 
 
@@ -18,7 +19,7 @@ def test_the_store_and_all_buffers_fit_the_formula_and_the_largest_requests_fit_
     planned_bytes = PRIVATE_BYTES + shares.store + shares.ghosts_max * GHOST_BYTES + ledger.total.bytes_max
     assert planned_bytes <= 100 * MIB + memory * 4 // 3 + excess_bytes(settings)
     assert not excess_bytes(settings) or value_max > max(3 * MIB, memory // 40)
-    assert ledger.request_bytes_max() >= max(32 * MIB, 16 * MIB + value_max, key_list_bytes_max(settings))
+    assert request_bytes_max(ledger) >= max(32 * MIB, 16 * MIB + value_max, key_list_bytes_max(settings))
     assert [*ledger.accounts] == [*BUFFERS]
 
 
@@ -37,7 +38,10 @@ def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(st
     ledger = Ledger(Settings(id="n1", memory=192 * MIB))
     for is_body, holder, count, unit in steps:
         account = ledger.bodies if is_body else ledger.responses
-        (account.take if count > 0 else account.give_back)(holder, abs(count) * unit)
+        if count > 0:
+            take(account, holder, count * unit)
+        else:
+            account.give_back(holder, -count * unit)
         assert ledger.total.used_bytes == sum([*ledger.bodies.held.values(), *ledger.responses.held.values()])
         assert ledger.total.free_bytes() >= ledger.total.reserve_bytes // 2
         assert account.shared_bytes() <= account.bytes_max

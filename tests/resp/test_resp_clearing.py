@@ -8,6 +8,7 @@ from waiting import until
 
 from zephyr.api.resp.wire.parser import Parser, words_bytes
 from zephyr.protocol.model import Failure
+from zephyr.resources.request_policy import take
 
 NAMES = [b"region::%05d" % number for number in range(2500)]
 
@@ -85,7 +86,7 @@ async def test_a_long_deletion_reports_its_failures_and_stops_when_nothing_succe
 async def test_keys_has_a_limit_and_only_one_reply_may_exceed_the_budget(served):
     redis, responses = await filled(served), served.admission.responses
     responses.bytes_max = 20_000
-    assert responses.take("another reply", 1 << 20)
+    assert take(responses, "another reply", 1 << 20)
     redis.send("KEYS *")
     await until(lambda: responses.waiting)
     responses.release("another reply")

@@ -10,6 +10,7 @@ from waiting import WAIT_MAX_S, until
 
 from zephyr.api.queues import Window
 from zephyr.protocol.model import Failure
+from zephyr.resources.request_policy import take
 
 MIB = 1 << 20
 
@@ -152,7 +153,7 @@ async def test_a_client_that_does_not_read_starts_no_more_commands_and_is_droppe
 
 def fill(budget):
     budget.charge("one", budget.bytes_max)
-    assert budget.take("overdrawn", 1)
+    assert take(budget, "overdrawn", 1)
 
 
 async def test_a_large_value_waits_for_memory_and_a_length_alone_reserves_none(served, redis):

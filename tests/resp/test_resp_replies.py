@@ -4,6 +4,7 @@ import pytest
 from resp_wire import serving
 from waiting import NEVER_S, until
 
+from zephyr.resources.request_policy import take
 from zephyr.system.clock import monotonic_s
 
 VALUE = bytes(100_000)
@@ -32,7 +33,7 @@ async def redis(served):
 
 def fill(budget):
     budget.charge("a slow reader", budget.bytes_max)
-    assert budget.take("one beyond the limit", 1)
+    assert take(budget, "one beyond the limit", 1)
 
 
 def empty(budget):

@@ -10,6 +10,8 @@ from test_full_store import Cache
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import least_total_bytes
+from zephyr.resources.policy import reserves_work
+from zephyr.resources.request_policy import request_bytes_max, take
 from zephyr.ring.slots import key_slot
 from zephyr.runtime import memory_guard
 from zephyr.store.record import HybridLogicalClock, pack_record
@@ -62,7 +64,7 @@ def test_a_reply_that_grows_piece_by_piece_leaves_the_reserve_of_the_process_fre
     process, usable_bytes = full(monkeypatch)
     responses, total = process.ledger.responses, process.ledger.total
     process.is_lowered_at(before_mib)
-    while responses.take("client", MIB):
+    while take(responses, "client", MIB):
         process.is_lowered_at(before_mib + cost * responses.used_bytes / MIB)
     assert responses.used_bytes >= 35 * MIB
     assert total.bytes_max == least_total_bytes(Settings(memory=192 * MIB)) or (
@@ -74,7 +76,7 @@ def test_a_reservation_that_is_not_used_yet_makes_no_room_for_the_next(monkeypat
     process, _ = full(monkeypatch)
     process.is_lowered_at(295)
     before_bytes = process.ledger.total.bytes_max
-    assert process.ledger.reserves_work(30 * MIB)
+    assert reserves_work(process.ledger, 30 * MIB)
     process.is_lowered_at(295)
     assert process.ledger.total.bytes_max == before_bytes
     process.is_lowered_at(270)
@@ -123,7 +125,7 @@ async def test_the_memory_of_a_state_file_is_returned_while_it_is_checked(monkey
 def test_a_process_at_its_limit_still_has_memory_for_a_transaction(monkeypatch, memory_mib):
     process = Process(monkeypatch, Settings(memory=memory_mib * MIB))
     assert process.is_lowered_at(1024)
-    assert process.ledger.request_bytes_max() >= 32 * MIB
+    assert request_bytes_max(process.ledger) >= 32 * MIB
 
 
 @pytest.mark.parametrize(("private_mib", "evicts"), [(315, False), (335, True)])

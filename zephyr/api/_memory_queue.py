@@ -9,20 +9,22 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
-from typing import NamedTuple
 
 from zephyr.api import errors
 from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.queues import Queue, Stage, Waiter
 from zephyr.api.reservation import Reservation
 from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.request_policy import (
+    Claim,
+    deadlock_victim,
+    is_short,
+    may_fit_later,
+    oversized_claim,
+    request_bytes_max,
+    take,
+)
 from zephyr.system.clock import monotonic_s
-
-
-class _Claim(NamedTuple):
-    holder: Reservation
-    size_bytes: int
-    """What it needs beyond what it has."""
 
 
 class MemoryQueue(Queue):
@@ -34,16 +36,16 @@ class MemoryQueue(Queue):
         super().__init__(shed, subject, problem)
         self.account = account
         self._ledger = ledger
-        self.claims: dict[Waiter, _Claim] = {}
+        self.claims: dict[Waiter, Claim] = {}
         self.before_sweep: Callable[[], object] = bool
 
     def claim(self, stage: Stage, waiter: Waiter, holder: Reservation, size_bytes: int) -> None:
-        """Queue for the bytes that `ClientAccount.take` did not give. The holder has them when its work resumes."""
-        self.claims[waiter] = _Claim(holder, size_bytes)
+        """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
+        self.claims[waiter] = Claim(self.account, holder, size_bytes)
         self.account.waiting += 1
         self.wait(stage, waiter)
 
-    def refuse_all(self, holder: Reservation, refused: RefusedError) -> None:
+    def refuse_all(self, holder: object, refused: RefusedError) -> None:
         """End the claims of a holder."""
         now_s = monotonic_s()
         for line in self._lines:
@@ -68,10 +70,10 @@ class MemoryQueue(Queue):
         for stage, line in zip(Stage, self._lines, strict=True):
             for _ in range(len(line)):
                 waiter = line.popleft()
-                holder, size_bytes = self.claims[waiter]
+                holder, size_bytes = self.claims[waiter].holder, self.claims[waiter].size_bytes
                 # One that holds memory already never waits for its place, because those before it may need that.
                 has_begun = holder in self._ledger.bodies.held or holder in self._ledger.responses.held
-                if not self.account.take(holder, size_bytes, is_next=is_next or has_begun):
+                if not take(self.account, holder, size_bytes, is_next=is_next or has_begun):
                     line.append(waiter)
                     is_next = False
                 elif self._leave(stage, waiter, now_s):
@@ -100,20 +102,17 @@ class MemoryQueues:
     def _is_draining(self) -> bool:
         for leader in self._ledger.responses.leader, self._ledger.bodies.leader:
             if isinstance(leader, Reservation) and not leader.commands:
-                claims = [*self.responses.claims.values(), *self.bodies.claims.values()]
+                claims = self._claims()
                 if leader.has_unread or not any(claim.holder is leader for claim in claims):
                     return True
         return False
 
     def is_short(self, account: ClientAccount) -> bool:
         """Return whether requests wait for memory that the holders of this account could free."""
-        total = self._ledger.total
-        if self._ledger.waiting_tasks and not self._ledger.accounts["work"].used_bytes:
-            return True
-        free_bytes = total.free_bytes() - total.reserve_bytes
-        return account.waiting > 0 or any(
-            claim.size_bytes > free_bytes for queue in self._both for claim in queue.claims.values()
-        )
+        return is_short(self._ledger, account, self._claims())
+
+    def _claims(self) -> list[Claim]:
+        return [*self.responses.claims.values(), *self.bodies.claims.values()]
 
     def _wake(self) -> None:
         self.responses.wake()
@@ -133,38 +132,22 @@ class MemoryQueues:
         leaders = [queue.account.leader for queue in self._both]
         return any(isinstance(leader, Reservation) and leader.operations > 0 for leader in leaders)
 
-    def _held_bytes(self, holder: Reservation) -> int:
-        return self._ledger.bodies.held.get(holder, 0) + self._ledger.responses.held.get(holder, 0)
-
     def _end_deadlock(self) -> None:
-        """A holder is *stuck* if nothing of its own is under way that could free memory."""
-        claims = [
-            (queue.account, claim)
-            for queue in self._both
-            for claim in queue.claims.values()
-            if not (claim.holder.operations or claim.holder.has_unread)
-        ]
-        stuck: dict[object, int] = {claim.holder: self._held_bytes(claim.holder) for _, claim in claims}
-        bytes_max = self._ledger.request_bytes_max()
-        for _, claim in claims:
-            if (beyond_bytes := stuck[claim.holder] + claim.size_bytes - bytes_max) > 0:
-                total = self._ledger.total
-                is_passing = beyond_bytes <= total.planned_bytes - total.bytes_max
-                detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
-                self._refuse(
-                    claim.holder, RefusedError(errors.OVERLOADED if is_passing else errors.ANSWER_TOO_LARGE, detail)
-                )
-                return
-        left_bytes = bytes_max - sum(stuck.values())
-        half_served = [(account, claim) for account, claim in claims if stuck[claim.holder]]
-        for account, claim in half_served:
-            if claim.size_bytes <= left_bytes and (account.leader is claim.holder or account.leader not in stuck):
-                return
-        if half_served:
-            loser = min([claim.holder for _, claim in half_served], key=self._held_bytes)
+        ledger, claims = self._ledger, [claim for claim in self._claims() if _is_stuck(claim.holder)]
+        if (oversized := oversized_claim(ledger, claims)) is not None:
+            bytes_max = request_bytes_max(ledger)
+            problem = errors.OVERLOADED if may_fit_later(ledger, oversized) else errors.ANSWER_TOO_LARGE
+            detail = f"the request needs more than the {bytes_max} bytes that this node has for one (see --memory)"
+            self._refuse(oversized.holder, RefusedError(problem, detail))
+        elif (victim := deadlock_victim(ledger, claims)) is not None:
             detail = "other large requests need the memory that this one holds; nothing was applied, try again later"
-            self._refuse(loser, RefusedError(errors.OVERLOADED, detail))
+            self._refuse(victim, RefusedError(errors.OVERLOADED, detail))
 
-    def _refuse(self, holder: Reservation, refused: RefusedError) -> None:
+    def _refuse(self, holder: object, refused: RefusedError) -> None:
         for queue in self._both:
             queue.refuse_all(holder, refused)
+
+
+def _is_stuck(holder: object) -> bool:
+    """Return whether a waiting holder has nothing under way that could free memory."""
+    return isinstance(holder, Reservation) and not (holder.operations or holder.has_unread)

@@ -28,6 +28,7 @@ from zephyr.api.queues import Gate, Stage, Turn, Waiter, Window
 from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.request_policy import may_skip_reservation
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 
@@ -108,8 +109,7 @@ class Admission:
 
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
-        responses = self.responses
-        return SMALL_BYTES if responses.shared_bytes() + SMALL_BYTES <= responses.bytes_max else TINY_BYTES
+        return SMALL_BYTES if may_skip_reservation(self.responses, SMALL_BYTES) else TINY_BYTES
 
     def is_in_the_way(self, caller: Caller, account: ClientAccount) -> bool:
         """Return whether other requests wait for memory that a client holds in this account."""

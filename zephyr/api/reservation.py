@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.resources.ledger import ClientAccount
+from zephyr.resources.request_policy import take
 
 SMALL_BYTES: Final = 16 << 10
 """Size of a body or a response that each connection may hold without drawing on an account."""
@@ -33,7 +34,7 @@ class Reservation:
     def take(self, size_bytes: int) -> bool:
         """Reserve a part of a response. If that returns False, wait for it: see `Admission.wait_for_room`."""
         is_free = self.size_bytes + size_bytes <= SMALL_BYTES or self._is_closed
-        if not (is_free or self._account.take(self, size_bytes)):
+        if not (is_free or take(self._account, self, size_bytes)):
             return False
         self.size_bytes += size_bytes
         return True

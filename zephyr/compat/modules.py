@@ -125,7 +125,7 @@ SUCCESSORS: dict[str, tuple[str, ...]] = {
     "policy": ("membership.policy",),
     "process": ("local.process",),
     "protocol._accounts": ("resources.limits",),
-    "protocol._ledger": ("resources.ledger",),
+    "protocol._ledger": ("resources.ledger", "resources.policy", "resources.request_policy"),
     "protocol.peer": ("protocol.frames",),
     "readers": ("text.readers",),
     "readiness": ("node.readiness",),

@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from zephyr.protocol.model import Instant
 from zephyr.resources.ledger import Ledger
+from zephyr.resources.policy import reserves_work
 from zephyr.resources.slices import SLICE_WORK, Sliced, Work
 
 TURN_WORK_MAX: Final = SLICE_WORK * 3 // 2
@@ -214,7 +215,7 @@ class Scheduler:
         tasks.append(task)
 
     def _reserves(self, task: Task, peak_bytes: int) -> bool:
-        if self.ledger.reserves_work(peak_bytes):
+        if reserves_work(self.ledger, peak_bytes):
             self._reserved[task] = peak_bytes
         return task in self._reserved
 

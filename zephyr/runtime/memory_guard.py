@@ -30,7 +30,8 @@ import structlog
 
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
-from zephyr.resources.limits import excess_bytes, least_total_bytes
+from zephyr.resources.limits import excess_bytes
+from zephyr.resources.policy import resize, taken_from_store_bytes
 from zephyr.store.store import Store
 from zephyr.system import heap
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
@@ -124,8 +125,7 @@ class MemoryGuard:
         """`processes` share the container. `others` compact or drop the lasting objects outside the store."""
         self._others = others
         self._store = store
-        self._total = ledger.total
-        self._total_bytes_min = least_total_bytes(settings)
+        self._ledger = ledger
         self._peaks: deque[tuple[float, int]] = deque()
         """The highest use of the ledger between two measurements, with their monotonic seconds."""
         self._limits = resident_limits(settings, process_limit_bytes() // processes)
@@ -166,7 +166,7 @@ class MemoryGuard:
 
     def _adjust(self) -> bool:
         """Set the limits of the store and of the buffers. Return whether the process is above its soft limit."""
-        store, total, limits = self._store, self._total, self._limits
+        store, total, limits = self._store, self._ledger.total, self._limits
         self._passing_bytes = self._recent_peak_bytes()
         if (private_bytes := self._measure()) is not None:
             self._private_bytes = private_bytes
@@ -175,12 +175,12 @@ class MemoryGuard:
         peak_share = limits.store_share_in_peak(self._private_bytes, total.reserve_bytes)
         limit_bytes = int(store.bytes_max * min(limits.store_share(self._lasting_bytes), peak_share))
         unused_bytes = max(0, limit_bytes - store.bytes_used)
-        borrowed_bytes = min(unused_bytes, max(0, total.used_bytes - total.planned_bytes))
+        borrowed_bytes = min(unused_bytes, taken_from_store_bytes(total))
         store.memory.limit_bytes = limit_bytes - borrowed_bytes
         idle_share = limits.store_share(self._lasting_bytes - (limits.hard_bytes - limits.soft_bytes))
         store.memory.grace_bytes = int(store.bytes_max * idle_share) + self._moving_bytes - store.memory.limit_bytes
         left_bytes = limits.usable_bytes - max(self._occupied_bytes, self._private_bytes - total.used_bytes)
-        total.bytes_max = max(self._total_bytes_min, min(total.planned_bytes + unused_bytes, left_bytes))
+        resize(self._ledger, unused_bytes, left_bytes)
         return self._lasting_bytes > limits.soft_bytes
 
     def _measure(self) -> int | None:
@@ -195,7 +195,7 @@ class MemoryGuard:
         return private_bytes
 
     def _recent_peak_bytes(self) -> int:
-        total, peaks, now_s = self._total, self._peaks, monotonic_s()
+        total, peaks, now_s = self._ledger.total, self._peaks, monotonic_s()
         peaks.append((now_s, total.peak_bytes))
         total.peak_bytes = total.used_bytes
         while now_s - peaks[0][0] > PEAK_S:

@@ -14,6 +14,7 @@ from typing import Final
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.resources.ledger import Account
+from zephyr.resources.policy import may_track
 from zephyr.tracking._readers import Reader, Reason
 
 COPY_BYTES: Final = 380
@@ -82,9 +83,8 @@ class Table:
         return copy
 
     def _makes_room(self, size_bytes: int) -> bool:
-        account = self._account
         for _ in range(DISPLACED_MAX):
-            if size_bytes <= min(account.free_bytes(), account.total.free_bytes() - account.total.reserve_bytes):
+            if may_track(self._account, size_bytes):
                 return True
             if self._unfreed:
                 self._free_one()

@@ -21,7 +21,7 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.jobs import Context
 from zephyr.replication.large.sources import NO_BODY
 from zephyr.replication.requests import REQUESTS_MAX
-from zephyr.resources.ledger import NO_MEMORY
+from zephyr.resources.policy import NO_MEMORY, may_build_answer, takes_forwarded
 from zephyr.resources.scheduler import Deferred, Kind, Task
 from zephyr.resources.slices import Meter, Sliced
 from zephyr.store.large.body import Body
@@ -179,7 +179,7 @@ class Parts:
         if is_in_batch:
             return Refusal(Status.ALONE)
         size_bytes = decoded_bytes(task.reading.next_commands(), len(message.commands))
-        if not context.ledger.takes_forwarded(size_bytes):
+        if not takes_forwarded(context.ledger, size_bytes):
             return Refusal(Status.OVERLOADED, (NO_MEMORY,))
         if not self.continues(task):
             context.ledger.give_back_forwarded(size_bytes)
@@ -191,9 +191,7 @@ class Parts:
 
     def _keeps(self, ticket: int, now: Instant) -> bool:
         """Return whether a part still has its lease, and unsent answers do not pile up. Otherwise refuse it."""
-        peers = self._peers
-        has_memory = peers.used_bytes <= peers.bytes_max or peers.total.free_bytes() > 0
-        if has_memory and now.monotonic_s < self._leases[ticket].until_s:
+        if may_build_answer(self._peers) and now.monotonic_s < self._leases[ticket].until_s:
             return True
         self._end_lease(ticket)
         self.context.requests.emit(AnswerPeer(ticket, int(Status.OVERLOADED), ()))

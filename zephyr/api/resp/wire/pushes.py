@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from zephyr.resources.ledger import Account
+from zephyr.resources.policy import must_drop_pushes
 from zephyr.system.clock import monotonic_s
 
 PUSH_OVERHEAD_BYTES: Final = 48
@@ -44,7 +45,7 @@ class Backlogs:
     def review(self) -> None:
         """Give up on subscribers, now or soon, if the queues are too long."""
         account = self.account
-        while account.total.free_bytes() < 0 and account.used_bytes > account.total.reserve_bytes // 2:
+        while must_drop_pushes(account):
             max(self.since_s, key=lambda queue: queue.size_bytes).overflow()
         if self.size_bytes > account.bytes_max and not self._is_check_due:
             self._is_check_due = True
