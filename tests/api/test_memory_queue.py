@@ -12,6 +12,7 @@ from zephyr.api.reservation import Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import MIB
+from zephyr.resources.policy import may_track, reserves_work, resize
 from zephyr.resources.request_policy import take
 
 SETTINGS = Settings(id="n1", memory=192 * MIB)
@@ -116,3 +117,44 @@ def test_a_request_waits_behind_progress_up_to_the_bound_or_its_own_deadline(is_
         world.ledger.responses.has_moved = is_moving
         world.tick(1)
     assert (request.state, World.now_s - began_s) == ("overloaded", waited_s)
+
+
+def lend_to_tracking(ledger):
+    """Let tracking take all that it may. Return the list that collects the recalls."""
+    recalls = []
+    ledger.tracking.on_recall = recalls.append
+    while may_track(ledger.tracking, MIB):
+        ledger.tracking.add(MIB)
+    return recalls
+
+
+@pytest.mark.parametrize("store_unused_mib", [0, 180])
+def test_tracking_borrows_neither_the_reserve_nor_the_memory_of_the_store(store_unused_mib):
+    ledger = Ledger(SETTINGS)
+    resize(ledger, store_unused_mib * MIB, 1 << 40)
+    recalls = lend_to_tracking(ledger)
+    assert ledger.tracking.bytes_max < ledger.tracking.used_bytes == 43 * MIB
+    resize(ledger, 0, 1 << 40)
+    assert not recalls
+    resize(ledger, 0, 60 * MIB)
+    assert recalls == [7 * MIB]
+
+
+def test_the_largest_request_gets_the_memory_that_tracking_has_borrowed():
+    world = World()
+    tracking, recalls = world.ledger.tracking, lend_to_tracking(world.ledger)
+    request = Request(world, ("responses", 58 - tracking.bytes_max / MIB)).step()
+    while tracking.borrowed_bytes():
+        world.tick(1)
+        assert (request.state, recalls.pop(), may_track(tracking, 1)) == ("waiting", tracking.borrowed_bytes(), False)
+        tracking.add(-min(MIB, tracking.borrowed_bytes()))
+    world.tick()
+    assert request.state == "running"
+
+
+def test_a_long_command_recalls_a_loan_instead_of_overdrawing_the_total():
+    ledger = Ledger(SETTINGS)
+    recalls = lend_to_tracking(ledger)
+    assert not reserves_work(ledger, 30 * MIB)
+    ledger.tracking.add(-recalls.pop())
+    assert reserves_work(ledger, 30 * MIB)

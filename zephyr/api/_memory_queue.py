@@ -15,6 +15,7 @@ from zephyr.api.errors import Problem, RefusedError
 from zephyr.api.queues import Queue, Stage, Waiter
 from zephyr.api.reservation import Reservation
 from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.policy import recall
 from zephyr.resources.request_policy import (
     Claim,
     deadlock_victim,
@@ -43,6 +44,7 @@ class MemoryQueue(Queue):
         """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
         self.claims[waiter] = Claim(self.account, holder, size_bytes)
         self.account.waiting += 1
+        self.account.total.waiting += 1
         self.wait(stage, waiter)
 
     def refuse_all(self, holder: object, refused: RefusedError) -> None:
@@ -58,6 +60,7 @@ class MemoryQueue(Queue):
     def _leave(self, stage: Stage, waiter: Waiter, now_s: float) -> bool:
         del self.claims[waiter]
         self.account.waiting -= 1
+        self.account.total.waiting -= 1
         return super()._leave(stage, waiter, now_s)
 
     def _sweep(self) -> None:
@@ -120,7 +123,8 @@ class MemoryQueues:
 
     def _review(self) -> None:
         ledger, now_s = self._ledger, monotonic_s()
-        if ledger.bodies.has_moved or ledger.responses.has_moved or self._is_working():
+        is_repaying = recall(ledger, sum([claim.size_bytes for claim in self._claims()]))
+        if ledger.bodies.has_moved or ledger.responses.has_moved or is_repaying or self._is_working():
             ledger.bodies.has_moved = ledger.responses.has_moved = False
             self._on_progress(now_s)
             for queue in self._both:

@@ -23,6 +23,10 @@ class Total:
         self.used_bytes = 0
         self.peak_bytes = 0
         """The highest use since the guard has last looked."""
+        self.waiting = 0
+        """The number of clients' claims that wait for memory."""
+        self.waiting_tasks = 0
+        """The long commands that wait for their peaks."""
 
     def free_bytes(self) -> int:
         """Return what is left, including the reserve."""
@@ -44,6 +48,15 @@ class Account:
         self.total = total
         self.bytes_max = bytes_max
         self.used_bytes = 0
+        self.on_recall: Callable[[int], object] | None = None
+        """Asks for this many borrowed bytes back. They may come in later turns, and each call replaces the last.
+
+        The shell calls it too, between two events of the core. It is repeated for as long as the bytes are needed.
+        """
+
+    def borrowed_bytes(self) -> int:
+        """Return what it holds beyond its ceiling."""
+        return max(0, self.used_bytes - self.bytes_max)
 
     def free_bytes(self) -> int:
         """Return what still fits under its ceiling and under the total. That is negative after an overdraft."""
@@ -113,8 +126,7 @@ class Ledger:
         for name, bytes_max in limits.items():
             self.accounts[name] = Account(total, bytes_max)
         self.forwarded = self.accounts["forwarded"]
-        self.waiting_tasks = 0
-        """The long commands that wait for their peaks."""
+        self.tracking = self.accounts["tracking"]
         self.is_draining: Callable[[], bool] = bool
         """Returns whether a large request holds memory that it will give back without any long command."""
 

@@ -6,6 +6,9 @@ The end of the total is a *reserve*:
     modest ones, and long commands     use half of it, so they pass the large ones, and let those finish
     replication and messages           use all of it
 
+Beyond its ceiling, an account may borrow what the others do not use. A loan comes out of the planned total, so never
+out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is recalled.
+
 `zephyr.resources.request_policy` has the rules for the accounts `bodies` and `responses`.
 """
 
@@ -15,8 +18,11 @@ from typing import Final
 
 from zephyr.protocol.limits import SHARED_BYTES_MAX
 from zephyr.resources.ledger import Account, Ledger, Total
+from zephyr.resources.limits import TRACKING_BYTES_MAX
 
 NO_MEMORY: Final = "it has no memory left for large commands"
+MARGIN_PART: Final = 4
+"""One in this many bytes before the reserve is not lent, so that the other accounts find memory at once."""
 
 # --- the total ------------------------------------------------------------------------------------------
 
@@ -25,6 +31,7 @@ def resize(ledger: Ledger, store_unused_bytes: int, process_left_bytes: int) -> 
     """Let the total grow by what the store does not use, within what the process has left."""
     total = ledger.total
     total.bytes_max = max(total.bytes_min, min(total.planned_bytes + store_unused_bytes, process_left_bytes))
+    recall(ledger, 0)
 
 
 def taken_from_store_bytes(total: Total) -> int:
@@ -32,12 +39,37 @@ def taken_from_store_bytes(total: Total) -> int:
     return max(0, total.used_bytes - total.planned_bytes)
 
 
-# --- tracking -------------------------------------------------------------------------------------------
+# --- loans ----------------------------------------------------------------------------------------------
+
+
+def pool_bytes(total: Total) -> int:
+    """Return the total without the reserve and the store's memory."""
+    return min(total.planned_bytes, total.bytes_max) - total.reserve_bytes
+
+
+def lendable_bytes(total: Total) -> int:
+    """Return what can still be borrowed. That is negative when the margin is in use."""
+    return pool_bytes(total) - pool_bytes(total) // MARGIN_PART - total.used_bytes
 
 
 def may_track(account: Account, size_bytes: int) -> bool:
-    """Return whether the account `tracking` may take more bytes."""
-    return size_bytes <= min(account.free_bytes(), account.total.unreserved_bytes())
+    """Return whether the account `tracking` may take more bytes. It gets a loan only if it has set `on_recall`."""
+    total = account.total
+    if account.used_bytes + size_bytes <= account.bytes_max:
+        return size_bytes <= total.unreserved_bytes()
+    if account.on_recall is None or total.waiting or total.waiting_tasks:
+        return False
+    return size_bytes <= min(lendable_bytes(total), TRACKING_BYTES_MAX - account.used_bytes)
+
+
+def recall(ledger: Ledger, size_bytes: int) -> bool:
+    """Ask tracking for as much of its loan as frees these bytes and the margin. Return whether that is any."""
+    tracking = ledger.tracking
+    owed_bytes = min(tracking.borrowed_bytes(), size_bytes - lendable_bytes(ledger.total))
+    if owed_bytes <= 0 or tracking.on_recall is None:
+        return False
+    tracking.on_recall(owed_bytes)
+    return True
 
 
 # --- long commands --------------------------------------------------------------------------------------
@@ -52,7 +84,9 @@ def reserves_work(ledger: Ledger, peak_bytes: int) -> bool:
     total, work = ledger.total, ledger.accounts["work"]
     if work.used_bytes and peak_bytes > work.free_bytes():
         return False
-    if peak_bytes > total.free_bytes() - total.reserve_bytes // 2 and (work.used_bytes or ledger.is_draining()):
+    is_repaying = recall(ledger, peak_bytes)
+    fits = peak_bytes <= total.free_bytes() - total.reserve_bytes // 2
+    if not fits and (work.used_bytes or is_repaying or ledger.is_draining()):
         return False
     work.add(peak_bytes)
     return True

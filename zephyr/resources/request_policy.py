@@ -50,7 +50,7 @@ def may_skip_reservation(account: ClientAccount, size_bytes: int) -> bool:
 
 def request_bytes_max(ledger: Ledger) -> int:
     """Return the most that one request can get by waiting for all others."""
-    lasting_bytes = sum([ledger.accounts[name].used_bytes for name in _LASTING])
+    lasting_bytes = sum([ledger.accounts[name].used_bytes for name in _LASTING]) - ledger.tracking.borrowed_bytes()
     return ledger.total.bytes_max - ledger.total.reserve_bytes - lasting_bytes
 
 
@@ -79,7 +79,7 @@ class Claim:
 
 def is_short(ledger: Ledger, account: ClientAccount, claims: list[Claim]) -> bool:
     """Return whether requests wait for memory that the holders of this account could free."""
-    if account.waiting or (ledger.waiting_tasks and not ledger.accounts["work"].used_bytes):
+    if account.waiting or (ledger.total.waiting_tasks and not ledger.accounts["work"].used_bytes):
         return True
     return any(claim.size_bytes > ledger.total.unreserved_bytes() for claim in claims)
 

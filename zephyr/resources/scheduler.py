@@ -236,7 +236,7 @@ class Scheduler:
             elif is_next := is_next and self._reserves(task, peak_bytes):
                 del self._unreserved[task]
                 self.shares[kind].tasks.append(task)
-        self.ledger.waiting_tasks = len(self._unreserved)
+        self.ledger.total.waiting_tasks = len(self._unreserved)
 
     def is_busy(self) -> bool:
         """Return whether the node has more work than one turn allows."""
