@@ -144,21 +144,6 @@ async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_wa
     assert (len(await waiting.read()), len(await new.read())) == (3000, 2)
 
 
-@pytest.mark.parametrize("command", ["SET a 1", "MSET a 1 b 1", "INCR a"])
-async def test_no_write_of_an_overdue_and_closed_client_begins_but_it_is_fresh_again_once_it_has_caught_up(command):
-    async with serving() as served:
-        redis = await served.connect()
-        await redis("PING")
-        [connection] = served.api.listener.open
-        connection.caller.is_overdue = True
-        redis.writer.write(packed("PING") + packed(command)[:5])
-        assert (await redis.read(), connection.caller.is_overdue) == ("+PONG", False)
-        connection.caller.is_overdue = True
-        redis.writer.write(packed(command)[5:])
-        redis.writer.write_eof()
-        assert ("has closed" in await redis.read(), served.asked) == (True, [])
-
-
 async def test_a_key_gets_all_its_commands_of_a_transaction_when_the_other_keys_of_one_fail(served):
     redis, names = await served.connect(), [b"%d" % number for number in range(1500)]
     served.failing = dict.fromkeys(names, Failure.UNAVAILABLE)

@@ -158,14 +158,14 @@ class Caller:
         "_client",
         "address",
         "arrival_reading_s",
+        "arrival_s",
         "authorization",
         "gate",
         "is_closed",
-        "is_overdue",
-        "last_data_s",
         "room",
         "timeout_s",
         "token",
+        "wrote_s",
     )
 
     def __init__(self, admission: Admission, token: Token, client: Client | None) -> None:
@@ -179,14 +179,14 @@ class Caller:
         """The gate of the current request."""
         self.arrival_reading_s = 0.0
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
+        self.arrival_s = inf
+        """The monotonic second from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
+        self.wrote_s = -inf
+        """When its last write began."""
         self.timeout_s: float | None = None
         """The deadline of the current request. None for `--request-timeout`."""
         self.room = Reservation(admission.responses)
         self.is_closed = False
-        self.last_data_s = inf
-        """Once the client has closed: a monotonic second after which none of its data has arrived."""
-        self.is_overdue = False
-        """Whether it was held up beyond its deadline. Until it has caught up, its writes need an open connection."""
         self._client = client
 
     def close(self) -> None:
@@ -203,12 +203,12 @@ class Caller:
         return self._client is None or self._client.has_closed()
 
     def pass_pauses(self) -> None:
-        """Stop counting old pauses that a long transfer has outlasted. Its write then needs an open connection."""
+        """Stop counting old pauses that a long transfer has outlasted."""
         pauses = self._admission.pauses
         if pauses.caught_up_s > self.arrival_reading_s:
             now_s = monotonic_s()
             if pauses.total_s(now_s) - self.arrival_reading_s <= (self.timeout_s or self._admission.timeout_s):
-                self.arrival_reading_s, self.is_overdue = pauses.caught_up_s, True
+                self.arrival_reading_s = pauses.caught_up_s
 
     def fail(self, error: Exception) -> None:
         """End this client's connection, and nothing else, after an unexpected exception in a callback of its work."""
@@ -228,7 +228,7 @@ class Caller:
     def waiter(self, resume: Callable[[], None], refuse: Callable[[RefusedError], None], timeout_s: float) -> Waiter:
         """Return work of this caller that begins to wait now."""
         since_s = monotonic_s()
-        on_resume = partial(self._resume, since_s + timeout_s, resume)
+        on_resume = partial(self.guard, resume)
         waiter = Waiter(
             self.is_gone, on_resume, partial(self.guard, refuse), since_s, timeout_s, self.timeout_s is None
         )
@@ -237,7 +237,3 @@ class Caller:
 
     def _holds_memory(self) -> bool:
         return self.room in self._admission.bodies.held or self.room in self._admission.responses.held
-
-    def _resume(self, deadline_s: float, resume: Callable[[], None]) -> None:
-        self.is_overdue |= monotonic_s() > deadline_s
-        self.guard(resume)

@@ -31,16 +31,17 @@ from math import inf
 from typing import Any, Final, Literal, TypeAlias
 
 from zephyr.api import errors
+from zephyr.api.arrivals import Arrivals
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
-from zephyr.api.remains import Remains, has_client_closed
+from zephyr.api.remains import Remains, has_client_closed, has_input_or_closed, silent_s
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
 from zephyr.resources.ledger import ClientAccount
 from zephyr.system.clock import monotonic_s
-from zephyr.system.pauses import Backlog, descriptor_of
+from zephyr.system.pauses import PAUSE_MIN_S, Backlog, descriptor_of
 from zephyr.system.tasks import Tasks
 from zephyr.system.turn import CLIENTS
 
@@ -203,6 +204,7 @@ class ClientSocket:
         """An `asyncio.Transport`, or one of our own that looks like it."""
         self.caller = connections.commands.admission.new_caller(connections.commands.access.anonymous, self)
         self.backlog = Backlog(connections.commands.pauses, held_s=accept_reading_s)
+        self.arrivals = Arrivals(connections.commands.settings.request_timeout)
         self.step: Step = "opened"
         self.since_s = self._moved_s = self.loop.time()
         """Second of the loop at which the step began, and at which the client last made progress in it."""
@@ -232,8 +234,8 @@ class ClientSocket:
 
     # --- what a subclass provides -------------------------------------------------------------------
 
-    def data_received(self, data: bytes) -> None:
-        """Parse data, and start the requests in it."""
+    def data_received(self, data: bytes, read_bytes: int = 0) -> None:
+        """Parse data, and start the requests in it. `read_bytes` is the size of the socket's read."""
         raise NotImplementedError
 
     def proceed(self) -> None:
@@ -360,6 +362,8 @@ class ClientSocket:
         if peer := transport.get_extra_info("peername"):
             self.caller.address = format_address(peer[0].removeprefix("::ffff:"), peer[1])
         self.backlog.attach(transport)
+        if (waited_s := silent_s(transport)) > PAUSE_MIN_S and has_input_or_closed(transport):
+            self.arrivals.fall_behind(monotonic_s() - waited_s)  # It has waited to be accepted.
         self.all.admit(self)
 
     def get_buffer(self, _size_hint: int) -> memoryview:
@@ -370,9 +374,14 @@ class ClientSocket:
         """Pass on what was read, unless the connection lingers."""
         if self.step != "end":
             try:
-                self.data_received(self.all.read_buffer[:size_bytes])
+                self.data_received(self.all.read_buffer[:size_bytes], size_bytes)
             except Exception as error:  # noqa: BLE001
                 self.end_after_fault(error)
+
+    def look_for_input(self) -> None:
+        """Note if a connection that is behind has emptied its socket."""
+        if self.arrivals.may_have_input() and not has_input_or_closed(self.transport):
+            self.arrivals.note_empty(monotonic_s())
 
     def expect(self, size_bytes: int) -> None:
         """Let each read take up to this many bytes, for which the caller has memory, or else `SMALL_BYTES`."""
@@ -504,7 +513,6 @@ class ClientSocket:
 
     def run_remains(self, remains: Remains, error: BaseException | None) -> None:
         """Go on as for a client that has ended its direction, and reads at once. After a reset, the time is limited."""
-        self.caller.last_data_s = min(self.caller.last_data_s, monotonic_s() - remains.silent_s)
         if not (self.is_half_closed or isinstance(error, BrokenPipeError)):  # That one follows an orderly close.
             self.loop.call_later(self.all.commands.settings.request_timeout, remains.abort)
         self.backlog.attach(self.transport)

@@ -77,9 +77,8 @@ FLUSH_UNCONFIRMED: Final = Problem(
 )
 NOT_READY: Final = Problem("not-ready", 503, "The node is not ready", retryable=True)
 DEADLINE_PASSED: Final = Problem(
-    "deadline-passed", 503, "The request waited in a paused node beyond its deadline; nothing was applied",
-    retryable=True,
-)  # fmt: skip
+    "deadline-passed", 503, "The request waited in the node beyond its deadline; nothing was applied", retryable=True
+)
 TOO_MANY_STREAMS: Final = Problem("too-many-streams", 503, "Too many clients watch this node", retryable=True)
 TOO_MANY_CONNECTIONS: Final = Problem("too-many-connections", 503, "Too many connections are busy", retryable=True)
 
@@ -96,6 +95,7 @@ FAILURES: Final[dict[Failure, Problem]] = {
         Problem("not-a-number", 409, "The value is not an integer of 64 bits, or the sum would not be one"),
         WRONG_TYPE,
         NOT_FOUND,
+        DEADLINE_PASSED,
     )
 }
 """Each failure of a request has the name of its problem."""

@@ -12,7 +12,7 @@ import contextlib
 import os
 import select
 import socket
-import struct
+import sys
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
@@ -33,6 +33,16 @@ def has_input_or_closed(transport: Any) -> bool:
     return _polls(transport, _ENDED | select.POLLIN)
 
 
+def silent_s(transport: Any) -> float:
+    """Return for how long the kernel has received no data, or 0 where the system does not tell."""
+    try:
+        option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
+        facts = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _LAST_DATA_AT + 4)
+    except (OSError, AttributeError):
+        return 0.0
+    return int.from_bytes(facts[_LAST_DATA_AT:], sys.byteorder) / 1000
+
+
 def _polls(transport: Any, events: int) -> bool:
     descriptor = descriptor_of(transport)
     if descriptor < 0:
@@ -47,15 +57,10 @@ class Remains:
 
     def __init__(self, broken: Any, protocol: Any, guard: Callable[..., object]) -> None:
         """`guard` gets each callback of the protocol with its arguments, and runs it."""
-        self.silent_s = 0.0
-        """For how long no data had arrived, where the system tells that."""
         self._socket: socket.socket | None = None
         with contextlib.suppress(OSError, AttributeError):  # Without a socket, the stream just ends.
             self._socket = own = socket.socket(fileno=os.dup(broken.get_extra_info("socket").fileno()))
             own.setblocking(False)
-            option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
-            facts = own.getsockopt(socket.IPPROTO_TCP, option, _LAST_DATA_AT + 4)
-            self.silent_s = struct.unpack_from("I", facts, _LAST_DATA_AT)[0] / 1000
         self._protocol = protocol
         self._guard = guard
         self._is_reading = self._is_read_due = self._is_closing = False

@@ -134,6 +134,8 @@ class TlsLayer:
             return
         self._socket.pause_reading()
         self._connection.backlog.update(is_unfinished=True)
+        if stage is Stage.RUNNING:  # Requests may follow the end of the handshake at once.
+            self._connection.arrivals.fall_behind(monotonic_s())
         gate.wait(stage, self._connection.caller.waiter(partial(self._resume_handshake, data), lambda _: None, inf))
 
     def _resume_handshake(self, data: bytes) -> None:
@@ -175,11 +177,12 @@ class TlsLayer:
             self._leave_handshake("open")
         reading_s = connection.backlog.reading_s
         if plaintext:
-            connection.data_received(plaintext)
+            connection.data_received(plaintext, len(data))
         elif connection.step == "body":
             connection.moved(0)
         elif engine.ending == "handshake":
             connection.backlog.update()
+            connection.look_for_input()
         if engine.ending == "fragment":  # It may belong to a request that has waited through a pause.
             connection.backlog.held_s = reading_s
         elif engine.ending == "close":

@@ -15,6 +15,7 @@ from zephyr.replication.jobs import Job
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
 from zephyr.replication.updates.fitness import SLOW_S
+from zephyr.replication.updates.late_writes import too_late
 from zephyr.replication.write_states import (
     RESTAMPS_MAX,
     Facts,
@@ -75,6 +76,9 @@ class PlainWrite(Write):
         """Stamp the record if it has no version. If this node has a newer one, restamp it while nobody has it."""
         if self.record:
             return Write.begin_here(self, now)
+        if now.monotonic_s > self.request.late_s:
+            self.fail(too_late(), now)
+            return False
         self._stamp(now)
         if not self.store_or_defer(now, is_new=True):
             return False

@@ -287,7 +287,7 @@ class Pipeline:
                 if refusal is not None:
                     raise refusal
             if spec.may_write or (spec.name == "exec" and session.transaction and session.transaction.may_write):
-                self._commands.begin_write(session.caller, self.window.read_s, self._began)
+                self._commands.begin_write(session.caller, self.window.arrival_s, self._began)
         except (CommandError, RefusedError) as error:
             name, failure = command[0].lower() if isinstance(command, list) else b"", replies.failure(error)
             reply = transactions.rejected(session, name, error) or failure.reply

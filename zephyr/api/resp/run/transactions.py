@@ -199,10 +199,9 @@ class _Run:
         size_bytes = share_count * SHARE_BYTES + len(commands) * COMMAND_BYTES
         # A usual part never waits for others in the middle of its transaction.
         if size_bytes > PART_BYTES_USUAL and not session.caller.room.take(size_bytes):
-            since_s = session.commands.now().monotonic_s
             await session.commands.admission.reserve(session.caller, size_bytes)
             if any(command.spec.may_write for command in commands):
-                session.commands.begin_write(session.caller, since_s, session.commands.now())
+                session.commands.begin_write(session.caller, session.caller.arrival_s, session.commands.now())
 
     async def add_all(self, is_due: Callable[[Spec], bool] = lambda _spec: True) -> None:
         """Add the commands on keys to their blocks, and run the others."""

@@ -88,7 +88,7 @@ class Block:
         self.ended: Instant | None = None
         """None unless it is a read that had to wait."""
         self.input_at = window.input_at
-        self.read_s = window.read_s
+        self.arrival_s = window.arrival_s
         self.group: Group | None = None
         self.place = 0
         """Its number within its group."""
@@ -140,8 +140,8 @@ class SlidingWindow:
         """Limit of the requests in flight whose replies can be large."""
         self.input_at = self.input_end = 0
         """Positions in the client's data between which the commands lie that are parsed now."""
-        self.read_s = 0.0
-        """Monotonic second at which their last data was read."""
+        self.arrival_s = 0.0
+        """The date of their last data (`zephyr.api.arrivals`)."""
         self.queued_s = 0.0
         """The wait at the gate of the commands that enter now."""
         self.ticket: Ticket | None = None
@@ -305,7 +305,7 @@ class SlidingWindow:
                 if request.commands:
                     is_first = request.is_first = self._first_read is None and self._is_due_next(block)
             elif block.group is None:  # A barrier that has begun goes on.
-                self._commands.begin_write(self._caller, block.read_s, now)
+                self._commands.begin_write(self._caller, block.arrival_s, now)
             outcome = self._commands.submit(self._caller, request, now, block.end)
         except RefusedError as refused:
             return refused.with_traceback(None)
