@@ -11,7 +11,8 @@ checks the promises of the data plane (`claims_scenarios`). The scenario `mixed`
 few keys, and judges the values that come back (`mixed_scenarios`). The scenario `restarts` does so while nodes
 save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
 (`message_scenarios`). The scenario `tracking` keeps near caches (`_tracking_scenarios`). The scenario `losses`
-compares the reports of lost data with the keys that are gone (`loss_scenarios`).
+compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
+up on writes that their nodes hold up (`late_scenarios`).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import _tracking_scenarios as tracking
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim import late_scenarios as late
 from zephyr.chaos.sim import loss_scenarios as losses
 from zephyr.chaos.sim import message_scenarios as messages
 from zephyr.chaos.sim import mixed_scenarios as mixed
@@ -64,6 +66,7 @@ PLANS = {
     "messages": Plan(300, ()),
     "tracking": Plan(300, ()),
     "losses": Plan(100, (3, 4, 6)),
+    "late": Plan(100, (3, 5)),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -74,6 +77,7 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
+SELF_CHECKING = {"losses": losses.run_case, "late": late.run_case}
 RECORDED: dict[str, Callable[[int, int], claims.RecordedRun]] = {
     "claims": claims.ClaimsRun,
     "mixed": mixed.MixedRun,
@@ -124,7 +128,7 @@ def play(case: Case) -> Result:
     if case.scenario in RECORDED:
         played = claims.play_run(RECORDED[case.scenario](case.seed, case.nodes))
         return Result(case, played.figures(), played.failure, played.log_digest)
-    return losses.run_case(case) if case.scenario == "losses" else scenarios.run_case(case)
+    return SELF_CHECKING[case.scenario](case) if case.scenario in SELF_CHECKING else scenarios.run_case(case)
 
 
 def play_all(runs: Sequence[Case]) -> list[Result]:
@@ -155,7 +159,7 @@ def replay_command(case: Case) -> str:
         return f"python -m zephyr.chaos.simulate --seed {case.seed} --nodes {case.nodes} --log"
     if case.scenario == "claims":
         return claims.replay_command(case.seed, case.nodes)
-    if case.scenario in (*RECORDED, "losses"):
+    if case.scenario in (*RECORDED, *SELF_CHECKING):
         return f"python -m zephyr.chaos.simulate --scenario {case.scenario} --seed {case.seed} --nodes {case.nodes}"
     return f"python -m zephyr.chaos.simulate --replay {case.text()} --log"
 
@@ -210,8 +214,8 @@ def replay(case: Case, *, log: bool, history: Path | None = None) -> int:
         print(f"seed {case.seed}: passed; log {log_digest(run.simulation.log)}", file=sys.stderr)
         return 0
     begun_s = time.process_time()
-    if case.scenario == "losses":
-        result = losses.run_case(case, keeps_log=log)
+    if case.scenario in SELF_CHECKING:
+        result = SELF_CHECKING[case.scenario](case, keeps_log=log)
     else:
         result = scenarios.run_case(case, "lines" if log else "hash")
     took_s = time.process_time() - begun_s

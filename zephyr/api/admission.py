@@ -14,6 +14,7 @@ small body. Probes and admin endpoints pass neither gate.
 from __future__ import annotations
 
 import asyncio
+import os
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
@@ -29,6 +30,7 @@ from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import ClientAccount, Ledger
 from zephyr.resources.request_policy import may_skip_reservation
+from zephyr.store.signatures import SIGNATURE_BYTES
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
 
@@ -163,6 +165,7 @@ class Caller:
         "gate",
         "is_closed",
         "room",
+        "signature",
         "timeout_s",
         "token",
         "wrote_s",
@@ -181,6 +184,7 @@ class Caller:
         """The reading of `zephyr.system.pauses.Pauses` from before the current request arrived."""
         self.arrival_s = inf
         """The monotonic second from which the deadline of the current write counts (`zephyr.api.arrivals`)."""
+        self.signature = os.urandom(SIGNATURE_BYTES)
         self.wrote_s = -inf
         """When its last write began."""
         self.timeout_s: float | None = None

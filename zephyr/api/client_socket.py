@@ -35,7 +35,7 @@ from zephyr.api.arrivals import Arrivals
 from zephyr.api.commands import Commands
 from zephyr.api.errors import RefusedError
 from zephyr.api.faults import report_fault
-from zephyr.api.remains import Remains, has_client_closed, has_input_or_closed, silent_s
+from zephyr.api.remains import Remains, age_s, has_client_closed, has_input_or_closed
 from zephyr.api.reservation import SMALL_BYTES
 from zephyr.config import format_address
 from zephyr.protocol.model import Instant
@@ -362,7 +362,7 @@ class ClientSocket:
         if peer := transport.get_extra_info("peername"):
             self.caller.address = format_address(peer[0].removeprefix("::ffff:"), peer[1])
         self.backlog.attach(transport)
-        if (waited_s := silent_s(transport)) > PAUSE_MIN_S and has_input_or_closed(transport):
+        if (waited_s := age_s(transport)) > PAUSE_MIN_S and has_input_or_closed(transport):
             self.arrivals.fall_behind(monotonic_s() - waited_s)  # It has waited to be accepted.
         self.all.admit(self)
 

@@ -19,8 +19,8 @@ from typing import Any, Final
 from zephyr.system.pauses import descriptor_of
 
 _ENDED: Final[int] = select.POLLERR | select.POLLHUP | getattr(select, "POLLRDHUP", 0)
-_LAST_DATA_AT: Final = 52
-"""The place of `tcpi_last_data_recv` in Linux's `tcp_info`."""
+_LAST_SENT_AT: Final = 44
+"""The place of `tcpi_last_data_sent` in Linux's `tcp_info`."""
 
 
 def has_client_closed(transport: Any) -> bool:
@@ -33,14 +33,14 @@ def has_input_or_closed(transport: Any) -> bool:
     return _polls(transport, _ENDED | select.POLLIN)
 
 
-def silent_s(transport: Any) -> float:
-    """Return for how long the kernel has received no data, or 0 where the system does not tell."""
+def age_s(transport: Any) -> float:
+    """Return the age of a connection on which the node has sent nothing, or 0 where the system does not tell."""
     try:
         option = getattr(socket, "TCP_INFO")  # noqa: B009  # macOS lacks it, and mypyc would stop at the name
-        facts = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _LAST_DATA_AT + 4)
+        facts = transport.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, option, _LAST_SENT_AT + 4)
     except (OSError, AttributeError):
         return 0.0
-    return int.from_bytes(facts[_LAST_DATA_AT:], sys.byteorder) / 1000
+    return int.from_bytes(facts[_LAST_SENT_AT:], sys.byteorder) / 1000
 
 
 def _polls(transport: Any, events: int) -> bool:

@@ -132,6 +132,11 @@ class Move:
         yield from self._copy(may_replace=may_replace)
         self.reply = int(self.has_written)
 
+    def carries_along(self, request: Request) -> bool:
+        """Return whether a step takes a large collection. That moves what others have written during the copy."""
+        is_large = self._content is not None and self._content.size_bytes > 0
+        return is_large and request.key is self._old
+
     # --- copying --------------------------------------------------------------------------------------
 
     def _copy(self, *, may_replace: bool) -> Steps:

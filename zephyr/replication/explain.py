@@ -26,13 +26,12 @@ from zephyr.store.endings import (
 from zephyr.store.large.head import value_bytes
 from zephyr.store.record import (
     VERSION_ZERO,
-    node_tag,
     record_expires_unix_ms,
     record_is_tombstone,
     record_type,
     record_version,
-    version_tag,
 )
+from zephyr.store.signatures import is_stamped_by
 
 TIMEOUT_S: Final = 1.0
 """The result names the owners that did not answer within this time."""
@@ -70,7 +69,7 @@ def _miss(context: Context, slot: int, replies: dict[NodeId, KeyState]) -> Miss 
     if cause == EVICTED and not is_retold(ending):
         nodes = [node_id for node_id, copy in copies.items() if copy.ending == ending]
     elif cause == DELETED and not is_retold(ending):
-        nodes = [node_id for node_id in context.replica.member_ids() if node_tag(node_id) == version_tag(newest)]
+        nodes = [node_id for node_id in context.replica.member_ids() if is_stamped_by(newest, node_id)]
     return Miss(CAUSES[cause], ending_unix_ms(ending), nodes[0] if nodes else "")
 
 

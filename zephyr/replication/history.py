@@ -10,7 +10,7 @@ from typing import Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
-from zephyr.replication.promises import Promises
+from zephyr.replication.promises import Promises, UnfulfilledPromises
 from zephyr.store.record import (
     CLOCK_DRIFT_MAX_MS,
     VERSION_BYTES,
@@ -86,12 +86,17 @@ class History:
         self.accepted = AcceptedVersions()
         self.origins = RecentVersions()
         self.promises = Promises()
+        self.unfulfilled = UnfulfilledPromises()
         self._began: Version = b""
 
     @property
     def horizon(self) -> Version:
         """The version up to which this replica may not know of a round, because it has forgotten or was no owner."""
         return max(self._began, self.origins.forgotten)
+
+    def last_unfulfilled(self, key: Key, signature: bytes) -> Version:
+        """Return the highest ballot without this signature whose round may have left a key as it was."""
+        return max(self._began, self.unfulfilled.not_signed_by(key, signature))
 
     def begin(self, unix_ms: int) -> None:
         """Note that the owners have changed. Earlier rounds have versions from clocks that may be ahead."""

@@ -4,6 +4,8 @@ An owner turns a write down if it has a newer record, or has promised a higher v
 need a higher version, because the other one may have ended before it began. But under a second version it takes effect
 twice, if anyone has seen the first. `zephyr.replication.write_states.next_step` decides, and this module acts. Its only
 shortcut is in `begin_here`. docs/write-protocol.md has the whole rule.
+
+A write gets no version after its client's deadline. A round takes it then (`zephyr.replication.updates.late_writes`).
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from zephyr.replication.jobs import Job
 from zephyr.replication.placement import NOWHERE, Placement
 from zephyr.replication.updates.dispatch import Update, Updates
 from zephyr.replication.updates.fitness import SLOW_S
-from zephyr.replication.updates.late_writes import too_late
+from zephyr.replication.updates.late_writes import SIGNED_FROM_S
 from zephyr.replication.write_states import (
     RESTAMPS_MAX,
     Facts,
@@ -29,6 +31,7 @@ from zephyr.replication.write_states import (
 )
 from zephyr.replication.writes import Write, new_version, outbid
 from zephyr.store.record import pack_record
+from zephyr.store.signatures import signed
 
 
 class PlainWrite(Write):
@@ -77,7 +80,7 @@ class PlainWrite(Write):
         if self.record:
             return Write.begin_here(self, now)
         if now.monotonic_s > self.request.late_s:
-            self.fail(too_late(), now)
+            self._hand_over(now, may_be_seen=False)
             return False
         self._stamp(now)
         if not self.store_or_defer(now, is_new=True):
@@ -90,6 +93,8 @@ class PlainWrite(Write):
     def _stamp(self, now: Instant) -> None:
         request, self._stamped_by = self.request, self.placement
         version = new_version(self.context, self.placement, now)
+        if now.monotonic_s >= request.late_s - SIGNED_FROM_S:
+            version = signed(version, request.signature)
         if request.value is None:
             self.record = pack_record(version, b"", tombstone=True)
         else:
@@ -145,6 +150,7 @@ class PlainWrite(Write):
         request = UpdateRequest(write.key, "delete" if write.value is None else "put", (), write.value or b"")
         request.content_type, request.ttl_ms = write.content_type, write.ttl_ms
         request.quorum, request.trace = write.quorum, write.trace
+        request.late_s, request.signature = write.late_s, write.signature
         request.sent_version = self.version if may_be_seen else b""
         self._abandon_version()
         self.state = "idle"
@@ -158,7 +164,8 @@ class PlainWrite(Write):
         if self.outcome is not None:
             return
         if outcome.failure is None:
-            outcome.existed = self.existed  # The round may have found this write itself.
+            if self._stamped_by is not NOWHERE:
+                outcome.existed = self.existed  # The round may have found this write itself.
             self.end(outcome, now)
         else:
             self.fail(outcome, now)

@@ -14,7 +14,8 @@ from zephyr.protocol.model import Version
 from zephyr.protocol.pages import GHOST, SlotPart
 from zephyr.store.endings import TIME_BYTES
 from zephyr.store.ranges import key_hash_bytes
-from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_is_tombstone
+from zephyr.store.record import VERSION_BYTES, record_is_tombstone
+from zephyr.store.signatures import NewestVersions
 
 LISTED_MAX: Final = 16384
 """Limit of forgotten ghosts that are still listed, in 430 KB. Copies that took longer must be asked for again."""
@@ -29,8 +30,8 @@ class Forgotten:
         self.count = 0
         """Number of ghosts that were forgotten so far."""
         self._listed = bytearray()
-        self._newest: Version = VERSION_ZERO
-        self._newest_of_full: dict[int, Version] = {}
+        self._newest = NewestVersions()
+        self._newest_of_full: dict[int, NewestVersions] = {}
         """Slot -> the highest version that was forgotten because that slot was full. It says nothing of other slots."""
 
     def add(self, ghost: bytes, full_slot: int = -1) -> None:
@@ -39,14 +40,16 @@ class Forgotten:
         self._listed += ghost
         if self.count > LISTED_MAX:
             del self._listed[:_GHOST_BYTES]
-        version = ghost[_HASH_BYTES:]
-        if full_slot >= 0:
-            self._newest_of_full[full_slot] = max(version, self._newest_of_full.get(full_slot, VERSION_ZERO))
-        elif version > self._newest:
-            self._newest = version
+        newest = self._newest if full_slot < 0 else self._newest_of_full.setdefault(full_slot, NewestVersions())
+        newest.add(ghost[_HASH_BYTES:])
 
     def _newest_of(self, slot: int) -> Version:
-        return max(self._newest, self._newest_of_full.get(slot, VERSION_ZERO))
+        return max(self._newest.first, self._newest_of_full.get(slot, self._newest).first)
+
+    def not_signed_by(self, slot: int, signature: bytes) -> Version:
+        """Return the highest version without this signature that a key of a slot may have had."""
+        of_slot = self._newest_of_full.get(slot, self._newest)
+        return max(self._newest.not_signed_by(signature), of_slot.not_signed_by(signature))
 
     def is_all_before(self, slot: int, ending: bytes) -> bool:
         """Return whether no write after an ending has been forgotten."""

@@ -14,6 +14,7 @@
     phases         are the read and the write: `Prepare` and `Accept`
     deciding       lets a round decide in slices, and keeps its updates waiting meanwhile
     lineage        finds out whether a contested plain write has been applied
+    late_writes    decides whether a write may still be applied after its deadline
 
 The choice of the owner only avoids conflicts. Rounds are correct on any node, even on several at once. What an update
 does to its key is the subject of `zephyr.updates`.

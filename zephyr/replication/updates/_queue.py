@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from zephyr.protocol.keys import Key
 from zephyr.protocol.limits import ARRAY_ITEMS_MAX
-from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest
+from zephyr.protocol.model import Failure, Instant, Outcome, UpdateRequest, Version
 from zephyr.replication.jobs import Context, Job
 from zephyr.replication.placement import Placement
 from zephyr.updates.codec import is_lending
@@ -31,6 +31,10 @@ class QueuedUpdate(Job[UpdateRequest]):
         super().__init__(context, request, slot, deadline_s, done)
         self.may_be_applied = False
         """Whether the update is part of an in-doubt proposal."""
+        self.late_s = min(request.late_s, deadline_s)
+        """The monotonic second from which it is late. Unlike `deadline_s`, it never moves."""
+        self.is_queued_late = False
+        """Whether it was late when it took its place in the queue."""
 
     def fail(self, outcome: Outcome, now: Instant) -> None:
         """Report an unknown outcome, whatever the cause, once the update's round has written."""
@@ -55,6 +59,15 @@ class UpdateQueue:
         self.slot = first.slot
         self.batch: list[QueuedUpdate] = []
         self.waiting = [first]
+        self.written: Version = b""
+        """The last version that a round of this queue has written."""
+        self.changed_elsewhere: Version = b""
+        """The highest version that its rounds have found, and had not written."""
+
+    def note_found(self, version: Version) -> None:
+        """Note what a round has read."""
+        if version != self.written and version > self.changed_elsewhere:
+            self.changed_elsewhere = version
 
     def is_full(self) -> bool:
         """Return whether a further update must be refused."""
@@ -71,7 +84,9 @@ class UpdateQueue:
             if update.placement is placement:
                 self.waiting.append(update)
             else:
+                was_queued_late = update.is_queued_late
                 update.start(now)
+                update.is_queued_late = was_queued_late  # If it has stayed here, it has kept its place.
         self.batch, self.waiting = self.waiting, []
         self.shorten_batch(_sharing_a_round(self.batch))
 
@@ -82,8 +97,14 @@ class UpdateQueue:
 
 
 def _sharing_a_round(updates: list[QueuedUpdate]) -> int:
-    """Return how many updates a round may take. LEND must not follow a change, whose revision has no name yet."""
+    """Return how many updates a round may take.
+
+    One that was queued late must find all earlier changes in the record, and signs its own. LEND must not follow a
+    change, whose revision has no name yet.
+    """
     for at in range(1, len(updates)):
+        if updates[at].is_queued_late or updates[at - 1].is_queued_late:
+            return at
         if is_lending(updates[at].request) and not is_lending(updates[at - 1].request):
             return at
     return len(updates)

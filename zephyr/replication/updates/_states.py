@@ -11,6 +11,7 @@ from zephyr.protocol import features
 from zephyr.protocol.model import Failure, Instant, Outcome, ReadRequest, Trace, Version, WriteRequest
 from zephyr.replication.jobs import OTHER_RING_PAUSE_S, refused
 from zephyr.replication.placement import Placement
+from zephyr.replication.updates import late_writes
 from zephyr.replication.updates._proposal import Proposal, Recovery
 from zephyr.replication.updates._queue import QueuedUpdate, in_time
 from zephyr.replication.updates._round import Round
@@ -23,6 +24,7 @@ from zephyr.replication.write_states import OwnerState
 from zephyr.replication.writes import new_version, outbid
 from zephyr.resources.scheduler import Kind
 from zephyr.store.record import VERSION_BYTES, pack_record, record_is_tombstone, version_is_of_update
+from zephyr.store.signatures import signature_of, signed
 from zephyr.updates.updater import Base, Decision
 
 RETRIES_MAX: Final = 32
@@ -78,6 +80,10 @@ class Ready(State):
             round_.fail(refused("the deadline passed while other writes came in between"), now)
             return
         ballot, proposal = new_version(context, placement, now, is_update=True), round_.in_doubt
+        if proposal is None:
+            ballot = signed(ballot, late_writes.batch_signature(queue.batch, now))
+        else:  # Under another signature, its own promises would look like those of a rival.
+            ballot = signed(ballot, signature_of(proposal.ballots[0]))
         request = ReadRequest(queue.key, None, None, trace)
         replaced = b"" if proposal is None or proposal.is_unconfirmed else proposal.ballots[-1]
         read = Prepare(context, request, queue.slot, deadline_s, ballot=ballot, replaced=replaced)
@@ -195,7 +201,7 @@ class Evaluating(Promised):
             _retry(round_, now)
         elif base is None:
             round_.pass_on(now)
-        elif self._sorts_out_contested(base, now):
+        elif self._sorts_out_contested(base, now) and self._sorts_out_late(base, now):
             self._decide(base, now)
 
     def _sorts_out_contested(self, base: Base, now: Instant) -> bool:
@@ -213,6 +219,27 @@ class Evaluating(Promised):
         for update in unknown:
             if update.outcome is None:
                 update.end(Outcome(Failure.UNKNOWN, _CAME_BETWEEN), now)
+        return True
+
+    def _sorts_out_late(self, base: Base, now: Instant) -> bool:
+        """Refuse the late writes that could undo another. Return False if the round must ask the owners first."""
+        queue, read = self.round.queue, self.read
+        queue.note_found(read.newest())
+        for update in queue.batch:
+            if now.monotonic_s <= update.late_s or update.outcome or update.request.sent_version in base.applied:
+                continue
+            is_safe = not late_writes.is_overtaken(update, queue, read, now)
+            if is_safe and late_writes.needs_inquiry(update, base.record):
+                if read.is_local:
+                    self.round.enter(Preparing(self.round, read), now)
+                    return False
+                if self.inquires((), now):
+                    return False
+                is_safe = late_writes.is_cleared_by(self.inquiry, update, base.record, now)
+            if not is_safe and now.monotonic_s < update.deadline_s:
+                update.fail(late_writes.too_late(), now)
+            elif is_safe and not base.record:
+                base.origin = min(base.origin, late_writes.latest_origin(update, read, now))
         return True
 
     def _decide(self, base: Base, now: Instant) -> None:
@@ -344,6 +371,7 @@ class Accepting(State):
         round_.proposer.waits.release(len(write.record))
         _share_trace(write.request.trace, round_.queue.batch)
         if outcome.failure is None:
+            round_.queue.written = self.read.ballot
             round_.succeed(proposal.outcomes, write, now)
             return
         proposal.is_unconfirmed = isinstance(write, FastAccept) and not write.is_confirmed

@@ -43,7 +43,7 @@ TRANSITIONS: Final[dict[Name, dict[Name, str]]] = {
     },
     "evaluating": {
         "accepting": "the updates give a new record",
-        "preparing": "the fast path has no small record to write",
+        "preparing": "the fast path has no small record to write, or a late write to a collection",
         "ready": "the ring has changed, the body is missing, or the slices took long",
         "ended": "nothing changes, no time or retry is left, or the updates are passed on",
     },

@@ -5,7 +5,7 @@ A round asks this about contested plain writes. The *origin* of the record that 
 
 If a newer plain write, a ghost or a flush hides that, the round makes an *inquiry*. A round that succeeded has written
 to a majority, so an owner that answered this round's read remembers it. A recovering round makes an inquiry too, to
-learn whether another node has run a round.
+learn whether another node has run a round, and so does the round of a late write to a collection.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from zephyr.protocol.operations import Message, Recall, Recalled, Refusal
 from zephyr.replication.jobs import Job
 from zephyr.replication.placement import Placement
 from zephyr.replication.updates.phases import Prepare
-from zephyr.store.record import VERSION_BYTES, VERSION_MAX, record_origin
+from zephyr.store.record import VERSION_MAX, record_origin
 
 
 def is_applied(version: Version, read: Prepare, base: bytes, inquiry: Inquiry | None) -> bool | None:
     """Return whether a write has been applied, or None if that is unknown. `base` is what flushes left of the read."""
-    if max(read.best[:VERSION_BYTES], read.mark) < version:
+    if read.newest() < version:
         return False  # And the round's promises keep it out.
     if base and record_origin(base) <= version:
         return record_origin(base) == version  # With an older origin, a round has overwritten it unseen.
@@ -44,6 +44,8 @@ class Inquiry(Job[ReadRequest]):
         self.origins: set[Version] = set()
         self.horizon: Version = b""
         """The owners know all rounds and writes above this version."""
+        self.unfulfilled: Version = b""
+        """The highest ballot with another signature whose round may have left the key as it was."""
         self._rival: Version = b""
         self._question = Recall(read.request.key, read.ballot, versions)
 
@@ -70,8 +72,9 @@ class Inquiry(Job[ReadRequest]):
         if isinstance(reply, Recalled):
             self.origins.update(reply.origins)
             self.horizon, self._rival = max(self.horizon, reply.horizon), max(self._rival, reply.rival)
+            self.unfulfilled = max(self.unfulfilled, reply.unfulfilled or max(reply.horizon, reply.rival))
         else:
-            self.horizon = VERSION_MAX
+            self.horizon = self.unfulfilled = VERSION_MAX
 
     def advance(self, now: Instant) -> None:
         """End with the last answer."""
@@ -86,6 +89,6 @@ class Inquiry(Job[ReadRequest]):
 
     def fail(self, _outcome: Outcome, now: Instant) -> None:
         """End without all answers."""
-        self.horizon = VERSION_MAX
+        self.horizon = self.unfulfilled = VERSION_MAX
         self.waiting.clear()
         self.end(Outcome(), now)

@@ -64,7 +64,7 @@ class Prepare(Read):
     def read_locally(self, placement: Placement, now: Instant) -> bool:
         """Ask only this node's replica. Return whether the round can build on its answer until a peer confirms that."""
         replica = self.context.replica
-        found = replica.serve_read(ReadRecord(self.request.key, self.ballot), replica.version, now)
+        found = replica.read(ReadRecord(self.request.key, self.ballot), replica.version, now)
         if isinstance(found, Refusal) or not found.is_in_sync:
             return False
         entry, mark = found.entry or b"", found.mark
@@ -84,6 +84,10 @@ class Prepare(Read):
     def ending(self) -> bytes:
         """Take this node's word for a local read, which stands only if a peer knows nothing newer."""
         return self._local_ending if self.is_local else Read.ending(self)
+
+    def newest(self) -> Version:
+        """Return the highest version that the key is known to have had."""
+        return max(self.best[:VERSION_BYTES], self.mark)
 
     def promisers(self) -> list[NodeId]:
         """Return the owners whose promises count."""

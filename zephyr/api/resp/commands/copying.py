@@ -13,6 +13,7 @@ from zephyr.protocol.model import Failure, Outcome, ReadRequest
 from zephyr.redis.arguments import SYNTAX_ERROR
 from zephyr.redis.moves import Move, MoveError, Steps, advance
 from zephyr.redis.replies import CommandError, Reply
+from zephyr.system.clock import monotonic_s
 
 
 async def rename(session: Session, old_name: bytes, new_name: bytes) -> Reply:
@@ -46,13 +47,16 @@ def _move(session: Session, old_name: bytes, new: Key) -> Move:
 
 
 async def _run(session: Session, name: str, move: Move, steps: Steps) -> Reply:
+    caller, arrival_s = session.caller, session.caller.arrival_s
+    is_punctual = monotonic_s() - arrival_s <= session.commands.settings.request_timeout
     try:
         request = advance(steps, None)
         while request is not None:
             if type(request) is not ReadRequest:  # NOLOOP covers its writes. Its reads are not the client's.
                 request.ticket = session.window.ticket
+            caller.arrival_s = monotonic_s() if is_punctual and move.carries_along(request) else arrival_s
             try:
-                outcome = await session.commands.outcome(session.caller, request)
+                outcome = await session.commands.outcome(caller, request)
             except RefusedError as refused:
                 if not move.has_written:
                     raise

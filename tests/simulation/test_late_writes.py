@@ -1,0 +1,168 @@
+"""Writes that reach their rounds after their deadlines, on whole nodes."""
+
+import itertools
+from math import inf
+
+import pytest
+from test_large_collections import block, hset
+from test_long_commands import MORE, Slow
+from test_update_rounds import KEY
+
+from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
+from zephyr.protocol.model import Failure, FlushRequest, WriteRequest
+from zephyr.replication import promises
+from zephyr.replication.updates import late_writes
+from zephyr.ring.slots import key_slot
+
+OWN = b"mine"
+
+
+class Calm(LateCluster):
+    def __init__(self, *arguments, **changes):
+        super().__init__(1, *arguments, **changes)
+        self.heal()
+        self.wait(2)
+
+    def do(self, *clients):
+        results = {}
+
+        def noting(place, client):
+            results[place] = yield from client
+
+        for place, client in enumerate(clients):
+            self.spawn(noting(place, client))
+        self.finish()
+        return [results[place] for place in range(len(clients))]
+
+    def node_in_role(self, key, rank):
+        owners = self.nodes()[0].ring.owners(key_slot(key))
+        return [*owners, *(node_id for node_id in self.ids if node_id not in owners)][rank]
+
+    def pass_a_deadline(self):
+        sent_s = self.simulation.now_s
+        self.wait(self.simulation.settings.request_timeout + 0.01)
+        return sent_s
+
+
+def play_all_cases(later, version):
+    cluster = Calm(4, version)
+    cases = {
+        f"case:{before}:{command}:{rank}".encode(): (BEFORE[before], ABANDONED[command], rank)
+        for before, command, rank in itertools.product(BEFORE, ABANDONED, range(4))
+    }
+    cluster.do(*(cluster.call("n1", key, before) for key, (before, _, _) in cases.items()))
+    sent_s = cluster.pass_a_deadline()
+    cluster.do(*(cluster.operate(key, later) for key in ([b"case:"] if later == "flush" else cases)))
+    for key in cases if later == "flush" else ():
+        cluster.expect(key, LATER[later])
+    cluster.wait(1.5)
+    cluster.do(
+        *(cluster.call(cluster.node_in_role(key, rank), key, text, sent_s) for key, (_, text, rank) in cases.items())
+    )
+    cluster.check()
+    assert cluster.counts["checked"] >= len(cases) // 2  # The other keys have the wrong type for the operation.
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("version", [pytest.param(5, marks=pytest.mark.thorough), 6])
+@pytest.mark.parametrize("later", LATER)
+def test_a_later_operation_stands_whatever_the_key_the_write_and_its_coordinator(later, version):
+    play_all_cases(later, version)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("later", ["removal of nothing", "addition of nothing"])
+def test_that_holds_when_the_owners_forget_their_promises_and_fails_if_they_are_not_asked(monkeypatch, later):
+    monkeypatch.setattr(promises, "UNFULFILLED_KEYS_MAX", 4)
+    play_all_cases(later, 6)
+    monkeypatch.setattr(late_writes, "needs_inquiry", lambda *_: False)
+    with pytest.raises(AssertionError, match="was undone"):
+        play_all_cases(later, 6)
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(1, 9))
+def test_clients_give_up_amid_faults(seed):
+    figures = LateRun(seed, 3 + seed % 3).run()
+    assert figures["refused"] > 10
+    assert figures["checked"] > 100
+
+
+@pytest.mark.slow
+def test_the_checker_rejects_a_node_that_applies_late_writes_while_their_connections_are_open(monkeypatch):
+    monkeypatch.setattr(LateCluster, "deadline_s", lambda *_: inf)
+    with pytest.raises(AssertionError, match="was undone"):
+        LateRun(1, 3).run()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("node_count", "version"), [(1, 6), (4, 6), (3, 5)])
+def test_a_patient_pipeline_succeeds_however_long_it_was_held_up(node_count, version):
+    cluster = Calm(node_count, version)
+    for node_id, tenths, is_hash in itertools.product(cluster.ids, (*range(0, 24, 3), 50), (False, True)):
+        cluster.spawn(cluster.patient(node_id, f"{node_id}:{tenths}:{is_hash}".encode(), tenths / 10, is_hash=is_hash))
+    cluster.check()
+    assert cluster.counts["errors of the patient"] == 0
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("signature", [OWN, b"else"])
+def test_forgotten_versions_refuse_a_late_write_unless_they_are_its_own(signature):
+    cluster, keys = Calm(3), [b"%d" % number for number in range(20)]
+    for node in cluster.nodes():
+        node.store._ghosts._count_max = 4
+    sent_s = cluster.pass_a_deadline()
+    for key in keys:
+        assert cluster.do(cluster.call("n1", key, "set k new px 1", sent_s, signature)) == [["OK"]]
+    cluster.wait(3)
+    key = next(key for key in keys if not any(node.store.ghost(key_slot(key), key) for node in cluster.nodes()))
+    [result] = cluster.do(cluster.call("n2", key, "set k old", sent_s, OWN))
+    assert result == (["OK"] if signature == OWN else Failure.LATE)
+
+
+@pytest.mark.slow
+def test_a_flush_removes_a_late_write_that_lands_before_its_mark():
+    cluster = Calm(3)
+    sent_s = cluster.pass_a_deadline()
+    cluster.spawn(cluster.operate(b"case:", "flush"))
+    for number in range(40):
+        cluster.spawn(cluster.call("n1", b"case:%d" % number, "set k old", sent_s), number / 2000)
+        cluster.expect(b"case:%d" % number, LATER["flush"])
+    cluster.check()
+    assert 0 < cluster.counts["refused"] < 40
+
+
+def dated(scene, request):
+    request.late_s, request.signature = scene.simulation.now_s + 2, OWN
+    return request
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("role", ["first", "outsider"])
+@pytest.mark.parametrize("later", ["write", "deletion", "flush"])
+def test_a_long_command_and_those_behind_it_do_not_undo_what_has_passed_their_queue(monkeypatch, role, later):
+    scene = Slow(monkeypatch, slice_s=0.15)
+    node_id = getattr(scene, role)
+    held = [scene.begin(node_id, dated(scene, block(hset(MORE))))]
+    scene.wait(0.7)
+    commands = ([b"del", KEY], [b"hset", KEY, b"f", b"old"], [b"expire", KEY, b"99"])
+    held += [scene.begin(node_id, dated(scene, block(words))) for words in commands]
+    scene.wait(2.1)
+    assert not any(result in scene.simulation.outcomes for result in held)
+    written = scene.finish(
+        scene.second, WriteRequest(b"-" if later == "flush" else KEY, b"new" if later == "write" else None)
+    )
+    if later == "flush":
+        assert scene.finish(scene.second, FlushRequest(b"", written.version, 5)).failure is None
+    assert [*map(scene.end_of, held)] == [Failure.LATE] * len(held)
+    assert scene.run(scene.third, [b"get", KEY]) == [b"new" if later == "write" else None]
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("role", ["first", "outsider"])
+def test_a_pipeline_goes_on_after_its_own_long_command(monkeypatch, role):
+    scene = Slow(monkeypatch, slice_s=0.1)
+    long, behind = dated(scene, block(hset(MORE))), dated(scene, block([b"expire", KEY, b"99"]))
+    assert scene.end_of(scene.begin(getattr(scene, role), long)) == [len(MORE)]
+    assert scene.simulation.now_s > behind.late_s
+    assert scene.end_of(scene.begin(getattr(scene, role), behind)) == [1]
