@@ -17,7 +17,7 @@ import pytest
 from api.http_served import now
 from resp_wire import packed, serving
 from test_resp_replies import empty, fill
-from waiting import until
+from waiting import NEVER_S, until
 
 from zephyr.config import parse_address
 from zephyr.protocol.events import TimerFired
@@ -252,3 +252,24 @@ async def test_a_client_can_repeat_a_refused_write_at_once_on_the_same_connectio
         empty(scene.account)
         assert (await redis.read()).startswith("-TRYAGAIN deadline passed")
         assert await redis(["SET", "a", BULK]) == "+OK"
+
+
+@pytest.mark.slow
+async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
+    async with serving() as served:
+        redis, served.holding, command = await served.connect(), {b"a"}, ["SET", "a", bytes(8000)]
+        account, sent_s = served.admission.ledger.accounts["pipelines"], [monotonic_s()] * 40
+        redis.send(*[command] * 40)
+        for _ in range(130):
+            await asyncio.sleep(0.01)
+            await until(served.held)
+            arrival_s = served._held[0][0].late_s - NEVER_S
+            served.release_one(b"a")
+            assert await redis.read() == "+OK"
+            sent_s.append(monotonic_s())
+            redis.send(command)
+        assert arrival_s >= sent_s[100]
+        assert 0 < account.used_bytes < 400_000
+        served.release()
+        await redis.read(40)
+        assert account.used_bytes == 0

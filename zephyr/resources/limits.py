@@ -52,6 +52,7 @@ BUFFERS: Final = {
     "responses": Buffer(
         "Responses above 16 KiB, until their clients have read them", "The request waits. Then 429 `overloaded`"
     ),
+    "pipelines": Buffer("Commands of deep Redis pipelines that were read ahead", "They wait in their socket"),
     "forwarded": Buffer("Large commands that other nodes have passed on", "The command gets `overloaded`"),
     "work": Buffer("What long commands build at an owner", "They run one after the other"),
     "proposals": Buffer("Updated values that no quorum has acknowledged yet", "Further updates wait"),
@@ -85,6 +86,7 @@ def ceilings(settings: Settings) -> dict[str, int]:
     return {
         "bodies": incoming_bytes,
         "responses": outgoing_bytes,
+        "pipelines": total_bytes // 4,
         "forwarded": total_bytes * 2 // 5,
         "work": total_bytes // 2,
         "proposals": peer_bytes // 2,

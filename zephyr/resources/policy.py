@@ -62,6 +62,13 @@ def may_track(account: Account, size_bytes: int) -> bool:
     return size_bytes <= min(lendable_bytes(total), TRACKING_BYTES_MAX - account.used_bytes)
 
 
+def may_prefetch(account: Account, size_bytes: int) -> bool:
+    """Return whether the account `pipelines` may take more bytes. No request needs them, so all that wait go first."""
+    total = account.total
+    free_bytes = min(account.free_bytes(), total.unreserved_bytes())
+    return size_bytes <= free_bytes and not (total.waiting or total.waiting_tasks)
+
+
 def recall(ledger: Ledger, size_bytes: int) -> bool:
     """Ask tracking for as much of its loan as frees these bytes and the margin. Return whether that is any."""
     tracking = ledger.tracking
