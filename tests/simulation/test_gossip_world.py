@@ -208,7 +208,17 @@ def test_a_case_that_makes_no_sense_is_refused(text):
 
 
 def test_every_scenario_is_planned_for():
-    assert set(PLANS) == {"cluster", "claims", "losses", "messages", "mixed", "restarts", "tracking", *SCENARIOS}
+    assert set(PLANS) == {
+        "cluster",
+        "claims",
+        "late",
+        "losses",
+        "messages",
+        "mixed",
+        "restarts",
+        "tracking",
+        *SCENARIOS,
+    }
 
 
 def test_an_exception_in_a_run_is_its_result(monkeypatch):
