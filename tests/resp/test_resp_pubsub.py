@@ -231,20 +231,17 @@ async def test_names_messages_and_subscriptions_have_bounds():
         assert (await other(["SUBSCRIBE", *names[4000:]]))[2] == 1
 
 
-async def test_a_monitor_is_refused_a_pattern_for_messages_and_a_revoked_token_hears_no_more():
+async def test_a_monitor_hears_no_message_and_a_revoked_token_hears_no_more():
     lines = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in (Role.MONITOR, Role.READ, Role.WRITE)]
     async with serving(tokens="file") as served:
         served.api.commands.access.load(lines)
         monitor, reader, writer = clients = [await served.connect() for _ in lines]
         for client, line in zip(clients, lines, strict=True):
             await client(["AUTH", line.secret])
-        for pattern in ("*", "+*", "-*"):
-            assert (await monitor(["PSUBSCRIBE", pattern])).startswith("-NOPERM")
-        await monitor(["AUTH", lines[2].secret])
         for client in (monitor, reader):
             assert await client("PSUBSCRIBE *") == [b"psubscribe", b"*", 1]
-        assert await writer("PUBLISH news 1") == 2
-        assert [await texts_so_far(client) for client in (monitor, reader)] == [[b"1"], [b"1"]]
+        assert await writer("PUBLISH news 1") == 1
+        assert [await texts_so_far(client) for client in (monitor, reader)] == [[], [b"1"]]
         served.api.commands.access.load(lines[::2])
         await writer("PUBLISH news 2")
         assert await reader.ended() == b""

@@ -40,7 +40,12 @@ class RedisApi(Shared):
         super().__init__(listener)
         self.view_changed = asyncio.Event()
         self.id_base = secrets.randbelow(IDS_PER_PROCESS // 2)
-        self.commands.access.on_loaded = partial(_tracking.end_revoked, self)
+        self.commands.access.on_loaded = self._check_roles
+
+    def _check_roles(self) -> None:
+        _tracking.end_revoked(self)
+        for session in [*self.sessions.values()]:
+            subscriptions.end_if_promoted(session)
 
     async def bind(self, shared: Address = "") -> None:
         """Listen at the node's own ports, and at an address that several processes share. Raises ConfigError."""

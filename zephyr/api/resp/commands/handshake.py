@@ -8,6 +8,7 @@ from typing import Final
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.info import REDIS_VERSION
 from zephyr.api.resp.commands.sentinel import check_welcome
+from zephyr.api.resp.commands.subscriptions import end_if_promoted
 from zephyr.api.resp.session import Session
 from zephyr.redis.arguments import SYNTAX_ERROR, integer, wrong_arity
 from zephyr.redis.replies import OK, ArityError, CommandError, TooLargeError, one_line
@@ -26,6 +27,7 @@ def auth(session: Session, *credentials: bytes) -> object:
         session.caller.token = session.commands.access.find(credentials[-1], session.caller.address)
     except RefusedError:
         raise CommandError("WRONGPASS invalid username-password pair or user is disabled.") from None
+    end_if_promoted(session)
     return OK
 
 

@@ -1,8 +1,8 @@
 """SUBSCRIBE, its relatives and PUBSUB, and the way of a message to this node's connections.
 
 Sentinel's events are not messages of the cluster: each node tells its own clients, also while it is cut off. Their
-names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both. The
-Sentinel port has only events, whatever the name.
+names are therefore kept out of the core (`zephyr.pubsub.hub`). Patterns such as `*` and `+*` get both, or only
+the events without the role `read`. The Sentinel port has only events, whatever the name.
 """
 
 from __future__ import annotations
@@ -89,6 +89,8 @@ async def subscribe(kind: int, session: Session, *names: bytes) -> object:
                 held[name] = new[name]
                 session.subscription_count += 1
             replies.append(_confirmation(session, kind, b"subscribe", name))
+    if len(names) > SLICE_NAMES_MAX:  # The tokens may have changed between two slices.
+        end_if_promoted(session)
     if any(_KEYSPACE_EVENT.match(name) for name in new):
         command = f"{_PREFIXES[kind].decode().upper()}SUBSCRIBE"
         session.api.statistics.count_in_vain(session.sender(), command, "no-keyspace-events", _NO_KEYSPACE_EVENTS)
@@ -122,6 +124,8 @@ def _is_event(session: Session, kind: int, name: bytes) -> bool:
         return False
     if kind == CHANNEL:
         return _EVENT_CHANNEL.fullmatch(name) is not None
+    if _is_open(session, kind, name):
+        return session.caller.token.role < Role.READ
     return _EVENT_PATTERN.fullmatch(name) is not None
 
 
@@ -130,6 +134,13 @@ def _is_open(session: Session, kind: int, name: bytes) -> bool:
     if kind != PATTERN or not name or name[0] not in _EVENT_STARTS:
         return False
     return not session.is_cluster and _OPEN_PATTERN.fullmatch(name) is not None
+
+
+def end_if_promoted(session: Session) -> None:
+    """Disconnect a client whose pattern gets only events, although its role now entitles it to the messages too."""
+    patterns = session.subscriptions[PATTERN]
+    if any(not (is_shared or _is_event(session, PATTERN, name)) for name, is_shared in patterns.items()):
+        session.leave("missed-message")
 
 
 def _event_count(session: Session, kind: int, names: dict[bytes, bool]) -> int:
