@@ -1,6 +1,7 @@
 """A client with a near cache, and the part of its node's connection that orders replies and invalidations.
 
 Like rueidis, it stores a value when the reply arrives, and an invalidation removes only what is stored by then.
+Like Lettuce, it may ignore "drop everything", and obey only the names of keys.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ class NearCache:
         *,
         is_broadcast: bool,
         skips_own: bool,
+        needs_names: bool,
     ) -> None:
         self.name = name
         self.simulated = simulated
@@ -48,6 +50,7 @@ class NearCache:
         self.told_s: dict[bytes | None, float] = {}
         """When each key was last invalidated, and under None, everything."""
         self._simulation = simulation
+        self._needs_names = needs_names
         self._commands: deque[_Command] = deque()
         self._reader = simulated.node.tracker.open(partial(self._write_after, 0.0))
         self._reader.is_broadcast, self._reader.skips_own = is_broadcast, skips_own
@@ -121,8 +124,9 @@ class NearCache:
             commands.popleft()
             on_reply()
         reader.replied(commands[0].ticket if commands else None)
-        if reader.has_due():
-            self._drop(reader.take())
+        while reader.has_due():
+            if (names := reader.take()) is not None or not self._needs_names:
+                self._drop(names)
 
     def _drop(self, names: list[bytes] | None) -> None:
         self._simulation.record(self.name, f"drops {names or 'everything'}")

@@ -5,6 +5,7 @@
     2                 nodes that stop hand their data off         they save it
     4                 there is room                               the stores and the journals are full
     8                 there is room                               the tables of copies are full
+    16                full tables get no loan                     they do, and it is recalled again and again
 
 Each run also has episodes of `_hidden_writes`. `zephyr.chaos.checks._near_caches` judges it.
 """
@@ -32,6 +33,7 @@ from zephyr.chaos.sim.random_faults import SKEW_MAX_MS, RandomFaults
 from zephyr.chaos.sim.recorded import SETTLE_S
 from zephyr.chaos.sim.simulator import SimulatedNode
 from zephyr.protocol.model import FlushRequest, NodeId, Outcome, ReadRequest, Request, UpdateRequest, WriteRequest
+from zephyr.resources.policy import recall
 from zephyr.store.record import record_value, record_version
 from zephyr.tracking._tracker import WARM_UP_MAX_S
 
@@ -52,6 +54,7 @@ TTLS_MS = (None, None, None, 300, 2500)
 STAYS_S = (4.0, 30.0, 30.0)
 FULL_MEMORY_BYTES = 512 << 10
 FULL_TABLE_BYTES = 12_000
+RECALL_PAUSE_S = 1.0
 FULL_JOURNAL_BYTES = 66_000
 FILLER = bytes(20_000)
 READ_SCRIPT = b"return redis.call('get', KEYS[1])"
@@ -70,6 +73,7 @@ class _Cluster(SlowLinks):
         settings = replace(settings, memory=FULL_MEMORY_BYTES) if is_full else settings
         super().__init__(seed, settings=settings, run=run, keys=[KEYS[0].decode()])
         self._ceilings = {"journal": FULL_JOURNAL_BYTES} if is_full else {}
+        self._lends = bool(seed & 16)
         if seed & 8:
             self._ceilings["tracking"] = FULL_TABLE_BYTES
 
@@ -77,6 +81,15 @@ class _Cluster(SlowLinks):
         super().start(node_id, host)
         for account, bytes_max in self._ceilings.items():
             self.nodes[node_id].node.ledger.accounts[account].bytes_max = bytes_max
+        if self._lends:
+            self._recall_loan(self.nodes[node_id])
+        else:
+            self.nodes[node_id].node.ledger.tracking.on_recall = None
+
+    def _recall_loan(self, simulated: SimulatedNode) -> None:
+        if not simulated.stopped:
+            recall(simulated.node.ledger, simulated.node.ledger.total.bytes_max)
+            self.at(self.now_s + RECALL_PAUSE_S, partial(self._recall_loan, simulated))
 
 
 class TrackingRun(RandomFaults):
@@ -166,11 +179,13 @@ class TrackingRun(RandomFaults):
         self._look_after(client, self.simulation.now_s + rng.choice(STAYS_S))
 
     def _open(self, simulated: SimulatedNode) -> NearCache:
-        name, is_broadcast, skips_own = f"c{self._next_number()}", self._rng.random() < 0.25, self._rng.random() < 0.3
-        self._clients.append(
-            NearCache(self.simulation, simulated, name, is_broadcast=is_broadcast, skips_own=skips_own)
-        )
-        return self._clients[-1]
+        number, is_broadcast, skips_own = self._next_number(), self._rng.random() < 0.25, self._rng.random() < 0.3
+        client = NearCache(
+            self.simulation, simulated, f"c{number}",
+            is_broadcast=is_broadcast, skips_own=skips_own, needs_names=number % 2 == 0 and not is_broadcast,
+        )  # fmt: skip
+        self._clients.append(client)
+        return client
 
     def _look_after(self, client: NearCache, until_s: float) -> None:
         now_s = self.simulation.now_s

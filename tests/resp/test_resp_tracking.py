@@ -17,8 +17,10 @@ from zephyr.api.access import Role, TokenLine
 from zephyr.api.resp.cluster.masters import Peer
 from zephyr.api.resp.commands._tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address
+from zephyr.resources.policy import recall
 from zephyr.ring.slots import key_slot
 from zephyr.tracking._readers import KEYS_MAX
+from zephyr.tracking._tracker import FULL_NOTICE
 
 LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in (Role.MONITOR, Role.READ, Role.WRITE)]
 MONITOR, READ, WRITE = [["AUTH", line.secret] for line in LINES]
@@ -144,7 +146,7 @@ async def test_a_key_is_tracked_in_its_own_database(served, redis):
 
 async def test_a_full_table_invalidates_the_oldest_copies_and_all_memory_returns(served, redis):
     account, names = served.node.ledger.accounts["tracking"], [b"key:%03d" % number for number in range(100)]
-    account.bytes_max = 20_000
+    account.bytes_max, account.on_recall = 20_000, None
     client = await tracking(served)
     await client(*[["GET", name] for name in names])
     dropped = await client.told()
@@ -155,6 +157,28 @@ async def test_a_full_table_invalidates_the_oldest_copies_and_all_memory_returns
     assert {*await client.told()} == {*names} - {*dropped}
     await client(["GET", names[0]], "CLIENT TRACKING OFF")
     await until(lambda: served.node.ledger.in_use().keys() <= {"journal"})
+
+
+@pytest.mark.slow
+async def test_a_full_table_is_a_notice_of_health_for_a_while_and_no_problem(served, monkeypatch):
+    async def health():
+        async with aiohttp.request("GET", f"http://{served.http.bound_address}/cluster/health") as response:
+            page = await response.json()
+        return f"n1: {FULL_NOTICE}" in page["notices"], (response.status, page["problems"])
+
+    async def shows(expected):
+        return await health() == expected
+
+    client, ledger = await tracking(served), served.node.ledger
+    ledger.tracking.bytes_max = 20_000
+    await client(["MGET", *range(100)])
+    has_notice, verdict = await health()
+    assert not has_notice
+    recall(ledger, ledger.total.bytes_max)
+    await client.wait_for(b"0")
+    await until(lambda: shows((True, verdict)))
+    monkeypatch.setattr("zephyr.tracking._tracker.FULL_NOTICE_S", 0.0)
+    await until(lambda: shows((False, verdict)))
 
 
 @pytest.mark.slow

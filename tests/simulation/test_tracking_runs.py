@@ -7,19 +7,20 @@ import pytest
 from zephyr.chaos.sim._tracking_scenarios import TrackingRun
 from zephyr.tracking._feeds import Feeds
 from zephyr.tracking._flights import Flights
+from zephyr.tracking._forgotten import Forgotten
 from zephyr.tracking._readers import Reader
 from zephyr.tracking._table import Table
 from zephyr.tracking._tracker import Tracker
 
-DOUBT, END_AT, INVALIDATE = Tracker._doubt, Table.end_at, Table._invalidate
+DOUBT, TELL = Tracker._doubt, Tracker._tell
 CHANGES, EXPIRY, AGE = "told of changes", "told of expiry", "maximum age"
 
 
 def silent_about(silent):
-    def invalidate(table, copy, reason):
-        return table._remove(copy) if reason == silent else INVALIDATE(table, copy, reason)
+    def tell(tracker, reader, key, reason):
+        return None if reason == silent else TELL(tracker, reader, key, reason)
 
-    return Table, "_invalidate", invalidate
+    return Tracker, "_tell", tell
 
 
 def doubting(is_heeded):
@@ -35,27 +36,27 @@ def loses_only_recent_reads(feeds, heard_s):
 
 
 def tells_once(reader, key, _reason):
-    if not reader.is_closed:
-        reader._queue(key)
+    reader.name(key)
 
 
 MUTANTS = {
-    "1: no reports": ((Table, "take_older", lambda *_, **__: []), CHANGES, (1, 3)),
+    "1: no reports": ((Table, "report", lambda *_, **__: 0), CHANGES, (1, 3)),
     "1: no reports during a read": ((Flights, "report", lambda *_: 0), CHANGES, (1, 3, 18)),
     "2: no TTL": (silent_about("expiry"), EXPIRY, (1, 3)),
     "2: a full table forgets": (silent_about("table-full"), CHANGES, (8, 10)),
-    "3: reads of owners that are not followed": ((Feeds, "covers", lambda *_: True), CHANGES, (18, 32)),
+    "3: reads of owners that are not followed": ((Feeds, "covers", lambda *_: True), CHANGES, (0, 66)),
     "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (18, 32)),
     "5: old reads outlive the loss of W journals": ((Feeds, "_lose", loses_only_recent_reads), CHANGES, (32, 18)),
     "5: reads outlive a flush": (doubting(lambda _, reason: reason != "flush"), CHANGES, (8, 12)),
     "no repeat after the reply": ((Reader, "tell", tells_once), CHANGES, (3, 1)),
+    "no names after everything": ((Forgotten, "name_one", Forgotten.drop_one), CHANGES, (1, 3)),
     "no maximum age": (silent_about("age"), AGE, (3, 1)),
 }
 """By the number of the rule in `zephyr.tracking`: the change, the verdict that must be red, and seeds to try."""
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [1, 3, 8, 18, 32])
+@pytest.mark.parametrize("seed", [0, 1, 3, 8, 18, 32])
 def test_the_runs_that_catch_the_mutants_are_green_without_them(seed):
     assert {verdict.colour for verdict in TrackingRun(seed).run().verdicts} == {"green"}
 

@@ -79,6 +79,8 @@ class ClientLimits:
     """Longest silence before a draining node closes a connection whose protocol cannot announce that."""
     burst_s: float = 0.005
     """The shortest such silence. The commands of one web request follow each other sooner."""
+    last_names_s: float = 2.0
+    """Time for a tracking client to take the names of its copies, before the node closes its connection."""
     last_read_s: float = 0.5
     """Time that a client gets to read its last response before the process ends, which resets the connection."""
     close_s: float = 2.0

@@ -10,6 +10,6 @@ which client has read which version (`_table`) or listens to which prefix (`_bro
 4. the latest reads, when one journal has a gap or is silent, or the ring changes
 5. everything, when W journals fail together, after a flush, or when no member confirms the ring
 
-An invalidation that may overtake its reply is repeated after it (`_readers`). docs/decisions/0075-tracking.md says why
-these rules are enough.
+An invalidation that may overtake its reply is repeated after it (`_readers`). "Everything" is followed by the names of
+the keys (`_forgotten`). docs/decisions/0075-tracking.md says why these rules are enough.
 """

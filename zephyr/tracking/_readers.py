@@ -18,6 +18,8 @@ KEYS_MAX: Final = 10_000
 """Limit of the keys that wait for one client, and of those of one command. Beyond it, the client drops everything."""
 KEY_BYTES: Final = 120
 """The memory of such a key beyond its length."""
+NAMES_PART: Final = 4
+"""The names of forgotten copies take one in this many of a client's keys, and leave the others to new changes."""
 
 
 class Ticket:
@@ -33,6 +35,7 @@ class Ticket:
         self.size_bytes = 0
         self.drops_all = False
         """Whether everything must be, because not all its keys are known."""
+        self.is_replied = False
 
 
 class Reader:
@@ -44,9 +47,11 @@ class Reader:
         self.skips_own = False
         """NOLOOP."""
         self.is_broadcast = False
+        self.awaits_names = False
+        """Whether it has copies in `Forgotten`."""
+        self.wake = wake
         self._account = account
         self._counts = counts
-        self._wake = wake
         self._ticket_count = 0
         self._unreplied: list[Ticket] = []
         """The tickets that have keys."""
@@ -74,28 +79,41 @@ class Reader:
                 self._queue_all()
             for key, is_outdated in ticket.keys.items():
                 if is_outdated:
-                    self._queue(key)
-            ticket.keys, ticket.size_bytes = {}, 0
+                    self.name(key)
+            ticket.keys, ticket.size_bytes, ticket.is_replied = {}, 0, True
 
     def has_due(self) -> bool:
         """Return whether `take` has anything."""
         return self._is_all_due or len(self._due) > 0
 
     def take(self) -> list[bytes] | None:
-        """Return the names to invalidate now, or None for all."""
-        names = None if self._is_all_due else [*self._due]
-        self._account.add(-self._due_bytes)
-        self._due, self._due_bytes, self._is_all_due = {}, 0, False
+        """Return the names to invalidate now, or None for all. Names may follow that."""
+        if self._is_all_due:
+            self._is_all_due = False
+            return None
+        names = [*self._due]
+        self._drop_due()
         return names
 
     # --- for the tracker ------------------------------------------------------------------------------
+
+    def has_room(self, key: Key) -> bool:
+        """Return whether a further key may wait. No reader takes more of the account than it leaves to the others."""
+        return len(self._due) < KEYS_MAX and self._due_bytes + KEY_BYTES + len(key) <= self._account.free_bytes()
+
+    def takes_names(self) -> bool:
+        """Return whether the name of a forgotten copy may wait."""
+        count = len(self._due)
+        return not count or (
+            NAMES_PART * count < KEYS_MAX and NAMES_PART * self._due_bytes < self._account.free_bytes()
+        )
 
     def note_read(self, ticket: Ticket, key: Key) -> None:
         """Note that the reply to a command may have this key."""
         if key in ticket.keys or ticket.drops_all:
             return
         size_bytes = KEY_BYTES + len(key)
-        if len(ticket.keys) >= KEYS_MAX or size_bytes > self._account.free_bytes():
+        if len(ticket.keys) >= KEYS_MAX or not self.has_room(key):
             self.tell_all_after(ticket, "backlog")
             return
         if not ticket.keys:
@@ -111,7 +129,7 @@ class Reader:
             for ticket in self._unreplied:
                 if key in ticket.keys:
                     ticket.keys[key] = True
-            self._queue(key)
+            self.name(key)
 
     def tell_after(self, ticket: Ticket, key: Key, reason: Reason) -> None:
         """Invalidate what a command has read, as soon as its reply is written."""
@@ -126,36 +144,42 @@ class Reader:
         self._counts[reason] += 1
         ticket.drops_all = True
 
-    def tell_all(self, reason: Reason) -> None:
-        """Invalidate everything."""
-        self._counts[reason] += 1
+    def tell_all(self, reason: Reason | None) -> None:
+        """Invalidate everything. The end of a connection has no `reason`, and is not counted."""
+        if reason is not None:
+            self._counts[reason] += 1
         for ticket in self._unreplied:
             ticket.keys = dict.fromkeys(ticket.keys, True)
         self._queue_all()
 
-    def close(self) -> None:
-        """Give all memory back, and take nothing more."""
-        self._wake = bool
-        self.replied(None)
-        self.take()
-        self.is_closed = True
-
-    def _queue(self, key: Key) -> None:
+    def name(self, key: Key) -> None:
+        """Let a key wait for the connection. Without BCAST none is dropped: its copy or its ticket had room for it."""
         name = key_name(key)
-        if self._is_all_due or name in self._due:
+        if self.is_closed or name in self._due or (self.is_broadcast and self._is_all_due):
             return
-        size_bytes = KEY_BYTES + len(name)
-        if len(self._due) >= KEYS_MAX or size_bytes > self._account.free_bytes():
+        if self.is_broadcast and not self.has_room(key):
             self._counts["backlog"] += 1
             self._queue_all()
             return
         self._due[name] = None
-        self._due_bytes += size_bytes
-        self._account.add(size_bytes)
+        self._due_bytes += KEY_BYTES + len(name)
+        self._account.add(KEY_BYTES + len(name))
         if len(self._due) == 1:
-            self._wake()
+            self.wake()
+
+    def close(self) -> None:
+        """Give all memory back, and take nothing more."""
+        self.wake, self.is_closed = bool, True
+        self.replied(None)
+        self._drop_due()
+        self._is_all_due = False
 
     def _queue_all(self) -> None:
-        self.take()
+        if self.is_broadcast:
+            self._drop_due()
         self._is_all_due = True
-        self._wake()
+        self.wake()
+
+    def _drop_due(self) -> None:
+        self._account.add(-self._due_bytes)
+        self._due, self._due_bytes = {}, 0

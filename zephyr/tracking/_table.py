@@ -1,13 +1,15 @@
 """Which of this node's clients has read which version of which key, and when each copy must go.
 
-A copy leaves the table only with its invalidation, or its reader's own write.
-Those of a closed reader stay until they are due.
+A copy leaves the table only with the invalidation that names it, or with its reader's own write. The first read of a
+version stands for all later ones, also those of other readers, because one invalidation removes them all.
+
+The table grows on borrowed memory. When that is recalled, the oldest entries go. Only if that is not enough, because
+readers do not take the names of their forgotten copies, are those dropped unnamed.
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
-from heapq import heappop, heappush
+from collections.abc import Callable
 from math import inf
 from typing import Final
 
@@ -15,162 +17,165 @@ from zephyr.protocol.keys import Key
 from zephyr.protocol.model import Version
 from zephyr.resources.ledger import Account
 from zephyr.resources.policy import may_track
-from zephyr.tracking._readers import Reader, Reason
+from zephyr.tracking._entries import (
+    COPIES_BYTES,
+    COPY_BYTES,
+    ENDING_BYTES,
+    ENTRY_BYTES,
+    STEP_BYTES,
+    Copies,
+    Entry,
+    Listed,
+)
+from zephyr.tracking._forgotten import Forgotten
+from zephyr.tracking._readers import Reader, Reason, Ticket
 
-COPY_BYTES: Final = 380
-KEY_BYTES: Final = 280
-"""The memory of a copy without its key's length, and what the first copy of a key takes beyond that."""
-STEPS_PER_S: Final = 50
-"""Copies whose time ends in the same step of the clock are invalidated together."""
-DISPLACED_MAX: Final = 4
-"""Limit of the copies that one read displaces. Other buffers may have taken the total for a moment."""
-
-
-class _Copy:
-    def __init__(self, reader: Reader, key: Key, version: Version, read_s: float, *, is_miss: bool) -> None:
-        self.reader = reader
-        self.key = key
-        self.version = version
-        self.read_s = read_s
-        self.is_miss = is_miss
-        self.step: int | None = None
-        """That in which it ends, if that is before its maximum age."""
-        self.reason: Reason = "expiry"
+READ_BYTES_MAX: Final = ENTRY_BYTES + COPY_BYTES + COPIES_BYTES + ENDING_BYTES + STEP_BYTES
+"""The most that one read adds, without its key's length."""
+DISPLACED_MAX: Final = 16
+"""Limit of the copies that one read displaces, unless one entry has more."""
+RECALL_PATIENCE_S: Final = 1.0
+"""A recall waits this long for such readers. That is half of a request's default deadline."""
+HOLDERS_PER_STEP: Final = 256
+"""Searching so many holders of an entry takes as long as one invalidation."""
 
 
 class Table:
     """The copies of all readers."""
 
-    def __init__(self, account: Account) -> None:
+    def __init__(self, account: Account, tell: Callable[[Reader, Key, Reason], None]) -> None:
         self.doubted_s = inf
-        """The copies from this monotonic second on must go."""
+        """The entries from this monotonic second on must go."""
         self.aged_s = -inf
         """So must those from before this one."""
+        self.full_s = -inf
+        """When a copy last had to go for lack of memory."""
+        self.listed = Listed(account)
+        self.forgotten = Forgotten()
         self._account = account
-        self._by_key: dict[Key, dict[Reader, _Copy]] = {}
-        self._order: OrderedDict[_Copy, None] = OrderedDict()
-        """The oldest read comes first."""
-        self._by_step: dict[int, dict[_Copy, None]] = {}
-        self._steps: list[int] = []
-        """A heap of those steps."""
-        self._unfreed: list[tuple[OrderedDict[_Copy, None], dict[Key, dict[Reader, _Copy]]]] = []
+        self._tell = tell
+        self._held: dict[Reader, Copies] = {}
+        """The copies that are not forgotten."""
+        self._kept_bytes: int | None = None
+        """What a recall leaves to the account, until it is met."""
+        self._blocked_s = inf
+        """When that first had to wait for a reader."""
+        account.on_recall = self._on_recall
 
-    @property
-    def key_count(self) -> int:
-        """The number of keys that have a copy."""
-        return len(self._by_key)
-
-    def hold(self, reader: Reader, key: Key, version: Version, now_s: float, *, is_miss: bool) -> _Copy | None:
-        """Remember a read, and return its copy. None if there is no room.
-
-        An earlier copy of the same content stands for both, because its invalidation removes both.
-        """
-        copies = self._by_key.get(key)
-        if copies is not None and (earlier := copies.get(reader)) is not None:
-            if earlier.is_miss == is_miss and (is_miss or earlier.version == version):
+    def hold(self, reader: Reader, read: Entry) -> Entry | None:
+        """Remember a read, and return the entry that stands for it. None if there is no room."""
+        key, copies = read.key, self._held.get(reader)
+        if (earlier := self.listed.by_key.get(key)) is not None:
+            is_held = copies is not None and key in copies.by_key
+            is_same = (is_held or earlier.version <= read.version) if read.is_miss else earlier.version == read.version
+            if earlier.is_miss != read.is_miss or not is_same:
+                self._invalidate(earlier, "change")
+            elif is_held:
                 return earlier
-            self._invalidate(earlier, "change")
-        if not self._makes_room(COPY_BYTES + KEY_BYTES + len(key)):
+        if not self._makes_room(read):
             return None
-        copy = _Copy(reader, key, version, now_s, is_miss=is_miss)
-        copies = self._by_key.get(key)
+        entry = self.listed.by_key.get(key, read)
+        if entry is read:
+            self.listed.add(entry)
+        if reader not in self._held:
+            self._held[reader] = Copies(self._account, reader, None)
+        self._held[reader].add(entry)
+        return entry
+
+    def name_after(self, ticket: Ticket, read: Entry) -> None:
+        """Remember a read that its ticket has no room for, only to name its key after the reply."""
+        if not self._makes_room(read):
+            return
+        copies = self.forgotten.of(ticket)
         if copies is None:
-            copies = self._by_key[key] = {}
-            self._account.add(KEY_BYTES)
-        copies[reader] = copy
-        self._order[copy] = None
-        self._account.add(COPY_BYTES + len(key))
-        return copy
+            copies = Copies(self._account, ticket.reader, ticket)
+            copies.add(read)
+            self.forgotten.add(copies)
+        elif read.key not in copies.by_key:
+            copies.add(read)
 
-    def _makes_room(self, size_bytes: int) -> bool:
-        for _ in range(DISPLACED_MAX):
-            if may_track(self._account, size_bytes):
-                return True
-            if self._unfreed:
-                self._free_one()
-            elif self._order:
-                self._invalidate(next(iter(self._order)), "table-full")
-        return False
-
-    def end_at(self, copy: _Copy, at_s: float, reason: Reason) -> None:
-        """Let a copy end at this monotonic second at the latest."""
-        step = int(at_s * STEPS_PER_S) + 1
-        if copy.step is not None:
-            if copy.step <= step:
-                return
-            del self._by_step[copy.step][copy]
-        if step not in self._by_step:
-            self._by_step[step] = {}
-            heappush(self._steps, step)
-        copy.step, copy.reason = step, reason
-        self._by_step[step][copy] = None
-
-    def reader_count(self, key: Key) -> int:
-        """Return the number of a key's copies."""
-        copies = self._by_key.get(key)
-        return 0 if copies is None else len(copies)
-
-    def take_older(self, key: Key, version: Version, *, is_tombstone: bool) -> list[Reader]:
-        """Remove the copies that a record outdates. The caller must tell their readers."""
-        copies = self._by_key[key].values()
-        older = [copy for copy in copies if copy.version < version and not (is_tombstone and copy.is_miss)]
-        for copy in older:
-            self._remove(copy)
-        return [copy.reader for copy in older]
-
-    def clear(self) -> None:
-        """Remove all copies. The caller must tell all readers, and `step` frees the memory."""
-        if self._order:
-            self._unfreed.append((self._order, self._by_key))
-        self._by_key, self._order, self._by_step, self._steps = {}, OrderedDict(), {}, []
-        self.doubted_s = inf
-
-    def step(self, now_s: float) -> bool:
-        """Invalidate or free one copy that is due, the most urgent first. Return whether there was any."""
-        order, steps = self._order, self._steps
-        if order and (newest := next(reversed(order))).read_s >= self.doubted_s:
-            self._invalidate(newest, "gap")
-            return True
-        self.doubted_s = inf
-        while steps and steps[0] <= now_s * STEPS_PER_S:
-            if ending := self._by_step[steps[0]]:
-                copy = ending.popitem()[0]
-                copy.step = None
-                self._invalidate(copy, copy.reason)
-                return True
-            del self._by_step[heappop(steps)]
-        if order and (oldest := next(iter(order))).read_s < self.aged_s:
-            self._invalidate(oldest, "age")
-        elif self._unfreed:
-            self._free_one()
-        else:
-            return False
+    def _makes_room(self, read: Entry) -> bool:
+        account, size_bytes, steps = self._account, READ_BYTES_MAX + len(read.key), 0
+        before_bytes = account.used_bytes
+        while not (may_track(account, size_bytes) or account.used_bytes + size_bytes <= before_bytes):
+            if steps >= DISPLACED_MAX:
+                return False
+            steps += self._free(self.forgotten.name_one()) or self._displace(read.read_s) or DISPLACED_MAX
         return True
 
+    def _displace(self, now_s: float) -> int:
+        self.full_s = now_s
+        return 0 if self.listed.oldest is None else self._invalidate(self.listed.oldest, "table-full")
+
+    def _on_recall(self, size_bytes: int) -> None:
+        self._kept_bytes = self._account.used_bytes - size_bytes
+
+    def _repay(self, now_s: float) -> int:
+        if self._kept_bytes is None or self._account.used_bytes <= self._kept_bytes:
+            self._kept_bytes, self._blocked_s = None, inf
+            return 0
+        if steps := self._displace(now_s):
+            return steps
+        self._blocked_s = min(self._blocked_s, now_s)
+        return self._free(self.forgotten.drop_one()) if now_s > self._blocked_s + RECALL_PATIENCE_S else 0
+
+    def report(self, key: Key, version: Version, *, is_tombstone: bool) -> int:
+        """Invalidate the copies that a record outdates, and return their number."""
+        entry = self.listed.by_key.get(key)
+        if entry is None or entry.version >= version or (is_tombstone and entry.is_miss):
+            return 0
+        return self._invalidate(entry, "change")
+
+    def forget(self, reader: Reader) -> None:
+        """Give up all copies of a reader. The caller must tell it, and `step` then names them."""
+        copies = self._held.pop(reader, None)
+        if copies is not None and copies.by_key:
+            self.forgotten.add(copies)
+        self.forgotten.resume(reader)
+
+    def clear(self) -> None:
+        """Do so for all readers."""
+        for reader in [*self._held]:
+            self.forget(reader)
+        self.listed.clear()
+        self.doubted_s = inf
+
+    def step(self, now_s: float) -> int:
+        """Do the most urgent thing that is due. Return its work in invalidations; 0 if there is none."""
+        listed = self.listed
+        if listed.newest is not None and listed.newest.read_s >= self.doubted_s:
+            return self._invalidate(listed.newest, "gap")
+        self.doubted_s = inf
+        if listed.has_ended(now_s):
+            ended = listed.pop_ended()
+            return self._invalidate(ended, ended.reason)
+        if steps := self._free(self.forgotten.name_one()):
+            return steps
+        if listed.oldest is not None and listed.oldest.read_s < self.aged_s:
+            return self._invalidate(listed.oldest, "age")
+        return self._repay(now_s)
+
     def is_urgent(self, now_s: float) -> bool:
-        """Return whether `step` has copies left that may be outdated."""
-        return self.doubted_s < inf or (len(self._steps) > 0 and self._steps[0] <= now_s * STEPS_PER_S)
+        """Return whether `step` has copies left that may be outdated, without their readers knowing."""
+        return self.doubted_s < inf or self.listed.has_ended(now_s)
 
-    def _invalidate(self, copy: _Copy, reason: Reason) -> None:
-        self._remove(copy)
-        copy.reader.tell(copy.key, reason)
+    def _invalidate(self, entry: Entry, reason: Reason) -> int:
+        self.listed.discard(entry)
+        holders = [copies for copies in entry.holders if self._held.get(copies.reader) is copies]
+        steps = len(entry.holders)
+        for copies in holders:
+            if copies.reader.has_room(entry.key):
+                copies.remove(entry)
+                self._tell(copies.reader, entry.key, reason)
+            else:
+                self.forget(copies.reader)
+                copies.reader.tell_all("backlog")
+        return steps
 
-    def _remove(self, copy: _Copy) -> None:
-        del self._order[copy]
-        if copy.step is not None:
-            self._by_step[copy.step].pop(copy)
-        self._unlist(copy, self._by_key)
-
-    def _free_one(self) -> None:
-        order, by_key = self._unfreed[-1]
-        self._unlist(order.popitem()[0], by_key)
-        if not order:
-            self._unfreed.pop()
-
-    def _unlist(self, copy: _Copy, by_key: dict[Key, dict[Reader, _Copy]]) -> None:
-        copies = by_key[copy.key]
-        del copies[copy.reader]
-        self._account.add(-COPY_BYTES - len(copy.key))
-        if not copies:
-            del by_key[copy.key]
-            self._account.add(-KEY_BYTES)
+    def _free(self, entry: Entry | None) -> int:
+        """Finish the removal of a forgotten copy, if there was one."""
+        if entry is None:
+            return 0
+        if not entry.holders:
+            self.listed.discard(entry)
+        return 1 + len(entry.holders) // HOLDERS_PER_STEP

@@ -30,6 +30,7 @@ from zephyr.resources.scheduler import Kind, Worker
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import VERSION_BYTES, VERSION_ZERO, record_expires_unix_ms, record_is_tombstone
 from zephyr.tracking._broadcast import Broadcast
+from zephyr.tracking._entries import Entry
 from zephyr.tracking._feeds import SILENCE_S, Feeds
 from zephyr.tracking._flights import HELD_MAX_S, Flight, Flights
 from zephyr.tracking._follower import TICK_S, Follower
@@ -45,6 +46,8 @@ WARM_UP_MAX_S: Final = 0.5
 """A new reader waits this long for the journals. Until they are followed, each read is invalidated at once."""
 UNSURE_S: Final = 1.0
 """The life of what an update has read, while an owner is not followed. Its round may have asked that owner."""
+FULL_NOTICE_S: Final = 60.0
+FULL_NOTICE: Final = "it lacks the memory to track all near caches; raise --memory, or cache fewer keys"
 TELL_WORK: Final = 8192
 LOOKUP_WORK: Final = 128
 
@@ -74,7 +77,7 @@ class Tracker:
         self._coordinator = coordinator
         self._source = Source(context, epoch)
         self._follower: Follower | None = None
-        self._table = Table(context.ledger.accounts["tracking"])
+        self._table = Table(context.ledger.accounts["tracking"], self._tell)
         self._flights = Flights()
         self._counts = dict.fromkeys(REASONS, 0)
         self._flushes: tuple[FlushMark, ...] = ()
@@ -95,12 +98,16 @@ class Tracker:
         heard_s = min([now.monotonic_s, *[feed.heard_s for feed in feeds if feed.gap_until_s < inf]])
         return TrackingStatus(
             len(self.readers),
-            self._table.key_count,
+            len(self._table.listed.by_key),
             self.broadcast.prefix_count,
             dict(self._counts),
             now.monotonic_s - heard_s,
             tuple([feed.node_id for feed in feeds if feed.gap_until_s == inf]),
         )
+
+    def notices(self, now: Instant) -> list[str]:
+        """Return the sentences for health."""
+        return [FULL_NOTICE] if now.monotonic_s < self._table.full_s + FULL_NOTICE_S else []
 
     # --- readers --------------------------------------------------------------------------------------
 
@@ -110,11 +117,17 @@ class Tracker:
         self.readers[reader] = None
         return reader
 
+    def dismiss(self, reader: Reader) -> None:
+        """Invalidate all copies of a reader, because a connection ends."""
+        self._table.forget(reader)
+        reader.tell_all(None)
+
     def close(self, reader: Reader) -> None:
         """Forget a reader. After the last one, no journal is followed."""
         reader.close()
         del self.readers[reader]
         self.broadcast.remove(reader)
+        self._table.forget(reader)
         if not self.readers and self._follower is not None:
             self._follower.stop()
             self._follower = None
@@ -202,15 +215,18 @@ class Tracker:
     def _hold(self, flight: Flight, record: bytes, written: Version, now: Instant) -> None:
         """Remember what a request has read. `record` is a value, a tombstone, or empty."""
         context, ticket, key, now_s = self._context, flight.ticket, flight.key, now.monotonic_s
-        if ticket.drops_all or self._follower is None:
-            ticket.reader.tell_after(ticket, key, "unfollowed")
-            return
         version = written or record[:VERSION_BYTES] or VERSION_ZERO
         is_value = len(record) > 0 and not record_is_tombstone(record)
+        read = Entry(key, version, now_s, is_miss=not is_value)
+        if ticket.drops_all or self._follower is None:
+            ticket.reader.tell_after(ticket, key, "unfollowed")
+            if ticket.drops_all and key not in ticket.keys:
+                self._table.name_after(ticket, read)
+            return
         expires_unix_ms = record_expires_unix_ms(record) if is_value else 0
         placement, feeds = context.placements.of(key_slot(key)), self._follower.feeds
-        copy = self._table.hold(ticket.reader, key, version, now_s, is_miss=not is_value)
-        if copy is None:
+        entry = self._table.hold(ticket.reader, read)
+        if entry is None:
             ticket.reader.tell_after(ticket, key, "table-full")
         elif flight.newest > version:
             ticket.reader.tell_after(ticket, key, "change")
@@ -221,9 +237,9 @@ class Tracker:
         else:
             left_s = 0.0 if context.skew.is_off else (expires_unix_ms - context.clock.now_unix_ms(now.unix_ms)) / 1000
             if expires_unix_ms and left_s < context.settings.tracking_max_age:
-                self._table.end_at(copy, now_s + left_s, "expiry")
+                self._table.listed.end_at(entry, now_s + left_s, "expiry")
             if not flight.is_read and not feeds.covers(placement.writers):
-                self._table.end_at(copy, now_s + UNSURE_S, "unfollowed")
+                self._table.listed.end_at(entry, now_s + UNSURE_S, "unfollowed")
 
     # --- changes and doubts ---------------------------------------------------------------------------
 
@@ -232,20 +248,17 @@ class Tracker:
 
         A repeated report counts too: after the first owner's line, a quorum can still return the old value.
         """
-        copy_count = self._table.reader_count(key)
-        work = (self._flights.report(key, version) + copy_count + self.broadcast.lookup_count) * LOOKUP_WORK
-        if copy_count:
-            work += self._tell(self._table.take_older(key, version, is_tombstone=is_tombstone), key, "change")
+        lookup_count = self._flights.report(key, version) + self.broadcast.lookup_count
+        told_count = self._table.report(key, version, is_tombstone=is_tombstone)
         if self.broadcast.lookup_count:
-            listeners = self.broadcast.listeners(key_name(key), version)
-            work += self._tell(listeners, key, "expiry" if version == VERSION_ZERO else "change")
-        return work
+            for reader in self.broadcast.listeners(key_name(key), version):
+                self._tell(reader, key, "expiry" if version == VERSION_ZERO else "change")
+                told_count += 1
+        return lookup_count * LOOKUP_WORK + told_count * TELL_WORK
 
-    def _tell(self, readers: list[Reader], key: Key, reason: Reason) -> int:
-        for reader in readers:
-            if not (reader.skips_own and reason == "change" and self._flights.holds_back(reader, key)):
-                reader.tell(key, reason)
-        return len(readers) * TELL_WORK
+    def _tell(self, reader: Reader, key: Key, reason: Reason) -> None:
+        if not (reader.skips_own and reason == "change" and self._flights.holds_back(reader, key)):
+            reader.tell(key, reason)
 
     def _doubt(self, since_s: float, reason: Reason = "lost") -> None:
         """Invalidate the reads from a monotonic second on."""
@@ -263,9 +276,9 @@ class Tracker:
         """Invalidate the copies that are due, while the turn has time. Return whether none is left."""
         share = self._context.scheduler.shares[Kind.INVALIDATIONS]
         while share.has_time():
-            if not self._table.step(now.monotonic_s):
+            if not (steps := self._table.step(now.monotonic_s)):
                 return True
-            share.spend(TELL_WORK)
+            share.spend(steps * TELL_WORK)
         return False
 
     # --- time -----------------------------------------------------------------------------------------
@@ -296,6 +309,7 @@ class Tracker:
     def _tick(self, follower: Follower, now: Instant) -> None:
         table, now_s = self._table, now.monotonic_s
         follower.tick(now)
+        table.forgotten.resume_all()
         table.aged_s = max(now_s - self._context.settings.tracking_max_age, follower.evicted_s)
         if not self._worker.is_queued and not self._sweeps(now):
             self._worker.wake()

@@ -324,6 +324,7 @@ class Pages:
         page["state_file"] |= {"problems": problems, "notices": notices}
         page["notices"] = [notice for source in self.notices for notice in source()]
         page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
+        page["notices"] += node.tracker.notices(now)
         page["incident"] = latest_incident(node.timeline)
         page |= experience(self.metrics.requests.troubles, self.slow_log, monotonic_s())
         recent = {"recent": self.history.recent(), "miss_causes_recent": self.history.recent_causes()}

@@ -13,10 +13,11 @@ from math import inf
 from typing import Any, Final
 
 from zephyr.api.listener import Listener
+from zephyr.api.resp._invalidations import end_revoked
 from zephyr.api.resp.cluster.masters import Masters
 from zephyr.api.resp.cluster.spread import Spread
 from zephyr.api.resp.cluster.topology import REPEAT_S, Topology
-from zephyr.api.resp.commands import _tracking, sentinel, subscriptions
+from zephyr.api.resp.commands import sentinel, subscriptions
 from zephyr.api.resp.connection import RedisConnection
 from zephyr.api.resp.run.redirects import Redirects
 from zephyr.api.resp.session import Shared
@@ -43,7 +44,7 @@ class RedisApi(Shared):
         self.commands.access.on_loaded = self._check_roles
 
     def _check_roles(self) -> None:
-        _tracking.end_revoked(self)
+        end_revoked(self)
         for session in [*self.sessions.values()]:
             subscriptions.end_if_promoted(session)
 

@@ -125,8 +125,6 @@ class Session:
         """Sees each valid command in order, before it waits or runs. Raises `CommandError` to send it elsewhere."""
         self.push: Callable[[bytes], object] = no_connection
         """Sends an encoded message between two whole replies."""
-        self.push_ahead: Callable[[bytes], object] = no_connection
-        """The same, but it also passes a command that is still running."""
         self.abort: Callable[[str], object] = no_connection
         """Ends the connection for this cause at once."""
         self.leave: Callable[[str], object] = no_connection
@@ -134,8 +132,10 @@ class Session:
         self.wake: Callable[[], object] = bool
         """Lets the connection look for invalidations, in this turn of the event loop."""
         self.tracking: Tracking | None = None
-        self.is_receiver = False
-        """Whether a REDIRECT has named this connection."""
+        self.receiver: Session | None = None
+        """The connection that takes its invalidations (`zephyr.api.resp._invalidations`)."""
+        self.senders: dict[Tracking, Session] = {}
+        """Those whose invalidations this one takes."""
         self.subscriptions: list[dict[bytes, bool]] = [{}, {}, {}]
         """By kind (`zephyr.protocol.posts`): name -> whether the core knows it. Others are for Sentinel's events."""
         self.subscription_count = 0
@@ -224,9 +224,14 @@ class Session:
 
     def stop_tracking(self) -> None:
         """End CLIENT TRACKING, if it is on."""
-        if self.tracking is not None:
-            self.commands.served_node().tracker.close(self.tracking.reader)
-            self.tracking = self.window.ticket = None
+        if self.tracking is not None and self.receiver is not None:
+            self.receiver.stop_receiving(self.tracking)
+            self.tracking = self.receiver = self.window.ticket = None
+
+    def stop_receiving(self, tracking: Tracking) -> None:
+        """Drop the copies and the invalidations of a sender, unless that is done."""
+        if self.senders.pop(tracking, None) is not None:
+            self.commands.served_node().tracker.close(tracking.reader)
 
     def stop_listening(self) -> None:
         """End all subscriptions, tracking and MONITOR."""

@@ -1,4 +1,4 @@
-"""CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO, and the way of invalidations to their connection."""
+"""CLIENT TRACKING, CACHING, GETREDIR and TRACKINGINFO."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import Final
 
 from zephyr.api.access import Role
 from zephyr.api.errors import RefusedError
-from zephyr.api.resp._tracking import Mode, Tracking, encode_broken_redirect, encode_invalidations
+from zephyr.api.resp._invalidations import direct
+from zephyr.api.resp._tracking import Mode, Tracking
 from zephyr.api.resp.failures import succeeded
-from zephyr.api.resp.session import Session, Shared
+from zephyr.api.resp.session import Session
 from zephyr.config import KEY_BYTES_MAX
 from zephyr.protocol import features
 from zephyr.protocol.model import TrackRequest
@@ -114,20 +115,22 @@ async def tracking(session: Session, switch: bytes, *words: bytes) -> object:
     if session.caller.is_closed:  # Its transaction may still be running.
         return OK
     state = session.tracking = earlier or Tracking(tracker.open(session.wake))
+    direct(session, state, state.redirect)
     try:
         await _follow(session, state, prefixes)
     except (CommandError, RefusedError):
         if earlier is None:
             session.stop_tracking()
         raise
-    state.mode, state.redirect, state.is_broken = mode, options.redirect, False
+    if session.tracking is not state:  # The connection has ended, or has lost its role.
+        return OK
+    direct(session, state, options.redirect)
+    state.mode, state.is_broken = mode, False
     state.reader.skips_own, state.reader.is_broadcast = b"noloop" in options.flags, mode == "bcast"
     if earlier is None:
         session.window.ticket = state.ticket()
     if session.last_command == "exec":  # Reads of the same transaction may have run already.
         state.reader.tell_all_after(session.window.ticket)
-    if options.redirect in session.api.sessions:
-        session.api.sessions[options.redirect].is_receiver = True
     return OK
 
 
@@ -180,65 +183,3 @@ def trackinginfo(session: Session) -> object:
         b"redirect": state.redirect,
         b"prefixes": sorted(session.commands.served_node().tracker.broadcast.prefixes_of(state.reader)),
     }
-
-
-# --- invalidations ------------------------------------------------------------------------------------
-
-
-def receiver_of(session: Session, state: Tracking) -> Session | None:
-    """Return the connection that gets a client's invalidations. None if it is gone."""
-    return session.api.sessions.get(state.redirect) if state.redirect else session
-
-
-def take_invalidations(session: Session, state: Tracking, *, can_write: bool) -> bytes:
-    """Pass on what is due. Return the part that the client's own connection must write now."""
-    receiver = receiver_of(session, state)
-    if not can_write and (receiver is None or receiver is session):
-        return b""
-    names = state.reader.take()
-    if receiver is None:
-        if session.protocol == 2:  # Nothing else can tell it.
-            session.leave("broken-redirect")
-        state.is_broken = True
-        return encode_broken_redirect(state.redirect) if session.protocol == 3 else b""
-    if _ends_revoked(session, receiver) or not _can_receive(receiver, is_redirected=state.redirect > 0):
-        return b""
-    data = encode_invalidations(names, receiver.protocol)
-    if receiver is session:
-        return data
-    _pass_to(receiver, data)
-    return b""
-
-
-def _pass_to(receiver: Session, data: bytes) -> None:
-    """In RESP2, they look like messages, and must follow the reply to SUBSCRIBE."""
-    (receiver.push if receiver.protocol == 2 else receiver.push_ahead)(data)
-
-
-def _can_receive(receiver: Session, *, is_redirected: bool) -> bool:
-    return receiver.protocol == 3 or (is_redirected and receiver.subscription_count > 0)
-
-
-def _ends_revoked(session: Session, receiver: Session) -> bool:
-    """End both connections if either has lost the role for the names of keys. Return whether it has."""
-    if min(session.caller.token.role, receiver.caller.token.role) >= Role.READ:
-        return False
-    session.stop_tracking()
-    session.leave("revoked-subscriber")
-    receiver.leave("revoked-subscriber")
-    return True
-
-
-def end_revoked(api: Shared) -> None:
-    """Check the roles of all tracking clients, after the tokens have changed."""
-    for session in [*api.sessions.values()]:
-        if session.tracking is not None:
-            _ends_revoked(session, receiver_of(session, session.tracking) or session)
-
-
-def on_closed(session: Session) -> None:
-    """Tell the receiver of a client's invalidations that no more will come. Its copies may outlive the connection."""
-    state = session.tracking
-    receiver = None if state is None or not state.redirect else receiver_of(session, state)
-    if receiver is not None and _can_receive(receiver, is_redirected=True):
-        _pass_to(receiver, encode_invalidations(None, receiver.protocol))

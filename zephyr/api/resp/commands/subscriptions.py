@@ -286,14 +286,14 @@ def push(api: Shared, effect: PushMessage) -> None:
 
 def drop(api: Shared, effect: DropSubscribers) -> None:
     """Disconnect subscribers, which is the only way to tell them of a missed message."""
-    receivers = {other.tracking.redirect for other in api.sessions.values() if other.tracking is not None}
     log.warning("subscribers-disconnected", count=len(effect.subscribers), reason=effect.reason)
     for subscriber in effect.subscribers:
         session = api.sessions.get(subscriber)
         if session is None:
             continue
         channels = session.subscriptions[CHANNEL]
-        if subscriber in receivers and session.subscription_count == 1 and INVALIDATIONS in channels:
+        is_receiver = any(state.redirect == subscriber for state in session.senders)
+        if is_receiver and session.subscription_count == 1 and INVALIDATIONS in channels:
             channels[INVALIDATIONS] = False  # Invalidations are no messages of the cluster, so it has missed none.
         else:
             session.leave("missed-message")

@@ -148,8 +148,7 @@ async def exec_(session: Session) -> object:
 
 def _before_parts(session: Session) -> bytes:
     """No invalidation can be written until a reply in parts has ended, so its client drops all copies first."""
-    is_receiver = session.is_receiver or (session.tracking is not None and not session.tracking.redirect)
-    return encode_invalidations(None, session.protocol) if is_receiver and session.protocol == 3 else b""
+    return encode_invalidations(None, session.protocol) if session.senders and session.protocol == 3 else b""
 
 
 async def _run_part(session: Session, parts: deque[list[Queued]], head: bytes, status: int) -> Unfinished | Partial:
