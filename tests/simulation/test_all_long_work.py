@@ -9,6 +9,7 @@ from test_update_rounds import KEY
 
 from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, ReadRequest, SubscribeRequest, TrackRequest
 from zephyr.protocol.posts import CHANNEL
+from zephyr.resources import scheduler as scheduling
 from zephyr.resources import slices
 from zephyr.resources.scheduler import Kind
 
@@ -40,7 +41,7 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
 
     monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
     for name in "SLICE_WORK", "TURN_WORK_MAX", "SHARE_WORK_MIN":
-        monkeypatch.setattr(scheduler, name, getattr(scheduler, name) // SCALE)
+        monkeypatch.setattr(scheduling, name, getattr(scheduling, name) // SCALE)
     spend = scheduler.spend
     monkeypatch.setattr(scheduler, "spend", lambda work: (turns.update({scheduler.turn: work}), spend(work)))
     flood = [scene.begin(here, block([b"hmget", KEY, *[*FIELDS][:100]])) for _ in range(100)]
