@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 from http_served import PATIENT, on_both_loops, serving, stored, until
+from short_memory import limit
 from waiting import NEVER_S
 
 from zephyr.api import queues
@@ -124,7 +125,7 @@ async def test_a_long_pipeline_does_not_hold_up_another_connection():
 async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
     async with patient_server() as served:
         bodies = served.admission.bodies
-        bodies.bytes_max = LARGE * 3 // 2
+        limit(bodies, LARGE * 3 // 2)
         silent, first, second, slowed, hasty = [await served.connect() for _ in range(5)]
         silent.send(put("headers-reserve-nothing", sent=0))
         for client in first, second:
@@ -147,7 +148,7 @@ async def test_a_full_budget_of_bodies_slows_a_sender_before_it_refuses():
 async def test_chunked_bodies_that_exceed_the_budget_together_all_arrive():
     head = b"PUT /kv/%d HTTP/1.1\r\nHost: h\r\nTransfer-Encoding: chunked\r\n\r\n"
     async with patient_server() as served:
-        served.admission.bodies.bytes_max = 700_000
+        limit(served.admission.bodies, 700_000)
         clients = [await served.connect() for _ in range(6)]
         for number, client in enumerate(clients):
             client.send(head % number + b"10000\r\n%b\r\n" % bytes(0x10000) * 15 + b"0\r\n\r\n")
@@ -161,6 +162,7 @@ async def test_unread_responses_hold_up_large_reads_only():
         stored(served, b"a", 11 << 20)
         stored(served, b"small", 100)
         responses = served.admission.responses
+        limit(responses, responses.bytes_max)
         readers = [await served.connect(receive_buffer_bytes=65_536) for _ in range(4)]
         for client in readers:
             client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
@@ -179,7 +181,7 @@ async def test_unread_responses_hold_up_large_reads_only():
 async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
     async with patient_server(replace(PATIENT, hoard_s=0.2)) as served:
         stored(served, b"a", 17 << 20)
-        served.admission.bodies.bytes_max = 1
+        limit(served.admission.bodies, 1)
         reader, writer, other = await served.connect(4096), await served.connect(), await served.connect()
         reader.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
         writer.send(put("b", sent=LARGE - 1))
@@ -194,7 +196,7 @@ async def test_a_stalled_client_loses_the_memory_that_another_one_waits_for():
 @on_both_loops
 async def test_writes_wait_beyond_their_deadline_behind_an_upload_and_then_need_an_open_connection():
     async with serving(PATIENT, request_timeout=0.5, memory=64 << 20) as served:
-        served.admission.bodies.bytes_max = 1
+        limit(served.admission.bodies, 1)
         slow, patient, closing = [await served.connect() for _ in range(3)]
         slow.send(put("slow", sent=LARGE // 2))
         await until(lambda: served.admission.bodies.held, "it holds the memory")
@@ -212,7 +214,7 @@ async def test_writes_wait_beyond_their_deadline_behind_an_upload_and_then_need_
 @on_both_loops
 async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_for():
     async with patient_server(replace(PATIENT, hoard_s=0.3)) as served:
-        served.admission.bodies.bytes_max = 1
+        limit(served.admission.bodies, 1)
         trickling, other = await served.connect(), await served.connect()
         trickling.send(put("a", sent=LARGE // 2))
         await until(lambda: served.admission.bodies.held, "it holds the memory")
@@ -225,7 +227,8 @@ async def test_a_client_that_trickles_loses_the_memory_that_another_one_waits_fo
 @on_both_loops
 async def test_short_pauses_do_not_add_up_to_fail_a_long_upload_or_the_one_behind_it():
     async with patient_server() as served:
-        served.admission.bodies.bytes_max, pauses = 1, served.api.commands.pauses
+        limit(served.admission.bodies, 1)
+        pauses = served.api.commands.pauses
         slow, behind = await served.connect(), await served.connect()
         slow.send(put("slow", sent=LARGE - 4))
         await until(lambda: served.admission.bodies.held, "it holds the memory")

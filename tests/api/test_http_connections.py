@@ -389,7 +389,7 @@ async def test_clients_that_vanish_within_their_answers_leave_no_memory_behind()
             before_bytes = tracemalloc.get_traced_memory()[0]
             for client in clients:
                 client.send(b"GET /kv/a HTTP/1.1\r\nHost: h\r\n\r\n")
-            await until(lambda: len(served.node.asked) == 4, "all have asked")
+            await until(lambda: len(served.node.asked) >= 4, "all have asked")  # One that has waited reads again.
             await until(lambda: tracemalloc.get_traced_memory()[0] > before_bytes + (8 << 20), "an answer waits")
             for client in clients:
                 client.writer.transport.abort()

@@ -1,6 +1,7 @@
 """Waiting for memory, on a clock that the test moves."""
 
 import itertools
+import random
 from collections import Counter
 
 import pytest
@@ -12,11 +13,12 @@ from zephyr.api.reservation import Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger
 from zephyr.resources.limits import MIB
-from zephyr.resources.policy import may_track, reserves_work, resize
-from zephyr.resources.request_policy import take
+from zephyr.resources.policy import may_track, reserves_work, resize, taken_from_store_bytes
+from zephyr.resources.request_policy import saturation, take
 
 SETTINGS = Settings(id="n1", memory=192 * MIB)
 """One request can have 58 MiB."""
+SLOW = "slow"
 
 
 class World:
@@ -34,7 +36,7 @@ class World:
 
 
 class Request:
-    """Takes memory in steps of (account, MiB)."""
+    """Takes memory in steps of (account, MiB). In a step `SLOW`, its client is reading."""
 
     def __init__(self, world, *steps, is_patient=True):
         self.world, self.steps, self.is_patient = world, [*steps], is_patient
@@ -43,6 +45,9 @@ class Request:
     def step(self):
         if self.state == "running" and not self.steps:
             self.end("done")
+        elif self.state == "running" and self.steps[0] == SLOW:
+            self.steps.pop(0)
+            self.holder.note_unread(1)
         elif self.state == "running":
             name, mebibytes = self.steps.pop(0)
             queue = getattr(self.world.memory, name)
@@ -158,3 +163,66 @@ def test_a_long_command_recalls_a_loan_instead_of_overdrawing_the_total():
     assert not reserves_work(ledger, 30 * MIB)
     ledger.tracking.add(-recalls.pop())
     assert reserves_work(ledger, 30 * MIB)
+
+
+def run(world, requests, steps):
+    for _ in range(steps):
+        for request in requests:
+            request.step()
+        world.tick()
+
+
+@pytest.mark.parametrize("store_unused_mib", [0, 180])
+def test_slow_readers_borrow_what_is_unused_but_not_from_the_store(store_unused_mib):
+    world = World()
+    resize(world.ledger, store_unused_mib * MIB, 1 << 40)
+    readers = [Request(world, ("responses", 4), SLOW).step().step() for _ in range(6)]
+    assert saturation(world.ledger.responses) < 0.6
+    readers += [Request(world, ("responses", 4), SLOW).step().step() for _ in range(24)]
+    world.tick()
+    assert Counter(reader.state for reader in readers) == {"running": 10, "waiting": 20}
+    assert (taken_from_store_bytes(world.ledger.total), saturation(world.ledger.responses)) == (0, 1)
+
+
+def test_bodies_of_a_known_size_borrow_more_than_those_that_may_grow():
+    def count(is_last):
+        bodies = Ledger(SETTINGS).bodies
+        return sum(take(bodies, holder, MIB, is_last=is_last) for holder in range(100))
+
+    assert (count(is_last=False), count(is_last=True)) == (7, 43)
+
+
+def test_requests_that_wait_half_served_leave_memory_for_a_modest_one():
+    world = World()
+    run(world, [Request(world, *[("responses", 0.1)] * 120, *[SLOW] * 1000) for _ in range(30)], 400)
+    assert world.ledger.responses.waiting > 20
+    assert Request(world, ("responses", 1)).step().state == "running"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(20))
+def test_a_crowd_of_growing_requests_is_served_whole_and_small_ones_never_wait(seed):
+    world, rng, crowd = World(), random.Random(seed), []
+    for _ in range(30):
+        account, piece = rng.choice(["bodies", "responses"]), rng.choice([0.25, 0.5, 1, 4])
+        pieces = [(account, piece)] * rng.randint(1, int(12 / piece))
+        crowd.append(Request(world, (account, 0.05), *pieces, *[SLOW] * rng.randrange(60)))
+    for _ in range(30 * 110):  # They would end in time even one by one.
+        if all(request.state == "done" for request in crowd):
+            break
+        run(world, rng.sample(crowd, 20), 1)
+        assert Request(world, ("bodies", 0.06), ("responses", 0.06)).step().step().step().state == "done"
+    assert ({request.state for request in crowd}, world.ledger.in_use()) == ({"done"}, {})
+
+
+@pytest.mark.parametrize("account", ["bodies", "responses"])
+@pytest.mark.parametrize("pieces", [[1], [4], [0.05, 4], [0.05, 1, 1, 1]])
+def test_a_stream_of_borrowers_does_not_starve_a_large_request(account, pieces):
+    world, stream = World(), []
+    large = Request(world, (account, 30))
+    for step in range(250):
+        stream = [request for request in stream if request.state != "done"]
+        if len(stream) < 50:
+            stream.append(Request(world, *[("responses", size) for size in pieces], *[SLOW] * 20))
+        run(world, [*stream, large] if step > 50 else stream, 1)
+    assert large.state == "done"

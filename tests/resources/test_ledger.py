@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 from zephyr.config import Settings
 from zephyr.protocol.limits import GHOST_BYTES, key_list_bytes_max, memory_shares
 from zephyr.resources.ledger import Ledger
-from zephyr.resources.limits import BUFFERS, MIB, excess_bytes
+from zephyr.resources.limits import BUFFERS, MIB, SMALL_HOLDER_BYTES_MAX, excess_bytes
 from zephyr.resources.request_policy import request_bytes_max, take
 from zephyr.runtime.memory_guard import PRIVATE_BYTES
 
@@ -39,12 +39,15 @@ def test_clients_never_take_the_memory_of_replication_and_all_returns_to_zero(st
     for is_body, holder, count, unit in steps:
         account = ledger.bodies if is_body else ledger.responses
         if count > 0:
-            take(account, holder, count * unit)
+            take(account, holder, count * unit, is_last=holder in "ab")
         else:
             account.give_back(holder, -count * unit)
         assert ledger.total.used_bytes == sum([*ledger.bodies.held.values(), *ledger.responses.held.values()])
         assert ledger.total.free_bytes() >= ledger.total.reserve_bytes // 2
-        assert account.shared_bytes() <= account.bytes_max
+        assert 0 <= account.growing_bytes() <= account.bytes_max * 5 // 4 + 4 * SMALL_HOLDER_BYTES_MAX
+        assert account.small_bytes == sum(size for size in account.held.values() if size <= SMALL_HOLDER_BYTES_MAX)
+        assert account.modest_transfer_bytes + account.large_transfer_bytes == sum(account.transfers.values())
+        assert all(size <= account.held[name] for name, size in account.transfers.items())
     for holder in "abcd":
         ledger.bodies.release(holder)
         ledger.responses.release(holder)

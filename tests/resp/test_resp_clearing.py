@@ -4,6 +4,7 @@ import socket
 
 import pytest
 from resp_wire import packed, serving
+from short_memory import limit
 from waiting import until
 
 from zephyr.api.resp.wire.parser import Parser, words_bytes
@@ -85,7 +86,7 @@ async def test_a_long_deletion_reports_its_failures_and_stops_when_nothing_succe
 
 async def test_keys_has_a_limit_and_only_one_reply_may_exceed_the_budget(served):
     redis, responses = await filled(served), served.admission.responses
-    responses.bytes_max = 20_000
+    limit(responses, 20_000)
     assert take(responses, "another reply", 1 << 20)
     redis.send("KEYS *")
     await until(lambda: responses.waiting)

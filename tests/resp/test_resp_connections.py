@@ -6,11 +6,11 @@ import socket
 import pytest
 from api.http_served import QUICK, on_both_loops
 from resp_wire import packed, serving
+from short_memory import empty, fill
 from waiting import WAIT_MAX_S, until
 
 from zephyr.api.queues import Window
 from zephyr.protocol.model import Failure
-from zephyr.resources.request_policy import take
 
 MIB = 1 << 20
 
@@ -151,11 +151,6 @@ async def test_a_client_that_does_not_read_starts_no_more_commands_and_is_droppe
         await until(lambda: served.admission.responses.used_bytes == 0)
 
 
-def fill(budget):
-    budget.charge("one", budget.bytes_max)
-    assert take(budget, "overdrawn", 1)
-
-
 async def test_a_large_value_waits_for_memory_and_a_length_alone_reserves_none(served, redis):
     data, other, bodies = packed(["SET", "a", bytes(MIB)]), await served.connect(), served.admission.bodies
     redis.writer.write(data[:100])
@@ -165,7 +160,7 @@ async def test_a_large_value_waits_for_memory_and_a_length_alone_reserves_none(s
     redis.writer.write(data[100:])
     await until(lambda: bodies.waiting)
     assert await other("STRLEN a") == 0
-    bodies.release("one")
+    empty(bodies)
     assert (await redis.read(), await other("STRLEN a")) == ("+OK", MIB)
 
 

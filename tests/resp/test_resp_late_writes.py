@@ -16,7 +16,7 @@ import time
 import pytest
 from api.http_served import now
 from resp_wire import packed, serving
-from test_resp_replies import empty, fill
+from short_memory import empty, fill
 from waiting import NEVER_S, until
 
 from zephyr.config import parse_address

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 from resp_wire import PATIENT, packed, serving
-from test_resp_replies import empty, fill
+from short_memory import empty, fill, limit
 from waiting import until
 
 from zephyr.protocol.model import Failure
@@ -128,7 +128,8 @@ async def test_a_transaction_that_waited_for_memory_does_not_outlive_its_client(
 
 
 @pytest.mark.slow
-async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_waits_for_memory(served):
+async def test_a_client_that_holds_memory_is_not_kept_at_the_gate_by_one_that_waits_for_memory(served, monkeypatch):
+    monkeypatch.setattr("zephyr.api.admission.BATCH_CLAIMS_MAX", 1)
     waiting, holding, new = [await served.connect() for _ in range(3)]
     budget = served.admission.responses
     for redis in waiting, holding:
@@ -161,7 +162,7 @@ async def test_a_long_transaction_gives_back_the_parts_that_have_run(served):
 @pytest.mark.slow
 async def test_a_transaction_that_trickles_loses_the_memory_that_another_client_waits_for():
     async with serving(replace(PATIENT, hoard_s=0.3)) as served:
-        served.admission.bodies.bytes_max = 1
+        limit(served.admission.bodies, 1)
         trickling, other = await served.connect(), await served.connect()
         await trickling("MULTI", ["SET", "a", 10 * VALUE])
         other.send(["SET", "b", VALUE])

@@ -2,9 +2,9 @@
 
 import pytest
 from resp_wire import serving
+from short_memory import empty, fill, limit
 from waiting import NEVER_S, until
 
-from zephyr.resources.request_policy import take
 from zephyr.system.clock import monotonic_s
 
 VALUE = bytes(100_000)
@@ -29,16 +29,6 @@ async def redis(served):
     redis = await served.connect()
     await redis(["SET", "a", VALUE], ["SET", "small", bytes(1000)], ["HSET", "hash", "f", bytes(1000)])
     return redis
-
-
-def fill(budget):
-    budget.charge("a slow reader", budget.bytes_max)
-    assert take(budget, "one beyond the limit", 1)
-
-
-def empty(budget):
-    budget.release("a slow reader")
-    budget.release("one beyond the limit")
 
 
 @pytest.mark.slow
@@ -94,7 +84,7 @@ async def test_small_replies_neither_wait_nor_run_twice(served, redis, is_full):
 
 async def test_slow_readers_of_updates_hold_no_more_than_the_budget(served, redis):
     budget = served.admission.responses
-    budget.bytes_max = 1 << 20
+    limit(budget, 1 << 20)
     await redis(["SET", "a", bytes(1_000_000)])
     for _ in range(6):
         (await served.connect(4096)).send(*["GETEX a EX 600"] * 32)
@@ -105,6 +95,7 @@ async def test_slow_readers_of_updates_hold_no_more_than_the_budget(served, redi
 
 async def test_readers_that_stall_on_large_replies_leave_room_for_the_usual_ones(served, redis):
     budget = served.admission.responses
+    limit(budget, budget.bytes_max)
     await redis(*(["SET", name, bytes(1_000_000)] for name in range(10)))
     for _ in range(3):
         (await served.connect(4096)).send(["MGET", *range(10)])

@@ -1,6 +1,6 @@
 """The queues in which clients wait for the accounts `bodies` and `responses` of the ledger.
 
-Large requests get their memory in order, and modest ones pass them. A request may wait while it holds memory, because
+Large requests get their memory in order, and smaller ones pass them. A request may wait while it holds memory, because
 the size of a transaction or of a list of keys shows only piece by piece. If such requests can only go on with each
 other's memory, the one that has least is refused. If one alone needs more than the node has, its error says so.
 """
@@ -19,11 +19,12 @@ from zephyr.resources.policy import recall
 from zephyr.resources.request_policy import (
     Claim,
     deadlock_victim,
+    grant,
+    holders_beyond_ceiling,
     is_short,
     may_fit_later,
     oversized_claim,
     request_bytes_max,
-    take,
 )
 from zephyr.system.clock import monotonic_s
 
@@ -39,10 +40,15 @@ class MemoryQueue(Queue):
         self._ledger = ledger
         self.claims: dict[Waiter, Claim] = {}
         self.before_sweep: Callable[[], object] = bool
+        self.waiting_holders: Callable[[], set[object]] = set
+        """Returns those of both queues."""
 
-    def claim(self, stage: Stage, waiter: Waiter, holder: Reservation, size_bytes: int) -> None:
+    def claim(
+        self, stage: Stage, waiter: Waiter, holder: Reservation, size_bytes: int, *, is_last: bool = False
+    ) -> None:
         """Queue for the bytes that `take` did not give. The holder has them when its work resumes."""
-        self.claims[waiter] = Claim(self.account, holder, size_bytes)
+        self.claims[waiter] = Claim(self.account, holder, size_bytes, is_last=is_last)
+        self._ledger.bodies.end_transfer(holder)  # It needs more after all.
         self.account.waiting += 1
         self.account.total.waiting += 1
         self.wait(stage, waiter)
@@ -68,21 +74,20 @@ class MemoryQueue(Queue):
         super()._sweep()
 
     def _serve(self) -> None:
-        now_s, is_next = monotonic_s(), True
+        if not self.claims:
+            return
+        met, now_s = grant(self._ledger, [*self.claims.values()], self.waiting_holders()), monotonic_s()
         granted: list[Waiter] = []
         for stage, line in zip(Stage, self._lines, strict=True):
-            for _ in range(len(line)):
+            for _ in range(len(line) if met else 0):
                 waiter = line.popleft()
-                holder, size_bytes = self.claims[waiter].holder, self.claims[waiter].size_bytes
-                # One that holds memory already never waits for its place, because those before it may need that.
-                has_begun = holder in self._ledger.bodies.held or holder in self._ledger.responses.held
-                if not take(self.account, holder, size_bytes, is_next=is_next or has_begun):
+                claim = self.claims[waiter]
+                if claim not in met:
                     line.append(waiter)
-                    is_next = False
                 elif self._leave(stage, waiter, now_s):
                     granted.append(waiter)
                 else:
-                    self.account.give_back(holder, size_bytes)
+                    self.account.give_back(claim.holder, claim.size_bytes)
         for waiter in granted:
             waiter.resume()
 
@@ -100,15 +105,19 @@ class MemoryQueues:
         self._both = [self.responses, self.bodies]
         for queue in self._both:
             queue.account.on_freed, queue.before_sweep = self._wake, self._review
+            queue.waiting_holders = self._waiting_holders
         ledger.is_draining = self._is_draining
 
     def _is_draining(self) -> bool:
-        for leader in self._ledger.responses.leader, self._ledger.bodies.leader:
-            if isinstance(leader, Reservation) and not leader.commands:
-                claims = self._claims()
-                if leader.has_unread or not any(claim.holder is leader for claim in claims):
-                    return True
-        return False
+        waiting = self._waiting_holders()
+        return any(
+            isinstance(holder, Reservation) and not holder.commands and (holder.has_unread or holder not in waiting)
+            for queue in self._both
+            for holder in holders_beyond_ceiling(queue.account)
+        )
+
+    def _waiting_holders(self) -> set[object]:
+        return {claim.holder for claim in self._claims()}
 
     def is_short(self, account: ClientAccount) -> bool:
         """Return whether requests wait for memory that the holders of this account could free."""

@@ -29,7 +29,7 @@ from zephyr.api.queues import Gate, Stage, Turn, Waiter, Window
 from zephyr.api.reservation import SMALL_BYTES, TINY_BYTES, Reservation
 from zephyr.config import Settings
 from zephyr.resources.ledger import ClientAccount, Ledger
-from zephyr.resources.request_policy import may_skip_reservation
+from zephyr.resources.request_policy import BATCH_CLAIMS_MAX, fits_small
 from zephyr.store.signatures import SIGNATURE_BYTES
 from zephyr.system.clock import monotonic_s
 from zephyr.system.pauses import Pauses
@@ -70,10 +70,13 @@ class Admission:
         }
 
     def _holds_heavy(self, stage: Stage) -> bool:
-        return (stage is Stage.NEW and self.memory.responses.has_waiting(Stage.RUNNING)) or self.are_peers_behind()
+        return (stage is Stage.NEW and self._has_too_many_claims()) or self.are_peers_behind()
+
+    def _has_too_many_claims(self) -> bool:
+        return self.memory.responses.count(Stage.RUNNING) >= BATCH_CLAIMS_MAX
 
     def _on_progress(self, now_s: float) -> None:
-        if self.memory.responses.has_waiting(Stage.RUNNING):
+        if self._has_too_many_claims():
             self.heavy.note_progress(now_s)
 
     def new_caller(self, token: Token, client: Client | None = None) -> Caller:
@@ -111,7 +114,7 @@ class Admission:
 
     def unreserved_room_bytes(self) -> int:
         """Return the size of the replies that an update may have without a reservation."""
-        return SMALL_BYTES if may_skip_reservation(self.responses, SMALL_BYTES) else TINY_BYTES
+        return SMALL_BYTES if fits_small(self.responses, SMALL_BYTES) else TINY_BYTES
 
     def is_in_the_way(self, caller: Caller, account: ClientAccount) -> bool:
         """Return whether other requests wait for memory that a client holds in this account."""

@@ -82,7 +82,9 @@ class Batch:
         """Return the time that the whole batch has left."""
         return (self._client_timeout_s or TIMEOUT_S_MAX) - elapsed_s
 
-    def due(self, elapsed_s: float, room_bytes: float = inf, read_bytes: int = 0) -> list[Request]:
+    def due(
+        self, elapsed_s: float, room_bytes: float = inf, read_bytes: int = 0, keys_max: int = AT_ONCE_MAX
+    ) -> list[Request]:
         """Return the next wave, `elapsed_s` after the batch began. `take` needs all its results before the next call.
 
         The wave ends once its values fill `room_bytes`. Each read counts as `read_bytes`.
@@ -93,7 +95,7 @@ class Batch:
             self.refuse_rest(TOO_LATE)
         timeout_s = None if self._client_timeout_s is None and left_s >= self.timeout_s else left_s
         self._wave = []
-        while self._order.ready and len(self._wave) < AT_ONCE_MAX:
+        while self._order.ready and len(self._wave) < keys_max:
             place = self._order.ready.popleft()
             request = self.requests[place]
             if type(request) is ReadRequest and place > self._too_large_from:

@@ -447,7 +447,8 @@ class ClientSocket:
 
     def resume_writing(self) -> None:
         """Continue, because the client has read all that was written."""
-        self.unread_bytes, self.caller.room.has_unread = 0, False
+        self.unread_bytes = 0
+        self.caller.room.note_read()
         if self.step == "answer":
             self.step = "node"
             self.proceed()

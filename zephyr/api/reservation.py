@@ -61,6 +61,12 @@ class Reservation:
         """Hold at least the size of what the kernel has not taken, whether or not there is room."""
         self.size_bytes, self.has_unread = max(self.size_bytes, size_bytes), True
         self._account.charge(self, max(0, size_bytes - self._account.held.get(self, 0)))
+        self._account.begin_transfer(self)
+
+    def note_read(self) -> None:
+        """Note that the kernel has taken all."""
+        self.has_unread = False
+        self._account.end_transfer(self)
 
     def give_back(self, size_bytes: int) -> None:
         """Free the memory of some responses, while later ones still need theirs."""

@@ -8,7 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from zephyr.config import Settings
-from zephyr.resources.limits import ceilings, least_total_bytes, reserve_bytes_of, total_bytes_of
+from zephyr.resources.limits import (
+    MODEST_HOLDERS,
+    SMALL_HOLDER_BYTES_MAX,
+    ceilings,
+    least_total_bytes,
+    reserve_bytes_of,
+    total_bytes_of,
+)
 
 
 class Total:
@@ -69,10 +76,6 @@ class Account:
         total.used_bytes += size_bytes
         total.peak_bytes = max(total.peak_bytes, total.used_bytes)
 
-    def share(self) -> float:
-        """Return how full it is, from 0 to 1."""
-        return min(1.0, self.used_bytes / self.bytes_max)
-
 
 class ClientAccount(Account):
     """An account whose *holders* take their bytes piece by piece, and keep them until their request ends."""
@@ -80,6 +83,11 @@ class ClientAccount(Account):
     def __init__(self, total: Total, bytes_max: int) -> None:
         super().__init__(total, bytes_max)
         self.held: dict[object, int] = {}
+        self.small_bytes = 0
+        """The sum of the small holders."""
+        self.transfers: dict[object, int] = {}
+        """The part of `held` that only waits for the network, and so comes back without any further memory."""
+        self.modest_transfer_bytes = self.large_transfer_bytes = 0
         self.leader: object = None
         """The one holder that is exempt from the ceiling (`zephyr.resources.request_policy`)."""
         self.waiting = 0
@@ -92,9 +100,23 @@ class ClientAccount(Account):
         """Return the bytes that count towards the ceiling."""
         return self.used_bytes - self.held.get(self.leader, 0)
 
+    def growing_bytes(self) -> int:
+        """Return those of them that are in no transfer. Their requests may need more before they end."""
+        transfer_bytes = self.modest_transfer_bytes + self.large_transfer_bytes
+        return self.shared_bytes() - transfer_bytes + self.transfers.get(self.leader, 0)
+
+    def is_modest(self, size_bytes: int) -> bool:
+        """Return whether a holder of this size is modest."""
+        return size_bytes * MODEST_HOLDERS <= self.bytes_max
+
     def charge(self, holder: object, size_bytes: int) -> None:
         """Count bytes that are in use already, whether or not there is room."""
-        self.held[holder] = self.held.get(holder, 0) + size_bytes
+        before_bytes = self.held.get(holder, 0)
+        after_bytes = self.held[holder] = before_bytes + size_bytes
+        if before_bytes <= SMALL_HOLDER_BYTES_MAX:
+            self.small_bytes -= before_bytes
+        if after_bytes <= SMALL_HOLDER_BYTES_MAX:
+            self.small_bytes += after_bytes
         self.has_moved = True
         self.add(size_bytes)
 
@@ -102,6 +124,8 @@ class ClientAccount(Account):
         """Give back a part of what a holder has."""
         if holder in self.held:
             self.charge(holder, -min(size_bytes, self.held[holder]))
+            if holder in self.transfers:
+                self._set_transfer(holder, self.transfers[holder] - size_bytes)
             if holder == self.leader and (self.used_bytes <= self.bytes_max // 2 or not self.held[holder]):
                 self.leader = None
             if not self.held[holder]:
@@ -112,6 +136,27 @@ class ClientAccount(Account):
         """Give back all bytes of a holder."""
         if holder in self.held:
             self.give_back(holder, self.held[holder])
+
+    def begin_transfer(self, holder: object) -> None:
+        """Note that all which a holder has only waits for the network."""
+        self._set_transfer(holder, self.held.get(holder, 0))
+        self.on_freed()
+
+    def end_transfer(self, holder: object) -> None:
+        """Note that this is no longer so."""
+        self._set_transfer(holder, 0)
+
+    def _set_transfer(self, holder: object, size_bytes: int) -> None:
+        self._count_transfer(self.transfers.pop(holder, 0), -1)
+        if size_bytes > 0:
+            self.transfers[holder] = size_bytes
+            self._count_transfer(size_bytes, 1)
+
+    def _count_transfer(self, size_bytes: int, sign: int) -> None:
+        if self.is_modest(size_bytes):
+            self.modest_transfer_bytes += sign * size_bytes
+        else:
+            self.large_transfer_bytes += sign * size_bytes
 
 
 class Ledger:

@@ -35,6 +35,9 @@ LARGEST_VALUES_IN_TOTAL: Final = 12
 """Four values on their way in, with their copies for two peers."""
 TRACKING_BYTES_MAX: Final = 128 * MIB
 """The garbage collector would take too long over the objects of a larger table."""
+SMALL_HOLDER_BYTES_MAX: Final = 64 << 10
+MODEST_HOLDERS: Final = 12
+"""A body or a response is modest if this many of its size fit under the ceiling of its account."""
 
 
 class Buffer(NamedTuple):

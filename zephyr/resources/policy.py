@@ -3,11 +3,13 @@
 The end of the total is a *reserve*:
 
     large requests, and tracking       use none of it
-    modest ones, and long commands     use half of it, so they pass the large ones, and let those finish
+    modest requests                    use a quarter of it
+    small ones, and long commands      use half of it, so they pass the large ones, and let those finish
     replication and messages           use all of it
 
 Beyond its ceiling, an account may borrow what the others do not use. A loan comes out of the planned total, so never
-out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is recalled.
+out of the store's memory, and it leaves the reserve and a margin free. Tracking returns its loan when that is recalled,
+and a request when it ends.
 
 `zephyr.resources.request_policy` has the rules for the accounts `bodies` and `responses`.
 """
@@ -47,9 +49,14 @@ def pool_bytes(total: Total) -> int:
     return min(total.planned_bytes, total.bytes_max) - total.reserve_bytes
 
 
+def margin_bytes(total: Total) -> int:
+    """Return the part of the pool that loans leave free."""
+    return pool_bytes(total) // MARGIN_PART
+
+
 def lendable_bytes(total: Total) -> int:
     """Return what can still be borrowed. That is negative when the margin is in use."""
-    return pool_bytes(total) - pool_bytes(total) // MARGIN_PART - total.used_bytes
+    return pool_bytes(total) - margin_bytes(total) - total.used_bytes
 
 
 def may_track(account: Account, size_bytes: int) -> bool:

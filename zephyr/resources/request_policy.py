@@ -1,7 +1,16 @@
 """Which request gets memory from the accounts `bodies` and `responses`, which waits, and which can never go on.
 
-One holder at a time, the *leader*, may go beyond the ceiling, as far as the total allows. So holders that have filled
-the account and all need more do not block each other.
+A holder gets its next piece in the first of these ways that is open:
+
+    small    Small holders have a share of their own, which no number of larger ones can take.
+    own      The piece fits under the ceiling.
+    loan     The pool has it to spare (`zephyr.resources.policy`).
+    leader   One holder at a time may take as much as the total allows.
+
+A request shows its size only piece by piece. If all could borrow freely, they would fill the total half served, and
+block each other. So the *growing* holders have a limit together, which leaves the leader enough to finish. A *transfer*
+needs no more memory: a response that is being read, or a body whose whole size is reserved. It does not count towards
+that limit, and a leader that has become one makes way for the next.
 """
 
 from __future__ import annotations
@@ -9,11 +18,15 @@ from __future__ import annotations
 from typing import Final
 
 from zephyr.resources.ledger import ClientAccount, Ledger
+from zephyr.resources.limits import SMALL_HOLDER_BYTES_MAX, TOTAL_BYTES_MIN
+from zephyr.resources.policy import lendable_bytes, margin_bytes, pool_bytes
 
-MODEST_PART: Final = 4
-"""One in this many bytes of a client account is only for modest holders."""
-MODEST_HOLDERS: Final = 3
-"""A holder is modest if this many of its size fit into that part."""
+AMPLE_FACTOR: Final = 8
+"""While this many times its size is free, neither large transfers nor small holders count against a new, modest one."""
+WAVE_KEYS_IN_SHORTAGE: Final = 16
+"""While responses wait for memory, a batch reads this many keys at a time. Each value may have to be read again."""
+BATCH_CLAIMS_MAX: Final = 128 * WAVE_KEYS_IN_SHORTAGE
+"""While this many reads of batches wait for memory, no new batch begins. A claim takes memory that nobody counts."""
 LISTING_GROWTH_MAX: Final = 16
 """A read that has found no memory waits for this many times its size so far, or for that of the whole collection."""
 _LASTING: Final = ("subscriptions", "scripts", "journal", "tracking")
@@ -22,27 +35,112 @@ _LASTING: Final = ("subscriptions", "scripts", "journal", "tracking")
 # --- taking memory --------------------------------------------------------------------------------------
 
 
-def take(account: ClientAccount, holder: object, size_bytes: int, *, is_next: bool = False) -> bool:
-    """Give a holder more bytes if there is room. While others wait, only one that `is_next` may become large."""
-    modest_bytes = account.bytes_max // MODEST_PART
-    is_modest = account.held.get(holder, 0) + size_bytes <= modest_bytes // MODEST_HOLDERS
-    if size_bytes > account.total.free_bytes() - account.total.reserve_bytes // (2 if is_modest else 1):
+class _Tier:
+    """How far a holder may go, in quarters. Each tier finds memory when those before it have taken all they can."""
+
+    def __init__(self, *, share: int, margin: int, reserve: int) -> None:
+        self.share = share
+        """Of the ceiling, and of the limit of growing holders."""
+        self.margin = margin
+        self.reserve = reserve
+
+
+_LARGE: Final = _Tier(share=3, margin=0, reserve=0)
+_MODEST_SO_FAR: Final = _Tier(share=4, margin=1, reserve=1)
+"""A holder that asks again. Every large request passes through this tier."""
+_MODEST: Final = _Tier(share=5, margin=2, reserve=1)
+
+
+def take(
+    account: ClientAccount, holder: object, size_bytes: int, *, is_next: bool = False, is_last: bool = False
+) -> bool:
+    """Give a holder more bytes if there is room. With its piece that `is_last`, it becomes a transfer.
+
+    While others wait, only one that `is_next` may become large.
+    """
+    is_small = account.held.get(holder, 0) + size_bytes <= SMALL_HOLDER_BYTES_MAX and fits_small(account, size_bytes)
+    if not (is_small or _admits(account, holder, size_bytes, has_turn=is_next or not account.waiting, is_last=is_last)):
         return False
-    has_turn = is_next or not account.waiting
-    if holder != account.leader:
-        if account.shared_bytes() + size_bytes > account.bytes_max - (0 if is_modest else modest_bytes):
-            if account.leader is not None or not has_turn:
-                return False
-            account.leader = holder
-        elif not (is_modest or has_turn or holder in account.held):
-            return False
     account.charge(holder, size_bytes)
+    if is_last:
+        account.begin_transfer(holder)
     return True
 
 
-def may_skip_reservation(account: ClientAccount, size_bytes: int) -> bool:
-    """Return whether a small reply may be built first, and counted afterwards."""
-    return account.shared_bytes() + size_bytes <= account.bytes_max
+def fits_small(account: ClientAccount, size_bytes: int) -> bool:
+    """Return whether the share of the small holders has room."""
+    total = account.total
+    has_share = 2 * (account.small_bytes + size_bytes) <= account.bytes_max
+    return has_share and size_bytes <= total.free_bytes() - total.reserve_bytes // 2
+
+
+def _admits(account: ClientAccount, holder: object, size_bytes: int, *, has_turn: bool, is_last: bool) -> bool:
+    total, held_bytes = account.total, account.held.get(holder, 0)
+    tier = _LARGE if not account.is_modest(held_bytes + size_bytes) else _MODEST_SO_FAR if held_bytes else _MODEST
+    free_bytes = total.unreserved_bytes() + total.reserve_bytes * tier.reserve // 4
+    if size_bytes > free_bytes:
+        return False
+    if holder == account.leader:
+        return tier is not _LARGE or _leader_may_take(account, holder, size_bytes)
+    own_bytes = account.shared_bytes()
+    if tier is _MODEST and size_bytes * AMPLE_FACTOR <= free_bytes:
+        own_bytes = account.growing_bytes() + account.modest_transfer_bytes - account.small_bytes
+    if own_bytes + size_bytes <= account.bytes_max * tier.share // 4:
+        return tier is not _LARGE or has_turn or held_bytes > 0
+    may_grow = is_last or account.growing_bytes() + size_bytes <= _growing_bytes_max(account) * tier.share // 4
+    if may_grow and _may_borrow(account, tier, size_bytes, has_turn=has_turn):
+        return True
+    if has_turn and _may_become_leader(account, holder, size_bytes):
+        account.leader = holder
+    return holder == account.leader
+
+
+def _growing_bytes_max(account: ClientAccount) -> int:
+    """Both accounts, and their leaders, get a third each of what exceeds the largest transaction."""
+    return max(account.bytes_max, (pool_bytes(account.total) - TOTAL_BYTES_MIN) // 3)
+
+
+def _may_borrow(account: ClientAccount, tier: _Tier, size_bytes: int, *, has_turn: bool) -> bool:
+    """Memory that anyone waits for is not unused."""
+    total = account.total
+    is_wanted = not has_turn or total.waiting > account.waiting or total.waiting_tasks > 0
+    if is_wanted and (tier is _LARGE or not _may_pass(account, size_bytes)):
+        return False
+    return size_bytes <= lendable_bytes(total) + margin_bytes(total) * tier.margin // 4
+
+
+def _may_pass(account: ClientAccount, size_bytes: int) -> bool:
+    """A stream of modest transfers must not starve those that wait. Once they are many, only much smaller ones pass."""
+    modest_bytes = account.modest_transfer_bytes
+    return 2 * modest_bytes <= account.bytes_max or 2 * size_bytes * len(account.transfers) <= modest_bytes
+
+
+def _may_become_leader(account: ClientAccount, holder: object, size_bytes: int) -> bool:
+    """What the last leader still holds becomes a loan."""
+    if account.leader is None:
+        return _leader_may_take(account, holder, size_bytes)
+    return not _has_growing_leader(account) and _may_borrow(account, _LARGE, size_bytes, has_turn=True)
+
+
+def _has_growing_leader(account: ClientAccount) -> bool:
+    return account.held.get(account.leader, 0) > account.transfers.get(account.leader, 0)
+
+
+def _leader_may_take(account: ClientAccount, holder: object, size_bytes: int) -> bool:
+    """It waits for large transfers to return their loans, before it takes the margin or the store's memory."""
+    has_lent = account.large_transfer_bytes - account.transfers.get(holder, 0) > account.bytes_max
+    return not has_lent or size_bytes <= lendable_bytes(account.total)
+
+
+def wave_keys_max(account: ClientAccount, holder: object, usual_keys: int) -> int:
+    """Return how many operations of a batch may start together."""
+    return WAVE_KEYS_IN_SHORTAGE if account.waiting and holder != account.leader else usual_keys
+
+
+def saturation(account: ClientAccount) -> float:
+    """Return how much the account has of what it can get, from 0 to 1."""
+    loan_bytes = 0 if account.waiting else lendable_bytes(account.total)
+    return min(1.0, account.used_bytes / max(account.bytes_max, account.used_bytes + loan_bytes))
 
 
 # --- how much to wait for -------------------------------------------------------------------------------
@@ -71,10 +169,37 @@ def listing_claim_bytes(ledger: Ledger, held_bytes: int, known_bytes: int, colle
 class Claim:
     """What a holder waits for, beyond what it has."""
 
-    def __init__(self, account: ClientAccount, holder: object, size_bytes: int) -> None:
+    def __init__(self, account: ClientAccount, holder: object, size_bytes: int, *, is_last: bool) -> None:
         self.account = account
         self.holder = holder
         self.size_bytes = size_bytes
+        self.is_last = is_last
+
+
+def grant(ledger: Ledger, claims: list[Claim], waiting_holders: set[object]) -> set[Claim]:
+    """Give memory to the claims of one account, oldest first. Return those that have got it.
+
+    A holder that has memory already may pass the others, which may need that memory. But it does not pass a claim that
+    only waits for running requests to end.
+    """
+    granted: set[Claim] = set()
+    coming_bytes = request_bytes_max(ledger) - sum([ledger.held_bytes(holder) for holder in waiting_holders])
+    is_first = may_pass = True
+    for claim in claims:
+        account, holder = claim.account, claim.holder
+        is_next = is_first or (may_pass and ledger.held_bytes(holder) > 0)
+        if take(account, holder, claim.size_bytes, is_next=is_next, is_last=claim.is_last):
+            granted.add(claim)
+            continue
+        is_first = False
+        if is_next and claim.size_bytes <= coming_bytes:
+            may_pass = holder != account.leader and _has_growing_leader(account)
+    return granted
+
+
+def holders_beyond_ceiling(account: ClientAccount) -> list[object]:
+    """Return the holders that a long command waits for, rather than overdraw the total beside them."""
+    return [*account.held] if account.shared_bytes() > account.bytes_max else [account.leader]
 
 
 def is_short(ledger: Ledger, account: ClientAccount, claims: list[Claim]) -> bool:

@@ -27,6 +27,7 @@ from zephyr.protocol.model import Instant, Outcome, ReadRequest, Request, WriteR
 from zephyr.redis.listings import compacted
 from zephyr.redis.replies import CommandError, Error, Reply, growth_bytes, reply_bytes
 from zephyr.redis.requests import command_reply, command_request, replying, request_for, watch_condition
+from zephyr.resources.request_policy import wave_keys_max
 from zephyr.resources.slices import Work, at_once
 from zephyr.system.clock import monotonic_s
 
@@ -176,7 +177,8 @@ class Gathering(Group):
                 await session.pass_gate(Stage.RUNNING)
             if monotonic_s() > deadline_s:
                 raise RefusedError(TOO_LATE.problem, TOO_LATE.detail)
-            done += self._start_wave(shares[done : done + AT_ONCE_MAX])
+            keys_max = wave_keys_max(session.commands.admission.responses, session.caller.room, AT_ONCE_MAX)
+            done += self._start_wave(shares[done : done + keys_max])
             if self._open:
                 self._ended = asyncio.get_running_loop().create_future()
                 await self._ended

@@ -34,6 +34,8 @@ STRANGER_WORD_BYTES_MAX: Final = 16 << 10
 """As in Redis, a client that has not logged in may announce no more."""
 NAME_BYTES_MAX: Final = 32
 """What remains of the name of a skipped command or subcommand. No name is that long."""
+OPTIONS_MAX: Final = 3
+"""The words that usually follow a value, as in `NX EX 60`."""
 COMMANDS_MAX: Final = 128
 """Limit of parsed commands that wait. They take many times the memory of their bytes."""
 
@@ -133,6 +135,10 @@ class Parser:
         if self._packed is None:
             return 0
         return max(0, min(WORD_OVERHEAD_BYTES * self._packed.count, self._bytes_max - self.size_bytes))
+
+    def is_at_only_value(self) -> bool:
+        """Return whether the unfinished command looks like a SET: one word makes its size, and few can follow."""
+        return self._words_left <= 1 + OPTIONS_MAX and self.size_bytes < 2 * self._word_bytes_max
 
     def distrust(self) -> None:
         """End the parser if the unfinished command announces more than a login needs."""
