@@ -1,6 +1,7 @@
 """Long replies and wide transactions within the ledger."""
 
 import asyncio
+import gc
 import itertools
 from dataclasses import replace
 
@@ -192,3 +193,17 @@ async def test_a_script_holds_memory_for_the_keys_that_it_has_listed(served):
     served.release()
     assert await redis.read() == 100
     await until(lambda: not served.admission.responses.used_bytes)
+
+
+async def test_a_refused_transaction_is_freed_without_the_garbage_collector(served):
+    redis = await served.connect()
+    served.api.command_bytes_max = 2 * len(VALUE)
+    gc.collect()
+    gc.set_debug(gc.DEBUG_SAVEALL)
+    try:
+        assert "must run together" in (await redis("MULTI", *[["SET", "a", VALUE]] * 3, "EXEC"))[-1]
+        gc.collect()
+        assert "Transaction" not in {type(item).__name__ for item in gc.garbage}
+    finally:
+        gc.set_debug(0)
+        gc.garbage.clear()

@@ -324,6 +324,7 @@ class Pipeline:
             reply = task.result()
         except Exception as error:  # noqa: BLE001  # every command gets a reply
             reply = self.replies.failure(error)
+            error.__traceback__ = None  # It forms a cycle with the task, and holds all words of the command.
         if self._notify is None:
             return
         self._is_in_parts = type(reply) is Unfinished
