@@ -40,6 +40,10 @@ pip_settings() {
 suite="$(. /etc/os-release && echo "${VERSION_CODENAME:?}")"
 # This is the mirror that apt uses on this machine.
 mirror="$(apt-get indextargets --format '$(REPO_URI)' 'Created-By: Packages' "Codename: $suite" 2>/dev/null | head -n 1)"
+if [[ "$mirror" == mirror+file:* ]]; then  # A list of mirrors, as on GitHub's runners. debootstrap takes only one.
+    list="${mirror#mirror+file:}"
+    mirror="$(awk '/^https?:/ { print $1; exit }' "${list%/}")"
+fi
 root="$(mktemp -d)"
 trap 'rm -rf "$root"' EXIT
 say "building $IMAGE from the packages of $suite"
