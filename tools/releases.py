@@ -24,18 +24,29 @@ PACKAGES = ("zephyr", "chaos")
 
 
 class ReleaseError(Exception):
-    """The git history is missing, or does not have the release."""
+    """A release, or a file of it, cannot be read."""
+
+
+class NoHistoryError(ReleaseError):
+    """The git history is missing or incomplete, as in an archive of the source or a shallow clone."""
 
 
 def _git(*arguments: str) -> bytes:
+    has_history = False
     try:
         # From the common directory, git sees the whole tree even if this file runs from a copy under build/.
-        directory = subprocess.check_output(["git", "rev-parse", "--git-common-dir"], cwd=ROOT, stderr=subprocess.PIPE)  # noqa: S607
-        command = ["git", "--git-dir", directory.decode().strip(), *arguments]
-        return subprocess.check_output(command, cwd=ROOT, stderr=subprocess.PIPE)  # noqa: S603
+        git = ("git", "--git-dir", _output("git", "rev-parse", "--git-common-dir").decode().strip())
+        has_history = bool(_output(*git, "rev-parse", "--revs-only", f"{FIRST}^{{commit}}"))
+        return _output(*git, *arguments)
     except (OSError, subprocess.CalledProcessError) as error:
         reason = error if isinstance(error, OSError) else error.stderr.decode(errors="replace").strip()
-        raise ReleaseError(f"earlier releases need git and a full clone (git fetch --unshallow): {reason}") from None
+        if has_history:
+            raise ReleaseError(f"git {shlex.join(arguments)}: {reason}") from None
+        raise NoHistoryError(f"earlier releases need git and a full clone (git fetch --unshallow): {reason}") from None
+
+
+def _output(*command: str) -> bytes:
+    return subprocess.check_output(command, cwd=ROOT, stderr=subprocess.PIPE)  # noqa: S603
 
 
 def read(revision: str, path: str) -> bytes:
@@ -51,6 +62,12 @@ def modules(revision: str) -> set[str]:
     return {name if name.startswith("zephyr") else f"zephyr.{name}" for name in names}
 
 
+def unpack(revision: str, folder: Path, *paths: str) -> None:
+    """Write these files and folders of a release into a folder. Raises ReleaseError."""
+    folder.mkdir(exist_ok=True)
+    subprocess.run(["tar", "-xf", "-"], input=_git("archive", revision, *paths), cwd=folder, check=True)  # noqa: S607
+
+
 def install(revision: str) -> Path:
     """Return the directory that holds the package `zephyr` of a commit. Raises ReleaseError.
 
@@ -62,8 +79,7 @@ def install(revision: str) -> Path:
         return target
     target.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-        archive = _git("archive", "--prefix=tree/", commit, "setup.cfg", *PACKAGES)
-        subprocess.run(["tar", "-xf", "-"], input=archive, cwd=scratch, check=True)  # noqa: S607
+        unpack(commit, Path(scratch, "tree"), "setup.cfg", *PACKAGES)
         try:
             Path(scratch, "tree").rename(target)
         except OSError:

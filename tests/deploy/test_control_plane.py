@@ -10,7 +10,7 @@ import shlex
 import pytest
 import yaml
 from control_plane import ControlPlane, Namespace
-from deployed import DEPLOY, CommandFailedError, run
+from deployed import DEPLOY, CommandFailedError
 from waiting import block_until
 
 from tools import releases
@@ -44,7 +44,7 @@ def installed(plane, request):
 def previous(plane):
     """Return a namespace with the manifest of the previous release."""
     namespace = Namespace(plane, "baseline")
-    manifest = run("git", "-C", DEPLOY, "show", f"{releases.BY_CLUSTER_VERSION[1]}:deploy/kubernetes.yml")
+    manifest = releases.read(releases.BY_CLUSTER_VERSION[1], "deploy/kubernetes.yml").decode()
     namespace.run("kubectl", "apply", "--filename", "-", stdin=manifest)
     namespace.start_pods()
     return namespace
@@ -154,8 +154,7 @@ def charts(tmp_path_factory):
     found = {}
     for name, version in (("0.2.0", 2), ("0.3.0", 3), ("0.4.0", 4), ("0.5.0", 5)):
         folder, commit = tmp_path_factory.mktemp("chart"), releases.BY_CLUSTER_VERSION[version]
-        run("git", "-C", DEPLOY.parent, "archive", f"--output={folder}/deploy.tar", commit, "deploy")
-        run("tar", "-C", folder, "-xf", folder / "deploy.tar")
+        releases.unpack(commit, folder, "deploy")
         found[name] = folder / "deploy/helm"
     return found
 
