@@ -34,7 +34,7 @@ install = $(PIP) uv && $(UV) $(package) || $(PIP) $(package)
 # With this variable, each of the many nodes that the tests start would compile the whole program again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci packages release release-check publish clean
+.PHONY: always help wheel etcd demo test thorough fuzz browser redis-clients redis-failover redis-java-php redis-suites monitoring reference names site check simulate explore operate chaos etcd-faults convergence containers images bench soak ci nightly packages release release-check publish clean
 
 help:
 	@echo "make demo         run five nodes and etcd until Ctrl-C; ARGS=--once plays a tour that kills a node, and exits"
@@ -70,9 +70,9 @@ help:
 	@echo "                  for silent failures"
 	@echo "make soak         run full nodes under a memory limit, with a kill each minute: MINUTES=20 (needs Docker and Compose)"
 	@echo "make ci           run all that a change must pass; make packages installs only its system packages (as root)"
+	@echo "make nightly      run all that make ci leaves out, for hours; PARTS='simulations explore' runs some of its jobs"
 	@echo "make release      build all that users download into dist/release; PARTS='source wheels image chart site sums'"
-	@echo "make release-check  try those files, and play the long checks whole:"
-	@echo "                  PARTS='artifacts simulations explore operate containers memory chaos'"
+	@echo "make release-check  try those files, and run make nightly; PARTS=artifacts only tries the files"
 	@echo "make publish      publish dist/release; the workflow for a tag calls it"
 	@echo "make clean        remove all files that the targets made"
 
@@ -144,12 +144,14 @@ NODE_MODULES := tests/redis_clients/node/node_modules/.package-lock.json
 $(NODE_MODULES): tests/redis_clients/node/package-lock.json
 	cd tests/redis_clients/node && npm ci --ignore-scripts --no-audit --no-fund
 
+CLIENT_TESTS := $(patsubst %,tests/redis_clients/test_%.py,redis_libraries fastapi_cache socket_io near_caches)
+FAILOVER_TESTS := tests/redis_clients/test_following.py
+
 redis-clients: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_redis_libraries.py tests/redis_clients/test_fastapi_cache.py \
-		tests/redis_clients/test_socket_io.py tests/redis_clients/test_near_caches.py
+	$(PYTEST) -m clients $(ARGS) $(CLIENT_TESTS)
 
 redis-failover: $(INSTALLED)-redis $(NODE_MODULES)
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_following.py
+	$(PYTEST) -m clients $(ARGS) $(FAILOVER_TESTS)
 
 # The programs run too briefly to gain from the optimising compiler.
 JVM := -XX:TieredStopAtLevel=1 -XX:+UseSerialGC
@@ -169,8 +171,7 @@ build/php/php: tests/redis_clients/php/fetch.sh
 	$< $(@D)
 
 redis-java-php: $(INSTALLED)-redis $(NODE_MODULES) build/java/Application.class build/redisson/Locks.class build/php/php
-	$(PYTEST) -m clients $(ARGS) tests/redis_clients/test_laravel.py tests/redis_clients/test_redisson.py \
-		tests/redis_clients/test_following_java_php.py
+	$(PYTEST) -m clients $(ARGS) $(filter-out $(CLIENT_TESTS) $(FAILOVER_TESTS),$(wildcard tests/redis_clients/test_*.py))
 
 redis-suites: $(INSTALLED)-redis
 	$(RUN)/python -m tools.redis_suites
@@ -236,7 +237,10 @@ soak: $(INSTALLED)-pictures images
 	$(BIN)/python -m bench.soak $(if $(MINUTES),--minutes $(MINUTES)) $(ARGS)
 
 ci:
-	.ci/run
+	.ci/run $(PARTS)
+
+nightly:
+	.ci/nightly $(PARTS)
 
 packages:
 	.ci/packages required

@@ -23,7 +23,8 @@ def pytest_addoption(parser):
 
 
 def pytest_sessionstart(session):
-    if session.config.option.compiled and not hasattr(session.config, "workerinput"):
+    option = session.config.option
+    if option.compiled and not option.collectonly and not hasattr(session.config, "workerinput"):
         # A child process looks into its working directory first, as the tests' nodes do.
         child = subprocess.check_output([sys.executable, "-m", "zephyr", "--version"], text=True)
         if not IS_COMPILED or "(compiled)" not in child:

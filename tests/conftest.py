@@ -20,7 +20,7 @@ from zephyr.local.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
 pytest.register_assert_rewrite("sides", "simulated_cluster", "stand_in", "transports", "upgrading")
-pytest_plugins = ["shares"]
+pytest_plugins = ["skips", "tiers"]
 NodeProcess.launch = staticmethod(launch_fork)
 guard_embedded_etcd()
 # On a busy machine, a slow example is no fault.

@@ -12,8 +12,8 @@ import subprocess
 from typing import NoReturn
 
 import grpc
-import pytest
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
+from skips import skip_outside_ci
 from waiting import WAIT_MAX_S
 
 from zephyr.local.etcd import EmbeddedEtcd, find_program
@@ -25,10 +25,7 @@ WATCH_CHANGES_HELD, WATCH_CHANGE_BYTES = 400, 64 << 10
 
 def _skip_without(program: str, package: str) -> NoReturn:
     test = os.environ["PYTEST_CURRENT_TEST"].rpartition(" ")[0]
-    reason = f"{test} needs {program}, which is not installed (Debian and Ubuntu: {package})"
-    if os.environ.get("CI", "").lower() in ("true", "1"):
-        pytest.fail(f"{reason}; with CI=true, it may not be skipped", pytrace=False)
-    pytest.skip(reason)
+    skip_outside_ci(f"{test} needs {program}, which is not installed (Debian and Ubuntu: {package})")
 
 
 def require_etcd() -> None:

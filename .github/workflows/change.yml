@@ -1,4 +1,4 @@
-# The checks that a change must pass.
+# The checks that a change must pass: the jobs of .ci/run. To repeat one on your machine, run `.ci/run JOB`.
 name: change
 on:
   pull_request:
@@ -10,16 +10,49 @@ concurrency:
   group: change-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 jobs:
-  ci:
+  on-source:
+    name: ${{ matrix.job }}
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [lint, source, simulations]
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
         with:
-          fetch-depth: 0  # The upgrade tests run earlier releases.
+          fetch-depth: 0  # Some tests run earlier releases.
           persist-credentials: false
-      - uses: actions/setup-python@v6
+      - uses: ./.github/actions/job
         with:
-          python-version: "3.13"
-      # As root, it installs system packages and makes network namespaces.
-      - run: sudo --preserve-env env "PATH=$PATH" make ci
+          command: .ci/run ${{ matrix.job }}
+
+  # It compiles once, and the cache takes the wheel to the jobs below.
+  wheel:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/job
+        with:
+          command: make wheel COMPILED=1
+
+  on-wheel:
+    needs: wheel
+    name: ${{ matrix.job }}
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [compiled, seeds, browser, clients, deployment, networks, installation, containers]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Some tests run earlier releases.
+          persist-credentials: false
+      - uses: ./.github/actions/job
+        with:
+          command: .ci/run ${{ matrix.job }}

@@ -13,9 +13,9 @@ env:
   TAG: ${{ github.ref_type == 'tag' && github.ref_name || '' }}
   IMAGE_REPOSITORY: ${{ vars.REGISTRY && format('{0}/{1}', vars.REGISTRY, github.repository) || '' }}
 jobs:
-  long-checks:
+  nightly:
     if: github.ref_type == 'tag'
-    uses: ./.github/workflows/long-checks.yml
+    uses: ./.github/workflows/nightly.yml
 
   build:
     strategy:
@@ -29,7 +29,9 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
+          # 3.10 is for the client alone.
           python-version: |
+            3.10
             3.11
             3.12
             3.13
@@ -49,7 +51,7 @@ jobs:
 
   publish:
     if: github.ref_type == 'tag'
-    needs: [long-checks, build]
+    needs: [nightly, build]
     runs-on: ubuntu-24.04
     permissions:
       contents: write
@@ -61,6 +63,7 @@ jobs:
       - uses: actions/download-artifact@v6
         with:
           path: dist/release
+          pattern: ubuntu-*
           merge-multiple: true
       - run: make release PARTS=sums
       - run: make publish

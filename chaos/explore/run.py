@@ -69,7 +69,7 @@ def _parser() -> argparse.ArgumentParser:
     add("--case", type=parse_case, help="run only this case, as in the first line of a script")
     add("--variants", type=_positive, help="variants of each combination of operations; a large number gives all")
     add("--every", type=_positive, default=1, metavar="N", help="run only each Nth case")
-    add("--offset", type=int, default=0, help="which of each N cases to run; any number, such as that of a commit")
+    add("--offset", type=int, default=0, help="which of each N cases to run, counted modulo N")
     add("--reorderings", type=float, help="how often a run may depart from the usual order; inf for every order")
     add("--calls", type=float, help="the bound on retries: after this many calls, a run goes on in one order")
     add("--overtake", action=argparse.BooleanOptionalAction, dest="may_overtake", help="within a connection")

@@ -8,7 +8,7 @@ import shutil
 import uuid
 from pathlib import Path
 
-import pytest
+from skips import skip_outside_ci
 
 from zephyr.chaos.drivers.containers import ComposeProject, run
 
@@ -20,7 +20,7 @@ def folder_of_compose(version: int) -> str:
     """Return the folder with the `docker-compose` of this major version. .ci/containers installs both."""
     folder = ROOT / f"build/compose-{version}/bin"
     if not (folder / "docker-compose").exists():
-        (pytest.fail if os.environ.get("CI") else pytest.skip)(f"Compose {version} is missing; run .ci/containers")
+        skip_outside_ci(f"Compose {version} is missing; run .ci/containers")
     return str(folder)
 
 

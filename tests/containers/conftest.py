@@ -172,7 +172,3 @@ def docker() -> Callable[..., Awaitable[str]]:
         return await run("docker", *arguments)
 
     return docker
-
-
-def pytest_configure(config: pytest.Config) -> None:
-    config.addinivalue_line("markers", "repetition: a container test in one more variant; CI leaves it out")

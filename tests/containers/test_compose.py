@@ -40,6 +40,7 @@ async def test_docker_kill_of_one_of_five_fails_no_request_and_closes_the_ring(s
     assert traffic.failures == []
 
 
+@pytest.mark.repetition
 async def test_docker_kill_in_a_full_cache_leaves_three_copies_of_each_key_in_use(start_cluster, docker, monkeypatch):
     monkeypatch.setenv("MEMORY", "16MiB")
     cluster = await start_cluster(5)
@@ -65,6 +66,7 @@ async def test_docker_stop_of_one_of_five_fails_no_request(start_cluster, docker
     assert found["State"]["ExitCode"] == 0  # It left by itself: 137 would mean that Docker killed it.
 
 
+@pytest.mark.repetition
 async def test_scaling_to_seven_and_back_fails_no_request(start_cluster):
     cluster = await start_cluster(5)
     nodes = await cluster.nodes()
@@ -89,6 +91,7 @@ async def write_again(cluster, nodes) -> dict[str, str]:
     return known
 
 
+@pytest.mark.repetition
 async def test_a_killed_node_that_is_started_again_joins_under_its_id(start_cluster, docker):
     cluster = await start_cluster(3)
     victim, other, _ = await cluster.nodes()

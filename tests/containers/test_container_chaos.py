@@ -20,7 +20,7 @@ from zephyr.chaos.drivers.containers import ComposeProject, Container
 from zephyr.client import Client
 from zephyr.config import environment_variable
 
-pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(300)]
 
 CHAOS = Path(__file__).parents[2] / "chaos"
 NODES = 3
@@ -185,7 +185,6 @@ async def test_one_replica_excuses_the_keys_of_the_victim_but_no_changed_key(sta
     assert keys_of(first) == []
 
 
-@pytest.mark.repetition
 async def test_a_changed_and_a_deleted_key_fail_with_three_replicas(start_with):
     first, *_ = await start_with()
     async with started(CHAOS / "kill_node.sh", "2") as process:
@@ -198,7 +197,6 @@ async def test_a_changed_and_a_deleted_key_fail_with_three_replicas(start_with):
     assert keys_of(first) == []
 
 
-@pytest.mark.repetition
 async def test_evicted_keys_are_reported_and_pass(start_with):
     first, *_ = await start_with(memory="2MiB")
     async with started(CHAOS / "kill_node.sh", "2") as process:
@@ -209,14 +207,12 @@ async def test_evicted_keys_are_reported_and_pass(start_with):
     assert re.search(r"allowed: \d+ evicted", said)
 
 
-@pytest.mark.repetition
 async def test_a_cluster_that_does_not_react_in_time_fails_with_exit_code_1(start_with):
     await start_with(evict_after="1h", lease_ttl="5m")
     async with started(CHAOS / "pause_node.sh", "--limit", "5") as process:
         assert " 0 lost" in await ended(process, 1, "FAIL: the views do not agree 5 s after the fault")
 
 
-@pytest.mark.repetition
 async def test_the_other_scripts_pass_and_leave_no_key(start_with):
     first, *_ = await start_with()
     for script, *arguments, event in (

@@ -8,7 +8,7 @@ import time
 import pytest
 from waiting import promised
 
-pytestmark = [pytest.mark.containers, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.containers, pytest.mark.repetition, pytest.mark.timeout(300)]
 
 NODES = 5
 NAMED_MAX_S = 1.5

@@ -15,11 +15,11 @@ import pytest
 from checkouts import COMPOSE, ROOT, Checkout
 from waiting import until
 
+from tools import releases
 from zephyr.chaos.drivers.containers import run
 
 pytestmark = [pytest.mark.containers, pytest.mark.timeout(600)]
 
-RELEASE_0_4_0 = "9fef630c"
 FIVE_COMMANDS = """
 docker-compose -f deploy/docker-compose.yml up -d
 curl localhost:8080/healthz
@@ -29,7 +29,14 @@ docker-compose -f deploy/docker-compose.yml up -d --scale node=10
 """
 URL = "http://127.0.0.1:8080"
 each_compose = pytest.mark.parametrize("version", [1, 2])
-each_compose_in_full_runs = pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.repetition)])
+
+
+@pytest.fixture
+async def replaceable_containers(version):
+    """Compose 1 cannot replace containers without a field that BuildKit and current engines omit."""
+    (image,) = json.loads(await run("docker", "image", "inspect", "zephyrcache:latest"))
+    if version == 1 and "ContainerConfig" not in image:
+        pytest.xfail("Compose 1 cannot replace containers on this engine; see docs/containers.md")
 
 
 async def ask(method: str, path: str, body: bytes | None = None) -> tuple[int, bytes, str]:
@@ -124,7 +131,8 @@ async def test_the_five_commands_work_on_every_up(new_checkout, version):
         await assert_only_reads_are_repeated(checkout)
 
 
-@each_compose_in_full_runs
+@pytest.mark.repetition
+@each_compose
 async def test_projects_with_ports_for_their_nodes_alone_run_side_by_side(new_checkout):
     first, second = new_checkout(PORTS="18400-18401"), new_checkout(PORTS="18402", BIND="127.0.0.2")
     await asyncio.gather(
@@ -137,7 +145,9 @@ async def test_projects_with_ports_for_their_nodes_alone_run_side_by_side(new_ch
     assert [await first.shell(read), await second.shell(read)] == ["200", "404"]
 
 
-@each_compose_in_full_runs
+@pytest.mark.repetition
+@each_compose
+@pytest.mark.usefixtures("replaceable_containers")
 async def test_with_the_overlays_tls_passes_through_and_keys_outlast_the_containers(new_checkout):
     checkout = new_checkout(PORTS="18411-18419", PROXY_PORT="18410", REDIS_PORTS="18420-18429", BIND="127.0.0.2")
     checkout.variables |= {"PROXY_REDIS_PORT": "18409", "ZEPHYRCACHE_LOG_FORMAT": "console"}
@@ -170,15 +180,16 @@ async def image_of_0_4_0(tmp_path):
             && cp -r /source/zephyr . && rm -rf zephyr/chaos && python -m compileall -q zephyr
         USER 65532:65532
     """)
-    script = f'mkdir "$1/source"; git -C "$0" archive {RELEASE_0_4_0} zephyr deploy | tar -xC "$1/source"'
-    await run("sh", "-ec", script, str(ROOT), str(tmp_path))
+    releases.unpack(releases.BY_CLUSTER_VERSION[4], tmp_path / "source", "zephyr", "deploy")
     await run("docker", "build", "--quiet", "--tag", image, str(tmp_path))
     yield image
     await run("docker", "image", "rm", image)
 
 
-@each_compose_in_full_runs
-@pytest.mark.parametrize("keeps_state", [pytest.param(False, marks=pytest.mark.repetition), True])
+@pytest.mark.repetition
+@each_compose
+@pytest.mark.parametrize("keeps_state", [False, True])
+@pytest.mark.usefixtures("replaceable_containers")
 async def test_up_works_over_a_running_0_4_0(image_of_0_4_0, new_checkout, tmp_path, keeps_state):
     checkout = new_checkout()
     deploy = checkout.folder / "deploy"

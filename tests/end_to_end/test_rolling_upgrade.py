@@ -41,7 +41,7 @@ async def start_fenced(cluster, node, version):
     ("version", "etcd", "is_locked"),
     [
         pytest.param(2, True, True, id="0.2-etcd-keyring"),
-        pytest.param(1, False, False, id="0.1-no-etcd"),
+        pytest.param(1, False, False, id="0.1-no-etcd", marks=pytest.mark.chaos),
         pytest.param(2, False, False, id="0.2-no-etcd", marks=pytest.mark.chaos),
         pytest.param(1, True, False, id="0.1-etcd", marks=pytest.mark.chaos),
     ],
@@ -205,8 +205,9 @@ async def test_release_0_3_upgrades_and_rolls_back_with_all_types_state_files_an
     check_logs(cluster, 5 if is_long else 3)
 
 
+@pytest.mark.chaos
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("version", [1, pytest.param(2, marks=pytest.mark.chaos)])
+@pytest.mark.parametrize("version", [1, 2])
 async def test_a_full_cluster_keeps_the_keys_in_use_through_the_upgrade(start_cluster, version):
     cluster = await start_cluster(3, "--memory", "16MiB", program=old_program(version))
     cache = FullNodes(cluster.session, [f"http://{node.http}" for node in cluster.nodes])

@@ -17,7 +17,7 @@ def test_a_run_ends_with_the_time_of_each_part(tmp_path):
     done = run("lane() { part echo behind; }; start lane; part true; finish lane", tmp_path)
     assert done.returncode == 0
     assert "behind\n" in done.stdout
-    assert {line.rpartition(" s: ")[2] for line in done.stderr.splitlines()[-3:-1]} == {"echo behind", "true"}
+    assert {line.rpartition(" s: ")[2] for line in done.stderr.splitlines()[-4:-2]} == {"echo behind", "true"}
 
 
 def test_a_failure_in_the_middle_of_a_lane_fails_the_run(tmp_path):

@@ -94,21 +94,8 @@ def test_the_files_that_have_checksums_are_published_under_the_owners_name(run, 
     assert "secret" not in calls
 
 
-def test_the_workflows_call_only_our_targets_and_leave_out_no_part():
-    jobs = [
-        job for file in ROOT.glob(".github/workflows/*") for job in yaml.safe_load(file.read_text())["jobs"].values()
-    ]
-    commands = [step["run"] for job in jobs for step in job.get("steps", ()) if "run" in step]
-    targets = re.findall(r"^([\w-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
-    for command in commands:
-        called = re.fullmatch(r"(?:sudo .* )?make ([a-z -]+?)(?: PARTS=.*)?", command)
-        assert called, command
-        assert set(called[1].split()) <= set(targets)
-
-    def parts(script):
-        return re.search(r'^run_parts "(.*?)"', (ROOT / ".ci" / script).read_text(), re.MULTILINE)[1]
-
-    assert f'make release PARTS="{parts("release")}"' in commands
-    assert "make release-check PARTS=artifacts" in commands
-    at_night = [part for job in jobs for part in job.get("strategy", {}).get("matrix", {}).get("part", ())]
-    assert ["artifacts", *at_night] == parts("release-check").split()
+def test_the_workflow_builds_every_part_and_tries_the_files():
+    steps = yaml.safe_load((ROOT / ".github/workflows/release.yml").read_text())["jobs"]["build"]["steps"]
+    parts = re.search(r'^run_parts "(.*?)"', (ROOT / ".ci/release").read_text(), re.MULTILINE)[1]
+    commands = [step["run"] for step in steps if "run" in step]
+    assert commands == [f'make release PARTS="{parts}"', "make release-check PARTS=artifacts"]

@@ -1,4 +1,4 @@
-"""`.ci/containers` and `.ci/bare`: a missing Docker engine is reported loudly, and a failing test always fails them.
+"""The scripts of `.ci` that need a tool: they fail without it, unless a whole run allows skips and lists them.
 
 The programs that they call are stand-ins, which behave as on such a machine.
 """
@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-SCRIPTS = Path(__file__).parents[2] / ".ci"
-TOOLS = "bash cat dirname grep ln mkdir mktemp rm sed setsid sleep tail tar touch sort tr".split()  # noqa: SIM905
+ROOT = Path(__file__).parents[2]
+TOOLS = "bash cat chmod dirname grep ln mkdir mktemp rm sed setsid sleep tail tar tee touch sort tr".split()  # noqa: SIM905
 """The only programs of this machine that the scripts can use."""
-TESTS_RAN = "make containers ARGS=-m 'containers and not repetition'\n"
+TESTS_RAN = "make containers ARGS=\n"
 ANSWERS = "exit 0"
 FAILS = "exit 1"
 RUNS_CONTAINERS = """
@@ -42,13 +42,17 @@ ENGINE_STARTS_WITH_DOCKERD = '[ "$1" != info ] || [ -e "$TMPDIR/started" ] || ex
 @pytest.fixture
 def run(tmp_path):
     """Return a function that runs a script, by default as root and with an engine that answers."""
+    for name in TOOLS:
+        (tmp_path / name).symlink_to(shutil.which(name))
+    checkout = tmp_path / "checkout"  # It has none of the tools that earlier runs have put into build/.
+    shutil.copytree(ROOT / ".ci", checkout / ".ci")
+    for name in ("deploy", "tests", ".gitignore"):
+        (checkout / name).symlink_to(ROOT / name)
 
     def run(
         environment: dict[str, str] | None = None, script: str = "containers", **programs: str | None
     ) -> subprocess.CompletedProcess[str]:
         """`programs`: the body of each stand-in, None for a program that is not there."""
-        for name in TOOLS:
-            (tmp_path / name).symlink_to(shutil.which(name))
         usual = {
             "id": "echo 0", "docker": RUNS_CONTAINERS, "docker_compose": ANSWERS, "dockerd": FAILS,
             "debootstrap": ANSWERS, "apt_get": FAILS, "make": 'echo "make $*"',
@@ -59,27 +63,52 @@ def run(tmp_path):
                 path.write_text(f"#!{shutil.which('bash')}\n{body}\n")
                 path.chmod(0o755)
         own = {"PATH": str(tmp_path), "TMPDIR": str(tmp_path), **(environment or {})}
-        return subprocess.run([str(SCRIPTS / script)], env=own, capture_output=True, text=True, timeout=60, check=False)
+        return subprocess.run(
+            [checkout / ".ci" / script], env=own, capture_output=True, text=True, timeout=60, check=False
+        )
 
     return run
 
 
-def assert_skipped(done: subprocess.CompletedProcess[str], why: str) -> None:
-    assert done.returncode == 0
+def assert_cannot_run(done: subprocess.CompletedProcess[str], why: str) -> None:
+    assert done.returncode == 1
     assert "make" not in done.stdout
-    before, line, after = done.stderr.splitlines()[-3:]
-    assert line == f"SKIPPED: the container tests did not run: {why}"
-    assert set(before) == set(after) == {"="}
+    assert done.stderr.endswith(f" cannot run: {why}\n")
 
 
-def test_with_an_engine_the_tests_run(run):
-    done = run()
-    assert (done.returncode, done.stdout) == (0, TESTS_RAN)
-    assert "SKIPPED" not in done.stderr
+@pytest.mark.parametrize(
+    ("script", "programs", "why"),
+    [
+        ("bare", {"docker": FAILS}, "dockerd does not start on this machine"),
+        ("browser", {}, "apt-get could not install chromium fonts-dejavu-core"),
+        ("browser", {"id": "echo 1000"}, "only root can install chromium fonts-dejavu-core"),
+        ("browser", {"chromium": FAILS}, "the installed Chromium does not run"),
+        ("clients", {"curl": ANSWERS}, "apt-get could not install nginx-light haproxy"),
+        ("containers", {"docker": FAILS}, "dockerd does not start on this machine"),
+        ("kubernetes", {"micromamba": FAILS}, "micromamba could not install Helm and Kubernetes"),
+        ("monitoring", {"promtool": ANSWERS}, "apt-get could not install prometheus"),
+        ("workflows", {}, "actionlint is missing, and micromamba did not install it"),
+    ],
+)
+def test_a_missing_tool_fails_a_script_or_is_listed(run, tmp_path, script, programs, why):
+    assert_cannot_run(run(script=script, **programs), why)
+    done = run({"CI_MAY_SKIP": "1", "CI_SKIP_LIST": str(tmp_path / "list")}, script, **programs)
+    assert (done.returncode, done.stdout) == (0, "")
+    assert (tmp_path / "list").read_text().endswith(f".ci/{script}: {why}\n")
 
 
-def test_a_failing_test_fails_it(run):
-    assert run(make="exit 2").returncode == 2
+@pytest.mark.parametrize("status", [0, 2])
+@pytest.mark.parametrize("script", ["browser", "clients", "containers", "monitoring"])
+def test_with_its_tools_a_script_ends_as_its_tests_do(run, script, status):
+    tools = dict.fromkeys(("google_chrome", "curl", "nginx", "haproxy", "prometheus", "promtool"), ANSWERS)
+    done = run({"CI_MAY_SKIP": "1"}, script, make=f"echo tested; exit {status}", **tools)
+    assert (done.returncode, done.stdout) == (status, "tested\n")
+
+
+def test_a_browser_is_installed_where_there_is_none(run):
+    installs = '[ "$1" = update ] || { echo "echo it runs" >"$PATH/chromium"; chmod +x "$PATH/chromium"; }'
+    done = run(script="browser", apt_get=installs)
+    assert (done.returncode, done.stdout) == (0, "it runs\nmake browser\n")
 
 
 def test_an_engine_that_is_not_running_is_started(run, tmp_path):
@@ -89,37 +118,37 @@ def test_an_engine_that_is_not_running_is_started(run, tmp_path):
     assert str(tmp_path / "zephyrcache-dockerd.log") in done.stderr
 
 
-def test_an_engine_that_does_not_start_is_skipped_with_the_end_of_its_log(run):
+def test_an_engine_that_does_not_start_is_reported_with_the_end_of_its_log(run):
     done = run(docker=FAILS, dockerd="echo no iptables here; exit 1")
-    assert_skipped(done, "dockerd does not start on this machine")
+    assert_cannot_run(done, "dockerd does not start on this machine")
     assert "no iptables here" in done.stderr
 
 
 def test_without_root_no_engine_is_started(run, tmp_path):
     done = run(docker=FAILS, id="echo 1000", dockerd='touch "$TMPDIR/started"')
-    assert_skipped(done, "no Docker engine answers, and only root can start one")
+    assert_cannot_run(done, "no Docker engine answers, and only root can start one")
     assert not (tmp_path / "started").exists()
 
 
 def test_an_engine_elsewhere_that_does_not_answer_is_not_replaced_by_one_here(run, tmp_path):
     done = run({"DOCKER_HOST": "tcp://192.0.2.1:2375"}, docker=FAILS, dockerd='touch "$TMPDIR/started"')
-    assert_skipped(done, "no Docker engine answers at DOCKER_HOST=tcp://192.0.2.1:2375")
+    assert_cannot_run(done, "no Docker engine answers at DOCKER_HOST=tcp://192.0.2.1:2375")
     assert not (tmp_path / "started").exists()
 
 
-def test_an_engine_that_may_start_no_container_is_skipped_with_its_words(run):
+def test_an_engine_that_may_start_no_container_is_reported_with_its_words(run):
     forbidden = RUNS_CONTAINERS.replace('exec: "/directory": permission denied', "mount proc: operation not permitted")
-    assert_skipped(run(docker=forbidden), "the engine starts no container: mount proc: operation not permitted")
+    assert_cannot_run(run(docker=forbidden), "the engine starts no container: mount proc: operation not permitted")
 
 
 def test_packages_that_cannot_be_installed_are_named(run):
     done = run(docker=FAILS, dockerd=None, debootstrap=None)
-    assert_skipped(done, "apt-get could not install docker.io debootstrap")
+    assert_cannot_run(done, "apt-get could not install docker.io debootstrap")
 
 
 def test_packages_that_only_root_can_install_are_named(run):
     done = run(docker=None, dockerd=None, docker_compose=None, id="echo 1000")
-    assert_skipped(done, "docker.io docker-compose missing, and only root can install them")
+    assert_cannot_run(done, "docker.io docker-compose missing, and only root can install them")
 
 
 def test_bare_runs_both_commands_in_containers_as_an_ordinary_user_and_as_root(run):
@@ -137,13 +166,3 @@ def test_bare_runs_both_commands_in_containers_as_an_ordinary_user_and_as_root(r
 
 def test_bare_fails_when_a_command_fails_in_its_container(run):
     assert run(script="bare", docker=RUNS_COMMANDS.replace("exit\n", "exit 2\n", 1)).returncode == 2
-
-
-def test_bare_without_an_engine_runs_both_commands_on_this_machine_and_says_so(run):
-    done = run(script="bare", docker=FAILS)
-    assert (done.returncode, done.stdout) == (0, "make demo\nmake test\n")
-    assert "SKIPPED: nothing ran in a minimal container: dockerd does not start on this machine\n" in done.stderr
-
-
-def test_bare_without_an_engine_fails_when_a_command_fails(run):
-    assert run(script="bare", docker=FAILS, make="exit 2").returncode == 2

@@ -1,0 +1,58 @@
+name: job
+description: Sets up the tools and caches on an Ubuntu runner, and runs one command of the checks as root.
+inputs:
+  command:
+    description: The command, such as `.ci/run browser`.
+    required: true
+runs:
+  using: composite
+  steps:
+    # The oldest Python of the client, the oldest of the server, and that of the image. The last one is the default.
+    - uses: actions/setup-python@v6
+      with:
+        python-version: |
+          3.10
+          3.11
+          3.13
+    - uses: actions/setup-node@v5
+      with:
+        node-version: "22"
+    - uses: actions/setup-go@v6
+      with:
+        go-version: stable
+        cache: false
+    # The scripts install Compose 1, Kubernetes and actionlint with it.
+    - uses: mamba-org/setup-micromamba@v2
+      with:
+        init-shell: none
+        post-cleanup: none
+    - name: Cache the downloads
+      uses: actions/cache@v4
+      with:
+        path: |
+          ~/.cache/uv
+          ~/.npm
+          ~/go/pkg/mod
+        key: downloads-${{ inputs.command }}-${{ hashFiles('setup.cfg', 'tests/redis_clients/requirements.txt', 'tests/redis_clients/*/package-lock.json', 'tests/redis_clients/*/go.sum') }}
+    # make compiles again if the wheel is missing, or is not that of these sources.
+    - name: Cache the compiled wheel
+      uses: actions/cache@v4
+      with:
+        path: |
+          dist/*.whl
+          build/wheel-made
+          build/wheel-sources
+        key: wheel-${{ hashFiles('zephyr/**', 'chaos/**', 'setup.*', 'pyproject.toml', '.github/actions/job/action.yml') }}
+    - name: Create the environment for the source
+      shell: bash
+      run: deploy/create-venv.sh .venv python3.11
+    # Root installs system packages and makes network namespaces.
+    - name: Run the command
+      shell: bash
+      env:
+        COMMAND: ${{ inputs.command }}
+      run: sudo --preserve-env env "PATH=$PATH" "HOME=$HOME" bash -c "$COMMAND"
+    - name: Let the runner read what root has written
+      if: always()
+      shell: bash
+      run: sudo chown --recursive --from=root "$USER" "$HOME"

@@ -1,0 +1,55 @@
+# The checks that take too long for each change: the jobs of .ci/nightly. They run at night, and before a release.
+# To repeat one on your machine, run `.ci/nightly JOB`.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+  workflow_call:
+permissions:
+  contents: read
+jobs:
+  on-ubuntu:
+    name: ${{ matrix.job }}
+    strategy:
+      fail-fast: false
+      matrix:
+        job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-suites]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          fetch-depth: 0  # Some tests run earlier releases.
+          persist-credentials: false
+      - uses: ./.github/actions/job
+        with:
+          command: .ci/nightly ${{ matrix.job }}
+      - if: failure()
+        uses: actions/upload-artifact@v5
+        with:
+          name: findings-${{ matrix.job }}
+          path: |
+            build/fuzz
+            build/soak
+          if-no-files-found: ignore
+
+  redis-java-php:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    container:
+      image: debian:12  # PHP and its libraries come from Debian's packages.
+      options: --init --privileged  # The tests make network namespaces.
+    steps:
+      - run: apt-get update && apt-get install --yes ca-certificates
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "22"
+      - uses: actions/setup-go@v6
+        with:
+          go-version: stable
+          cache-dependency-path: tests/redis_clients/go/go.sum
+      - run: .ci/nightly redis-java-php

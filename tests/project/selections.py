@@ -1,0 +1,59 @@
+"""Finds the tests that each of many pytest commands selects. One process does it, so each module is imported once.
+
+    python tests/project/selections.py FILE
+
+FILE has a JSON list of the commands' arguments. It is replaced by the tests of each, and under `ALL` by all that exist.
+"""
+
+import json
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+
+ALL = "all"
+
+
+class WholeModule(pytest.File):
+    """Stands for a module of the Redis clients, whose libraries this environment lacks."""
+
+    def collect(self):
+        item = pytest.Function.from_parent(self, name="all", callobj=lambda: None)
+        if "pytest.mark.clients" in self.path.read_text().partition("\npytestmark = ")[2].partition("\n\n")[0]:
+            item.add_marker("clients")
+        yield item
+
+
+class Selection:
+    def __init__(self, *, ignores_nothing: bool) -> None:
+        self.tests: list[str] = []
+        self._ignores_nothing = ignores_nothing
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_ignore_collect(self, collection_path):
+        is_wanted = collection_path.suffix == ".py" or collection_path.parent.name == "tests"
+        return False if self._ignores_nothing and is_wanted else None
+
+    @pytest.hookimpl(tryfirst=True)
+    def pytest_pycollect_makemodule(self, module_path, parent):
+        return WholeModule.from_parent(parent, path=module_path) if module_path.parent.name == "redis_clients" else None
+
+    def pytest_collection_finish(self, session):
+        # Each further collection escapes the backslashes of an id once more.
+        self.tests = [item.nodeid.replace("\\", "") for item in session.items]
+
+
+def select(arguments: str, *, ignores_nothing: bool = False) -> list[str]:
+    selection = Selection(ignores_nothing=ignores_nothing)
+    again = ["-W", "ignore::pytest.PytestAssertRewriteWarning"]
+    status = pytest.main(["--collect-only", "-qq", *again, *shlex.split(arguments)], [selection])
+    assert status == pytest.ExitCode.OK, f"pytest {arguments}: {status!r}"
+    return selection.tests
+
+
+if __name__ == "__main__":
+    sys.path[0] = str(Path.cwd())  # As with `python -m pytest`.
+    file = Path(sys.argv[1])
+    found = {ALL: select("-m ''", ignores_nothing=True)}
+    file.write_text(json.dumps(found | {arguments: select(arguments) for arguments in json.loads(file.read_text())}))

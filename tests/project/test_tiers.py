@@ -1,0 +1,124 @@
+"""The tiers leave out no test, and the workflows no job.
+
+The real scripts run with stand-ins for their tools, and with a make that only prints its commands.
+"""
+
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import pytest
+import selections
+import yaml
+
+ROOT = Path(__file__).parents[2]
+TOOLS = """actionlint apt-get chromium curl docker-compose go haproxy helm javac kube-apiserver kube-controller-manager
+    kubectl micromamba mvn nginx npm prometheus promtool redis-cli renice wrk"""
+WITHOUT_TESTS = """.ci/bare .ci/engine .ci/packages .ci/pythons .ci/wheel build/compiled/.venv/bin/python
+    deploy/build-base-image.sh deploy/create-venv.sh deploy/find-python.sh"""
+"""Programs that set up the machine, or that select no tests of their own."""
+MAKE = '"$REAL_MAKE" --dry-run --directory "$ROOT" "$@" >"$(mktemp -p "$COMMANDS")"'
+FOR_EACH_CHANGE = (
+    "tests/compat/",
+    "test_a_recent_release_upgrades_and_rolls_back_until_finish[0.5-etcd]",
+    "test_the_five_commands_work_on_every_up",
+)
+
+pytestmark = pytest.mark.skipif(not shutil.which("make"), reason="needs make")
+
+
+@pytest.fixture
+def dry_run(tmp_path):
+    """Return a function that runs a script. It returns the ended process, and the commands that make would run."""
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+
+    def run(script, *jobs, **bodies):
+        tools = dict.fromkeys(TOOLS.split(), "") | {"id": "echo 0", "make": MAKE} | bodies
+        programs = dict.fromkeys(WITHOUT_TESTS.split(), "") | {f"bin/{name}": body for name, body in tools.items()}
+        for name, body in programs.items():
+            (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / name).write_text(f"#!/bin/sh\n{body}\n")
+            (tmp_path / name).chmod(0o755)
+        commands = Path(tempfile.mkdtemp(dir=tmp_path))
+        variables = {"REAL_MAKE": shutil.which("make"), "ROOT": ROOT, "COMMANDS": commands}
+        variables["PATH"] = f"{tmp_path}/bin:{os.environ['PATH']}"
+        done = subprocess.run([tmp_path / script, *jobs], env=variables, capture_output=True, text=True, check=False)
+        return done, "".join(file.read_text() for file in commands.iterdir()).replace("\\\n", "")
+
+    return run
+
+
+def jobs_of(script):
+    return subprocess.check_output([ROOT / script, "--list"], text=True).split()
+
+
+def arguments_of(module, done, commands):
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert done.stderr.endswith("ci: nothing was skipped\n")
+    return sorted(re.findall(rf"python -m {module}(.*)", commands))
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(900)
+def test_each_test_is_selected_by_a_job(dry_run, tmp_path, figure):
+    commands = {script: arguments_of("pytest", *dry_run(script)) for script in (".ci/run", ".ci/nightly")}
+    file = tmp_path / "selections.json"
+    file.write_text(json.dumps([*commands[".ci/run"], *commands[".ci/nightly"]]))
+    subprocess.run([sys.executable, selections.__file__, file], cwd=ROOT, check=True)
+    selected = json.loads(file.read_text())
+    everything = set(selected[selections.ALL])
+    change, night = ({test for arguments in tier for test in selected[arguments]} for tier in commands.values())
+
+    assert everything == change | night
+    for name in FOR_EACH_CHANGE:
+        assert set() < {test for test in everything if name in test} <= change, name
+    figure("for each change", len(change), "tests")
+    figure("only at night", len(night - change), "tests")
+
+
+@pytest.mark.slow
+def test_a_whole_run_does_what_its_jobs_do(dry_run):
+    whole, by_name = dry_run(".ci/run"), dry_run(".ci/run", *jobs_of(".ci/run"))
+    for module in ("pytest", "zephyr", "tools"):
+        assert arguments_of(module, *whole) == arguments_of(module, *by_name) != []
+
+
+@pytest.mark.slow
+def test_a_whole_run_ends_with_what_it_skipped(dry_run):
+    done, _ = dry_run(".ci/run", chromium="exit 1")
+    assert done.returncode == 0
+    assert done.stderr.endswith("ci: SKIPPED all of .ci/browser: the installed Chromium does not run\n")
+
+
+def test_a_named_job_fails_without_its_tool_and_the_next_one_still_runs(dry_run):
+    done, commands = dry_run(".ci/run", "browser", "source", chromium="exit 1")
+    assert done.returncode == 1
+    assert "ci: FAILED: browser\n" in done.stderr
+    assert "--source-only" in commands
+
+
+@pytest.mark.parametrize("jobs", [(), ("lint",)])
+def test_a_failure_in_the_middle_of_a_job_fails_the_run(dry_run, jobs):
+    assert dry_run(".ci/run", *jobs, make='[ "$1" != check ]')[0].returncode == 1
+
+
+def test_an_unknown_job_is_refused_before_anything_runs(dry_run):
+    done, commands = dry_run(".ci/nightly", "fuzz", "fuz")
+    assert (done.returncode, commands) == (2, "")
+    assert "there is no job 'fuz'; choose from: " in done.stderr
+
+
+@pytest.mark.parametrize(("workflow", "script"), [("change", ".ci/run"), ("nightly", ".ci/nightly")])
+def test_a_workflow_runs_each_job_of_its_tier_once(workflow, script):
+    called = []
+    for job in yaml.safe_load((ROOT / f".github/workflows/{workflow}.yml").read_text())["jobs"].values():
+        for step in job["steps"]:
+            program, _, name = (step.get("run") or step.get("with", {}).get("command", "")).partition(" ")
+            if program == script:
+                called += job["strategy"]["matrix"]["job"] if name == "${{ matrix.job }}" else [name]
+    assert sorted(called) == sorted(jobs_of(script))
