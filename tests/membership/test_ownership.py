@@ -73,6 +73,30 @@ def test_more_than_half_of_the_members_confirm_the_ring_while_etcd_is_away():
     assert side.state(1 + SETTINGS.confirm_max) == "unconfirmed"
 
 
+def joining(voters: str, joiners: str):
+    return ring(*voters.split()).next("n2", "joined", put=[Place(item, 1.0, "", 0) for item in joiners.split()])
+
+
+@pytest.mark.parametrize(
+    ("record", "too_few", "decisive"),
+    [
+        pytest.param(ring("n1", "n2"), "", "n2", id="one-of-two"),
+        pytest.param(ring(*IDS[:4]), "n2", "n3", id="two-of-four"),
+        pytest.param(joining("n2 n3 n4", "n1 n5"), "n2 n5", "n3", id="a-joiner-with-one-of-three-voters"),
+        pytest.param(joining("n2", "n1 n3"), "n3", "n2", id="a-joiner-without-the-only-voter"),
+        pytest.param(joining("n1 n2 n3", "n4 n5"), "n4 n5", "n2", id="a-voter-with-only-the-joiners"),
+        pytest.param(joining("n1 n2 n3", "n4 n5"), "n2", "n4", id="most-voters-but-two-of-five-members"),
+    ],
+)
+def test_an_owner_needs_a_strict_majority_of_the_members_and_of_the_voters(record, too_few, decisive):
+    side = Side()
+    side.etcd.reachable = False
+    side.gossip.show(record, 1, *too_few.split())
+    assert side.state(1, record) == "unconfirmed"
+    side.gossip.show(record, 1, decisive)
+    assert side.state(1, record) == "owner"
+
+
 def test_a_new_ring_is_asked_about_at_once_and_again_until_a_majority_has_it():
     side = Side()
     side.etcd.reachable = False
