@@ -1,11 +1,12 @@
 """The states of `zephyr.membership.ownership`, row by row."""
 
+from dataclasses import replace
 from math import inf
 
 import pytest
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
-from zephyr.etcd.lease import SILENCE_MIN_S
+from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
 from zephyr.membership.ownership import Ownership
 from zephyr.ring.record import Place
 
@@ -192,3 +193,73 @@ def test_nobody_is_an_owner_for_longer_than_a_pause_that_is_noticed():
 @pytest.mark.parametrize("second", [0, 1000])
 def test_without_etcd_a_node_in_the_ring_is_always_an_owner(second):
     assert Side(has_etcd=False).state(second) == "owner"
+
+
+def test_a_new_process_is_no_owner_before_a_witness_has_confirmed_its_ring():
+    side = Side()
+    assert (side.ownership.state(at(0)), side.ownership.until_s) == ("out", -inf)
+    side.etcd.record = None
+    side.ownership.update(RING, at(0))
+    assert side.ownership.until_s == -inf
+
+
+def test_an_etcd_with_a_later_record_still_counts_as_a_witness():
+    side = Side()
+    side.etcd.record = RING.next("n2", "a change")
+    side.ownership.update(RING, at(0))
+    assert side.ownership.state(at(0)) == "owner"
+
+
+def test_a_node_that_has_retired_is_never_an_owner_again():
+    side = Side()
+    assert side.state(0) == "owner"
+    side.ownership.retire()
+    assert side.ownership.until_s == -inf
+    assert side.state(0) == "unconfirmed"
+
+
+def test_without_etcd_a_returning_node_is_no_owner_either():
+    side = Side(has_etcd=False)
+    assert side.state(0) == "owner"
+    assert side.state(1, ring(*IDS, created=500)) == "returning"
+    assert side.ownership.until_s == -inf
+
+
+def test_the_only_member_is_its_own_majority():
+    side = Side()
+    side.etcd.reachable = False
+    assert side.state(1, ring("n1")) == "owner"
+
+
+def test_only_a_gap_of_more_than_half_a_lease_is_a_pause():
+    gossip = Gossip()
+    ownership = Ownership(replace(SETTINGS, lease_ttl=5.0), None, gossip, gossip.progress, at(100))
+    assert [ownership.was_paused(at(second)) for second in (101, 103.5, 106.25, 107)] == [False, False, True, False]
+
+
+@pytest.mark.parametrize(("resumed_s", "until_s"), [(19, 23), (20, 23), (20.1, -inf)])
+def test_the_oldest_answer_that_a_majority_needs_decides_and_must_follow_the_last_pause(resumed_s, until_s):
+    asked_s = {"n0": 20.5, "n2": 19, "n3": 20, "n4": 21, "n5": 18, "n6": 17}
+    side, record = Side(), ring("n1", *asked_s)
+    side.etcd.reachable = False
+    assert side.ownership.was_paused(at(resumed_s))
+    for node_id, second in asked_s.items():
+        side.gossip.says(node_id, "alive")
+        side.gossip.show(record, second, node_id)
+    side.state(21, record)
+    assert side.ownership.until_s == until_s
+
+
+def test_a_majority_for_one_ring_confirms_no_other():
+    side, later = Side(), RING.next("n2", "a change")
+    side.etcd.reachable = False
+    side.gossip.show(later, 1, *IDS[1:])
+    assert [side.state(1, record) for record in (later, RING)] == ["owner", "unconfirmed"]
+
+
+@pytest.mark.parametrize(("early_s", "is_asking"), [(0.25, False), (0, True), (-0.25, True)])
+def test_the_members_are_asked_before_the_confirmation_of_etcd_ends(early_s, is_asking):
+    side = Side()
+    side.etcd.verified_sent_s = 100
+    assert side.state(100 + confirmed_for_s(SETTINGS) - SETTINGS.confirm_max / 2 - early_s) == "owner"
+    assert bool(side.gossip.rolls) == is_asking

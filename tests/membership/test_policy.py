@@ -74,3 +74,10 @@ def test_a_sentence_names_only_what_is_known(rule):
     fields = {name for _, name, _, _ in string.Formatter().parse(rule.sentence) if name is not None}
     assert fields <= {"gossip", "gossip_age", "etcd_age", "evict_after", "absent_max"}
     assert not rule.sentence.endswith(".")
+
+
+def test_requests_go_to_members_that_gossip_hears_and_to_few_that_it_has_not_heard_yet():
+    heard = {facts for facts in COMBINATIONS if facts.gossip in ("alive", "suspect") and facts.etcd != "away"}
+    unheard = {Facts(True, etcd, "unknown") for etcd in ("registered", "leaving", "silent", "off")}
+    unheard |= {Facts(False, "registered", "unknown"), Facts(True, "silent", "overdue")}
+    assert {facts for facts in COMBINATIONS if rule_for(facts).routed} == heard | unheard

@@ -1,6 +1,8 @@
 """Promises of a replica to updates, and their limit."""
 
-from zephyr.replication.promises import GENERATION_KEYS_MAX, Promises
+import pytest
+
+from zephyr.replication.promises import GENERATION_KEYS_MAX, UNFULFILLED_KEYS_MAX, Promises, UnfulfilledPromises
 
 
 def version(number: int) -> bytes:
@@ -36,3 +38,40 @@ def test_a_promise_and_its_rival_move_to_the_next_generation_together():
     assert (promises.of(b"key"), promises.rival(b"key", own)) == (own, rival)
     promises.add(b"key", later)
     assert (promises.of(b"key"), promises.rival(b"key", later)) == (later, rival)
+
+
+@pytest.mark.parametrize(
+    ("now_s", "promised"), [(9.9, version(5)), (10, b""), (10.1, b"")], ids=["before", "at", "after"]
+)
+def test_an_inherited_promise_counts_for_all_keys_until_its_time(now_s, promised):
+    promises = Promises()
+    promises.inherit(version(5), 10)
+    promises.expire(now_s)
+    assert promises.of(b"key") == promised
+
+
+@pytest.mark.parametrize("tags", [(b"a", b"b"), (b"b", b"a")])
+def test_two_nodes_are_each_others_rivals(tags):
+    promises = Promises()
+    first, second = (bytes([clock]) * 8 + tag * 8 for clock, tag in enumerate(tags))
+    promises.add(b"key", first)
+    assert promises.rival(b"key", first) == b""
+    promises.add(b"key", second)
+    assert (promises.rival(b"key", first), promises.rival(b"key", second)) == (second, first)
+
+
+@pytest.mark.parametrize(("stored", "remaining"), [(4, 5), (5, 0), (6, 0)])
+def test_a_promise_is_fulfilled_by_a_record_that_is_at_least_as_new(stored, remaining):
+    promises = UnfulfilledPromises()
+    promises.add(b"key", version(5))
+    for key in (b"other", b"key"):
+        promises.note_record(key, version(stored))
+    assert promises.not_signed_by(b"key", b"mine") == version(remaining)
+
+
+def test_beyond_the_limit_the_oldest_quarter_of_the_unfulfilled_promises_counts_for_all_keys():
+    promises = UnfulfilledPromises()
+    for number in range(1, UNFULFILLED_KEYS_MAX + 2):
+        assert promises.not_signed_by(b"never promised", b"mine") == version(0)
+        promises.add(b"key-%d" % number, version(number))
+    assert promises.not_signed_by(b"never promised", b"mine") == version(UNFULFILLED_KEYS_MAX // 4)
