@@ -31,6 +31,10 @@ def _refusal(reason: str) -> str:
     return f"{reason}; with CI=true, it may not be skipped"
 
 
+def _is_skipped(report: pytest.TestReport) -> bool:
+    return report.skipped and not hasattr(report, "wasxfail")
+
+
 def _reason(report: pytest.TestReport) -> str:
     return report.longrepr[2].removeprefix("Skipped: ")
 
@@ -50,7 +54,7 @@ def pytest_runtest_makereport(
         # By name, because only `python -m pytest` can import tools.releases.
         if call.excinfo and call.excinfo.typename == "NoHistoryError":
             report.outcome, report.longrepr = "skipped", (str(item.path), item.location[1] + 1, str(call.excinfo.value))
-    elif report.skipped and not hasattr(report, "wasxfail"):
+    elif _is_skipped(report):
         needs_tool = any(mark.name in TOOL_MARKERS for mark in item.iter_markers())
         if needs_tool and not os.environ.get("CI_MAY_SKIP"):
             report.outcome, report.longrepr = "failed", _refusal(_reason(report))
@@ -59,6 +63,7 @@ def pytest_runtest_makereport(
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if SKIP_LIST:
-        counts = Counter((report.fspath, _reason(report)) for report in terminalreporter.stats.get("skipped", ()))
+        reports = [*terminalreporter.getreports("skipped"), *terminalreporter.getreports("")]  # Subtests have no kind.
+        counts = Counter((report.fspath, _reason(report)) for report in reports if _is_skipped(report))
         with Path(SKIP_LIST).open("a") as file:
             file.writelines(f"SKIPPED {count} in {path}: {reason}\n" for (path, reason), count in counts.items())

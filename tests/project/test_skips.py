@@ -21,7 +21,8 @@ def test_history(): releases.read(releases.PREVIOUS, "setup.cfg")
 @pytest.mark.browser
 def test_tool(): pytest.skip("no browser")
 
-def test_other(): pytest.skip("no IPv6")
+def test_other(subtests):
+    with subtests.test(): pytest.skip("no IPv6")
 """
 REASONS = {"history": "earlier releases need git and a full clone", "tool": "no browser", "other": "no IPv6"}
 
