@@ -12,7 +12,7 @@ def behind(request_count=9):
     return arrivals
 
 
-def after_wait(arrivals, emptied_s, waited_s, begins_request=True, is_idle=True):
+def after_wait(arrivals, emptied_s, waited_s, *, begins_request=True, is_idle=True):
     arrivals.note_empty(emptied_s)
     return arrivals.date(emptied_s + waited_s, 100, begins_request=begins_request, is_idle=is_idle)
 

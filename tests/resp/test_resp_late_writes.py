@@ -57,7 +57,7 @@ WRITES = {
         "DEL": lambda key: request("DELETE", f"/kv/{key}"),
         "EXPIRE": lambda key: request("PATCH", f"/kv/{key}?ttl=1ms"),
         "MSET": lambda key: request("POST", "/batch", batch(key)),
-        "flush": lambda key: request("DELETE", f"/kv/?prefix={key}&timeout={TIMEOUT_S}"),
+        "flush": lambda key: request("DELETE", f"/kv/?prefix={key}"),
     },
 }
 LATER = {
@@ -273,3 +273,36 @@ async def test_a_client_that_always_has_much_in_flight_is_not_taken_for_late():
         served.release()
         await redis.read(40)
         assert account.used_bytes == 0
+
+
+@pytest.mark.slow
+async def test_a_late_clearing_script_leaves_only_the_keys_that_others_have_written_and_says_so():
+    script = "redis.call('keys', '-') redis.call('get', 'held') for n = 1, 3 do redis.call('del', 'k' .. n) end"
+    async with serving(request_timeout=TIMEOUT_S) as served:
+        redis, served.holding = await served.connect(), {b"held"}
+        await redis("MSET k1 old k2 old k3 old")
+        redis.send(["EVAL", script, 0])
+        await until(served.held)
+        await asyncio.sleep(TIMEOUT_S)
+        operate(served, "k1", "write")
+        served.release()
+        assert re.match(r"-ERR outcome unknown: .*another connection.*deleted 2 keys", await redis.read())
+        assert await redis("KEYS *") == [b"k1"]
+
+
+@pytest.mark.slow
+async def test_a_long_rename_loses_nothing_that_it_has_taken_and_its_pipeline_goes_on():
+    async with serving(request_timeout=TIMEOUT_S) as served:
+        redis, other = await served.connect(), await served.connect()
+        await redis(["HSET", "old", *(word for number in range(300) for word in (number, bytes(1000)))])
+        served.holding = {b"new"}
+        redis.send("RENAME old new", "EXPIRE new 99", "HSET old fresh 1")
+        await until(served.held)
+        await asyncio.sleep(TIMEOUT_S)
+        assert await other("HSET old meanwhile 1") == 1
+        served.release_one(b"new")
+        await until(served.held)
+        operate(served, "new", "removal of nothing")
+        served.release()
+        assert await redis.read(3) == ["+OK", 1, 1]
+        assert await redis("HLEN new", "HKEYS old") == [301, [b"fresh"]]

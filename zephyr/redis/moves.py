@@ -90,6 +90,8 @@ class Move:
         self.is_split = False
         """Whether the command has found something to write."""
         self.has_written = False
+        self.has_copied_large = False
+        """Whether it has copied a large collection. Further steps move what others have written during that time."""
         self._old = old
         self._new = new
         self._is_in_place = (key_database(old), key_name(old)) == (key_database(new), key_name(new))
@@ -131,11 +133,6 @@ class Move:
             raise CommandError("ERR source and destination objects are the same")
         yield from self._copy(may_replace=may_replace)
         self.reply = int(self.has_written)
-
-    def carries_along(self, request: Request) -> bool:
-        """Return whether a step takes a large collection. That moves what others have written during the copy."""
-        is_large = self._content is not None and self._content.size_bytes > 0
-        return is_large and request.key is self._old
 
     # --- copying --------------------------------------------------------------------------------------
 
@@ -197,6 +194,7 @@ class Move:
         if content.string is None and isinstance(reply := _replies(outcome)[0], Error):
             raise CommandError(reply.text)
         self._written, self.has_written = outcome, True
+        self.has_copied_large |= content.size_bytes > 0
 
     # --- removing the old key -------------------------------------------------------------------------
 

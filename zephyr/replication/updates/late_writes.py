@@ -15,6 +15,7 @@ has entered its key's queue in time may also follow the updates before it there.
 
 from __future__ import annotations
 
+from math import inf
 from typing import Final
 
 from zephyr.protocol.model import Failure, Instant, Outcome, Version
@@ -30,8 +31,8 @@ SIGNED_FROM_S: Final = 2 * CLOCK_DRIFT_MAX_MS / 1000
 
 
 def batch_signature(batch: list[QueuedUpdate], now: Instant) -> bytes:
-    """Return the signature of a round, if it needs one and all its updates are from one connection."""
-    if now.monotonic_s < batch[0].late_s - SIGNED_FROM_S:
+    """Return the signature of a round, if all its updates are from one connection, and may be near their deadline."""
+    if now.monotonic_s + SIGNED_FROM_S < batch[0].request.late_s < inf:
         return b""
     signature = batch[0].request.signature
     return signature if all(update.request.signature == signature for update in batch) else b""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 
 from zephyr.api.errors import RefusedError
 from zephyr.api.resp.commands.databases import database_index
@@ -54,7 +55,8 @@ async def _run(session: Session, name: str, move: Move, steps: Steps) -> Reply:
         while request is not None:
             if type(request) is not ReadRequest:  # NOLOOP covers its writes. Its reads are not the client's.
                 request.ticket = session.window.ticket
-            caller.arrival_s = monotonic_s() if is_punctual and move.carries_along(request) else arrival_s
+            if is_punctual and move.has_copied_large:  # A refusal would leave updates in neither key, or in both.
+                caller.arrival_s = inf
             try:
                 outcome = await session.commands.outcome(caller, request)
             except RefusedError as refused:
@@ -65,5 +67,6 @@ async def _run(session: Session, name: str, move: Move, steps: Steps) -> Reply:
     except MoveError as error:
         raise refusal_of(error.outcome) from None
     finally:
+        caller.arrival_s = arrival_s
         session.api.splits[name] += move.is_split
     return move.reply

@@ -98,6 +98,8 @@ class SplitScript:
         self._has_written = self._has_listed = False
         self._listed: set[Reply] = set()
         self._doomed: list[bytes] = []
+        self._late: RefusedError | None = None
+        """Why a deletion was too late. The other keys must still go, so this is reported at the end."""
         self._listed_bytes = 0
         """What it has reserved for its longest list of keys, which exists here and in Lua."""
 
@@ -172,6 +174,8 @@ class SplitScript:
             self._expect(None)
         session.count_refusals(self._spec, interpreter.refusals)
         await self._delete_doomed()
+        if self._late is not None:
+            raise RefusedError(self._late.problem, self._late.detail)
         size_bytes = reply_bytes(interpreter.reply)
         if size_bytes > TINY_BYTES:
             await session.commands.admission.reserve(session.caller, size_bytes)
@@ -309,7 +313,9 @@ class SplitScript:
         self._listed.difference_update(names)
         pending, _ = await run_on_keys(self._session, MassDeletion(_spec_of(COMMANDS[b"del"]), [names], len(names)))
         self._done += pending.replies[0]
-        if pending.failure is not None:
+        if isinstance(pending.failure, RefusedError) and pending.failure.problem is errors.DEADLINE_PASSED:
+            self._late = pending.failure
+        elif pending.failure is not None:
             raise pending.failure
         return int(pending.replies[0])
 
