@@ -100,6 +100,7 @@ async def test_a_write_that_waited_beyond_its_deadline_needs_an_open_connection(
     async with serving(request_timeout=0.5) as served:
         redis, other, budget = await served.connect(), await served.connect(), getattr(served.admission, account)
         await other(["SET", "a", VALUE])
+        await asyncio.sleep(0.05)  # Clocks may differ by as much as this deadline, so that write must be older.
         fill(budget)
         redis.writer.write(packed(command))
         await until(lambda: budget.waiting)
