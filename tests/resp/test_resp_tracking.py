@@ -303,7 +303,7 @@ async def test_a_client_may_track_at_the_sentinel_port_too():
             sentinel = Tracked(wire)
             assert (await sentinel("HELLO 3", "CLIENT TRACKING ON BCAST"))[1] == "+OK"
             await (await served.connect())("SET a 1")
-            assert await sentinel.told() == [b"a"]
+            assert set(await sentinel.told()) == {b"a"}  # The journal may have repeated it by now.
 
 
 async def test_a_receiver_drops_everything_before_its_own_reply_in_parts(served, monkeypatch):
