@@ -41,6 +41,11 @@ def test_a_named_sequence_loses_nothing(name):
 
 
 @pytest.mark.thorough
+def test_a_leaving_owner_that_restarts_reports_no_loss_of_what_the_new_owners_have_copied():
+    assert played("4 term:n1 term:n2 etcd-stop@copy").failure == ""
+
+
+@pytest.mark.thorough
 def test_killing_all_owners_excuses_a_loss():
     result = played("3 etcd-stop kill:n1 kill:n2 kill:n3")
     assert (result.failure, result.excuses) == ("", {Excuse.OWNERS_KILLED})

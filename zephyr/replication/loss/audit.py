@@ -8,6 +8,8 @@ in a hand-over by the owners that remain. Each source sends the grade of its cop
     open         rebalancing begins to fetch it                no source is left
     due          then                                          its turn in a slice of `poll`
     deferred     that turn, if a large collection is missing   all of those have arrived; it is then due again
+    passed on    that turn, if it may lack writes and is       the next ring; it is then due again, or no longer owned.
+                 leaving this node                             Its new owners judge it: they may have copied it in time
     complete     its verdict, whatever that is                 this node no longer owns it
 
 A copy that has lost data therefore counts as complete afterwards, so that one loss is reported once. The source's
@@ -52,6 +54,8 @@ class LossAudit:
         self.open: set[int] = set()
         self._due: set[int] = set()
         self._deferred: set[int] = set()
+        self._passed_on: set[int] = set()
+        self._ring = ring
         self._id = node_id
         self._write_quorum = write_quorum
         self._record: RingRecord | None = None
@@ -75,7 +79,7 @@ class LossAudit:
     @property
     def is_idle(self) -> bool:
         """Whether each slot has its verdict."""
-        return not (self.open or self._due or self._deferred)
+        return not (self.open or self._due or self._deferred or self._passed_on)
 
     @property
     def wants_grades(self) -> bool:
@@ -113,6 +117,7 @@ class LossAudit:
         if place is not None or (last is not None and last.is_handing_over(own_id)):
             self.copies.keep_only(owned)
             self._corrected = ()  # A slot may have returned with its data.
+        self._ring, self._due, self._passed_on = ring, self._due | self._passed_on, set()
         for slots in (self.open, self._due, self._deferred):
             slots.intersection_update(owned)
         if last is None and place is not None and place.founder == epoch:
@@ -136,6 +141,7 @@ class LossAudit:
         self.open.update(opened)
         self._due.difference_update(opened)
         self._deferred.difference_update(opened)
+        self._passed_on.difference_update(opened)
         for grades in self._grades.values():
             for slot in grades.keys() & opened:
                 del grades[slot]
@@ -171,7 +177,7 @@ class LossAudit:
         slots -= unfinished
         if not self._lacks_grades:
             self._judge(slots, now)
-        self.copies.complete(slots, self.log.reports, now.unix_ms)
+        self.copies.complete(slots - self._passed_on, self.log.reports, now.unix_ms)
         if self.is_idle:
             self.open, self._due, self._grades, self._deserted = set(), set(), {}, None
 
@@ -187,6 +193,9 @@ class LossAudit:
             grades = [self._grade_at(owner, slot) for owner in owners]
             is_restart = self._id in owners and not self.copies.is_audited(slot)
             verdict = judge(grades, write_quorum, is_restart=is_restart)
+            if verdict != "intact" and self._ring.members and self._id not in self._ring.owners(slot):
+                self._passed_on.add(slot)
+                continue
             if verdict != "intact":
                 affected.append(slot)
                 missing.update([owner for at, owner in enumerate(owners) if grades[at] < SAVED])
