@@ -19,7 +19,7 @@ COPY_BYTES: Final = 100
 """The memory of an entry without its key's length, and of each copy. Dicts grow in leaps, so these are averages."""
 COPIES_BYTES: Final = 400
 ENDING_BYTES: Final = 80
-STEP_BYTES: Final = 400
+STEP_BYTES: Final = 500
 """That of a `Copies` that is not empty, of an entry's early end, and of each step of the clock that has any."""
 STEPS_PER_S: Final = 50
 """Entries whose time ends in the same step are invalidated together."""
