@@ -96,7 +96,7 @@ async def test_a_wide_command_in_a_transaction_runs_in_parts_and_each_key_stays_
 @pytest.mark.parametrize(
     ("account", "command"), [("bodies", ["SET", "a", bytes(40_000)]), ("responses", "GETSET a new")]
 )
-async def test_a_write_that_waited_beyond_its_deadline_needs_an_open_connection(account, command, is_closed):
+async def test_a_write_that_waited_beyond_its_deadline_is_dropped_if_its_client_has_closed(account, command, is_closed):
     async with serving(request_timeout=0.5) as served:
         redis, other, budget = await served.connect(), await served.connect(), getattr(served.admission, account)
         await other(["SET", "a", VALUE])
