@@ -12,12 +12,13 @@ import re
 import socket
 import struct
 import time
+from http.client import HTTPConnection
 
 import pytest
 from api.http_served import now
 from resp_wire import packed, serving
 from short_memory import empty, fill
-from waiting import NEVER_S, until
+from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.config import parse_address
 from zephyr.protocol.events import TimerFired
@@ -306,3 +307,23 @@ async def test_a_long_rename_loses_nothing_that_it_has_taken_and_its_pipeline_go
         served.release()
         assert await redis.read(3) == ["+OK", 1, 1]
         assert await redis("HLEN new", "HKEYS old") == [301, [b"fresh"]]
+
+
+@pytest.mark.slow
+async def test_a_request_that_follows_a_refusal_at_once_is_not_as_old_as_the_refused_body():
+    def put_twice():
+        with contextlib.closing(HTTPConnection(served.http.bound_address, timeout=WAIT_MAX_S)) as client:
+            client.request("PUT", "/kv/a", BULK)
+            with client.getresponse() as refusal:
+                refusal.read()
+            client.request("PUT", "/kv/a?timeout=0.9", b"again")
+            return refusal.status, client.getresponse().status
+
+    async with serving(request_timeout=TIMEOUT_S) as served:
+        served.admission.heavy._is_held = lambda _stage: True
+        statuses = asyncio.create_task(asyncio.to_thread(put_twice))
+        while not statuses.done():
+            operate(served, "a", "write")
+            time.sleep(0.02)  # noqa: ASYNC251  # The client is quicker than the turns of a busy node.
+            await asyncio.sleep(0)
+        assert statuses.result() == (429, 204)
