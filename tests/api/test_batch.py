@@ -78,7 +78,7 @@ class Store:
 
     def carry_out(self, operations: JsonBatch) -> list[dict[str, Any]]:
         while not operations.batch.is_complete:
-            requests = operations.batch.due(0)
+            requests = operations.batch.due(0, keys_max=order.AT_ONCE_MAX)
             assert len({request.key for request in requests}) == len(requests) <= order.AT_ONCE_MAX
             self.waves.append([request.key for request in requests])
             take(operations, [self.outcome(request) for request in requests])
