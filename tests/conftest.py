@@ -19,7 +19,11 @@ from real_etcd import guard_embedded_etcd
 from zephyr.local.process import NodeProcess
 
 # Modules that tests share. With this, their failed assertions show the compared values, like those of tests.
-pytest.register_assert_rewrite("sides", "simulated_cluster", "stand_in", "transports", "upgrading")
+pytest.register_assert_rewrite(
+    "config_command", "large_hash", "member_rows", "mixed_runs", "movable_keys", "real_prometheus",
+    "restarting_cluster", "sides", "simulated_cluster", "slow_slices", "small_cache", "stand_in", "synced_cluster",
+    "transports", "update_scene", "upgrading",
+)  # fmt: skip
 pytest_plugins = ["skips", "tiers"]
 NodeProcess.launch = staticmethod(launch_fork)
 guard_embedded_etcd()

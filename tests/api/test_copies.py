@@ -6,7 +6,7 @@ from collections import Counter
 from types import SimpleNamespace
 
 import pytest
-from test_gather import a_row
+from member_rows import a_row
 
 from zephyr.api.admin import gather
 from zephyr.api.admin.copies import LACKING, Copies, lacking_page

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from http_served import on_both_loops, serving
-from test_gather import Peer, a_node, a_row, answered, listening
+from member_rows import Peer, a_node, a_row, answered, listening
 
 from zephyr.api.admin import gather, health
 from zephyr.api.admin.health import health_page

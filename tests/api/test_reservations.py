@@ -3,7 +3,7 @@
 import asyncio
 
 import pytest
-from test_gather import a_node, a_row
+from member_rows import a_node, a_row
 from waiting import until
 
 from zephyr.api.admin import reservations

@@ -4,7 +4,7 @@ import json
 
 import pytest
 from http_served import serving
-from test_gather import a_node, a_row
+from member_rows import a_node, a_row
 
 from zephyr.api.admin import pages
 from zephyr.protocol.events import StopRequested

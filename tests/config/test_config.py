@@ -7,10 +7,10 @@ import math
 import os
 
 import pytest
+from config_command import run, shown
 from hypothesis import given
 from hypothesis import strategies as st
 
-from zephyr.cli import main
 from zephyr.config import (
     DEFAULTS,
     SPECS,
@@ -31,26 +31,6 @@ STEP = {"duration": 0.001, "bytes": 1, "count": 1, "number": 0.001}
 """Finest step in which a kind is written."""
 ADVERTISED_EXPECTED = "HOST, or http=HOST:PORT,peer=HOST:PORT,gossip=HOST:PORT"
 CLUSTER_EXPECTED = "1 to 64 of the characters A-Z a-z 0-9 . _ - and not members or ring"
-
-
-@pytest.fixture(autouse=True)
-def no_settings_of_this_shell(monkeypatch):
-    for variable in [variable for variable in os.environ if variable.upper().startswith("ZEPHYR")]:
-        monkeypatch.delenv(variable)
-
-
-def run(capsys, *arguments):
-    """Return the exit code, stdout and stderr of a command."""
-    code = main(arguments)
-    captured = capsys.readouterr()
-    return code, captured.out, captured.err
-
-
-def shown(capsys, *arguments):
-    """Return the output of `config show` with these flags, by setting."""
-    code, out, err = run(capsys, "config", "show", "-o", "json", *arguments)
-    assert (code, err) == (0, "")
-    return json.loads(out)
 
 
 # --- texts --------------------------------------------------------------------------------------------

@@ -3,7 +3,7 @@
 import json
 
 import pytest
-from test_config import no_settings_of_this_shell, run, shown  # noqa: F401  # a fixture
+from config_command import run, shown
 
 from zephyr.config import FILE_SETTINGS
 from zephyr.text.address_settings import REDIS_LISTENERS

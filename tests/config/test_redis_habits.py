@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from test_config import no_settings_of_this_shell, run, shown  # noqa: F401  # a fixture
+from config_command import run, shown
 
 from zephyr.cli._redis_habits import EQUIVALENTS
 from zephyr.config import SPECS

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from test_config import no_settings_of_this_shell, run, shown  # noqa: F401  # a fixture
+from config_command import run, shown
 
 from zephyr.cli.environment import NAMES
 from zephyr.compat.settings import OLD_SETTINGS

@@ -8,7 +8,7 @@ import os
 import textwrap
 
 import pytest
-from test_config import run, shown
+from config_command import run, shown
 
 from zephyr.cli.health import settings_here
 from zephyr.config import environment_variable, flag, validated

@@ -7,12 +7,14 @@ import contextlib
 import http.client
 import os
 import random
+import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
 import aiohttp
 import pytest
+from real_prometheus import Prometheus
 from waiting import WAIT_MAX_S, block_until
 
 from zephyr.chaos.drivers.namespaces import Network, ReachableEtcd, can_make_networks
@@ -178,3 +180,17 @@ async def start_cluster(tmp_path: Path) -> AsyncIterator[Callable[..., Any]]:
                 for node in cluster.nodes:
                     if node.process:
                         node.kill()
+
+
+@pytest.fixture
+async def prometheus(tmp_path: Path) -> AsyncIterator[Prometheus]:
+    """Return one that is configured and not started."""
+    if shutil.which("prometheus") is None:
+        pytest.skip("PROMETHEUS IS MISSING (Debian: apt-get install prometheus): no expression was tried")
+    async with aiohttp.ClientSession() as session:
+        made = Prometheus(session, tmp_path / "prometheus")
+        made.configure()
+        try:
+            yield made
+        finally:
+            made.end()

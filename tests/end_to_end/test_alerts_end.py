@@ -22,7 +22,7 @@ import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from real_etcd import etcdctl
-from test_monitoring import FOLDER, UNIT_S, prometheus  # noqa: F401  # a fixture
+from real_prometheus import FOLDER, UNIT_S
 from waiting import NEVER, WAIT_MAX_S, until
 
 from zephyr.config import parse_address
@@ -79,7 +79,7 @@ class Alerts:
 
 
 @pytest.fixture
-def watched(start_cluster, prometheus):  # noqa: F811
+def watched(start_cluster, prometheus):
     """Return a function that starts a cluster under a Prometheus."""
 
     def window(found):

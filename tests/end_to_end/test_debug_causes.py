@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 import redis.asyncio
-from test_debug_page import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
+from debug_browser import PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
 from waiting import promised
 
 from zephyr.api.admin.history import RECENT_STEPS

@@ -6,8 +6,8 @@ import re
 from typing import Any
 
 import pytest
+from debug_browser import PICTURES_FOLDER, expect, show
 from resp.resp_wire import connected
-from test_debug_page import PICTURES_FOLDER, expect, show
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 

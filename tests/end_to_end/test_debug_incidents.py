@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 import pytest
-from test_debug_page import PICTURES_FOLDER, expect, show, take_pictures
+from debug_browser import PICTURES_FOLDER, expect, show, take_pictures
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(240)]
 

@@ -15,36 +15,15 @@ from typing import Any
 
 import pytest
 from client_secrets import SECRETS, ClientSecrets
+from debug_browser import DEADLINE_S, PICTURES_AFTER_S, PICTURES_FOLDER, expect, show, take_pictures
 from waiting import promised
 
 pytestmark = [pytest.mark.browser, pytest.mark.timeout(180)]
 
 NAMED_MAX_S = 1.5
 """From the end of a process until the page names it: the promise."""
-DEADLINE_S = 60.0
-"""Limit for every other wait of these tests, far above the usual time."""
-PICTURES_FOLDER = os.environ.get("ZEPHYRCACHE_PICTURES")
-"""Where the pictures of docs/images go, when they are to be taken; the cluster has run for a while then."""
-PICTURES = ((1280, 1000), (390, 844))
-"""Sizes of a screen."""
-PICTURES_AFTER_S = 32.0
 TAB_STOPS_MAX = 90
 """More than there are."""
-
-
-def expect(target: Any) -> Any:
-    from playwright.async_api import expect as expect_of_playwright  # noqa: PLC0415  # only these tests need it
-
-    expect_of_playwright.set_options(timeout=DEADLINE_S * 1000)
-    return expect_of_playwright(target)
-
-
-async def show(new_page, node, **options: Any) -> tuple[Any, Any]:
-    page, seen = await new_page(**options)
-    await page.goto(f"http://{node.http}/debug")
-    await expect(page.locator(".banner.calm")).to_be_visible()
-    await expect(page.locator("header")).to_contain_text("live")
-    return page, seen
 
 
 def verdict(page: Any) -> Any:
@@ -83,22 +62,6 @@ async def has_visible_focus(page: Any) -> bool:
         " return it.matches('g') ? getComputedStyle(it.querySelector('rect')).strokeWidth === '3px'"
         " : getComputedStyle(it).outlineStyle !== 'none' }"
     )
-
-
-async def take_pictures(page: Any, name: str, last_part: str = "") -> None:
-    """Take those of docs/images, where that is asked for: of the screen, or down to the end of `last_part`."""
-    if PICTURES_FOLDER is None:
-        return
-    for width, height in PICTURES:
-        await page.set_viewport_size({"width": width, "height": height})
-        for scheme in ("light", "dark"):
-            await page.emulate_media(color_scheme=scheme)
-            await asyncio.sleep(0.2)  # The timeline is drawn again at its new width.
-            box = await page.locator(last_part).bounding_box() if last_part else None
-            clip = box and {"x": 0, "y": 0, "width": width, "height": box["y"] + box["height"] + 10}
-            await page.screenshot(path=f"{PICTURES_FOLDER}/{name}-{width}-{scheme}.png", full_page=bool(box), clip=clip)
-    await page.emulate_media(color_scheme="light")
-    await page.set_viewport_size({"width": 1280, "height": 900})
 
 
 async def test_a_killed_node_is_named_known_to_all_removed_and_then_all_agree(

@@ -5,8 +5,8 @@ import os
 import re
 
 import pytest
+from debug_browser import expect, show
 from resp.resp_wire import connected
-from test_debug_page import expect, show
 from waiting import WAIT_MAX_S
 
 CAUSES = ("expired", "evicted", "deleted", "flushed", "unknown")

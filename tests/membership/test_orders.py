@@ -1,6 +1,6 @@
 """How an order of an operator gets into the ring's record."""
 
-from test_proposals import COPY, IDS, SWITCH, Side, changing
+from proposers import COPY, IDS, SWITCH, Side, changing
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import confirmed_for_s

@@ -1,10 +1,8 @@
 """When a member proposes a change of the ring, and which."""
 
-import random
-from dataclasses import replace
-
 import pytest
-from witnesses import SETTINGS, SHAPE, Etcd, Gossip, at, member, ring
+from proposers import COPY, IDS, SWITCH, Side, changing
+from witnesses import SETTINGS, SHAPE, member, ring
 
 from zephyr.etcd.lease import absent_max_s
 from zephyr.membership.proposals import (
@@ -18,42 +16,9 @@ from zephyr.membership.proposals import (
     STEP_ASK_S,
     SWITCH_MAX_S,
     TURN_S,
-    Proposer,
 )
 from zephyr.protocol.model import Registration
-from zephyr.ring.record import ClusterShape, Place, RingRecord
-
-IDS = ("n1", "n2", "n3", "n4")
-
-
-class Side:
-    """The proposals of one member, by default the first of four."""
-
-    def __init__(self, *ids: str, own: str = "n1", record: RingRecord | None = None, state_dir: str = "") -> None:
-        self.record = record if record is not None or not ids else ring(*ids)
-        self.gossip = Gossip(*(item for item in ids if item != own))
-        self.etcd = Etcd(self.record, *ids)
-        self.present = {item: member(item) for item in ids}
-        self.connected = dict.fromkeys(self.present, True)
-        self.proposer = Proposer(
-            replace(SETTINGS, id=own, state_dir=state_dir),
-            self.etcd,
-            self.gossip,
-            self.gossip.progress,
-            random.Random(1),
-        )
-
-    def poll(self, second: float, *, is_asking: bool = False, **proposals: str) -> RingRecord | None:
-        record, _ = self.proposer.poll(
-            self.record, proposals, self.present, self.connected, at(second), is_asking=is_asking
-        )
-        self.gossip.progress.poll(at(second))
-        return record
-
-    def appears(self, node_id: str) -> None:
-        self.gossip.says(node_id, "alive")
-        self.present[node_id] = member(node_id)
-        self.connected[node_id] = True
+from zephyr.ring.record import ClusterShape
 
 
 def test_a_ring_that_is_as_it_should_be_stays():
@@ -169,18 +134,6 @@ def test_a_proposal_without_effect_is_repeated_after_a_pause():
 
 
 # --- the steps of a change --------------------------------------------------------------------------------
-
-
-COPY = ring(*IDS).next("n1", "n5 joined, n4 leaves", put=[Place("n5", 1.0, "", 0)], remove=["n4"])
-SWITCH = COPY.advance("n1")
-
-
-def changing(record: RingRecord, own: str = "n1") -> Side:
-    """Return a side on which every member knows the step, and has nothing to copy."""
-    side = Side(*IDS, "n5", own=own, record=record)
-    side.gossip.progress.publish(record.version, is_copying=False)
-    side.gossip.show(record, 0, *side.gossip.members)
-    return side
 
 
 @pytest.mark.parametrize(("record", "step"), [(COPY, "switch"), (SWITCH, "settled")])

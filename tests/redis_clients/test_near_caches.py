@@ -22,23 +22,17 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-import aiohttp
 import pytest
 import redis
-from redis.backoff import NoBackoff
+from near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 from redis.cache import CacheConfig
 from redis.crc import key_slot
-from redis.retry import Retry
-from waiting import NEVER, WAIT_MAX_S, until
+from waiting import WAIT_MAX_S, until
 
-from zephyr.chaos.drivers.processes import Cluster, on_loopback
-from zephyr.local.etcd import EmbeddedEtcd, free_port
 from zephyr.system.children import die_with_parent
 
 pytestmark = [pytest.mark.clients, pytest.mark.filterwarnings("ignore::ResourceWarning")]
 HERE = Path(__file__).parent
-TOLD_WITHIN_S = 3
-"""Guarantee 11."""
 RECENT_S = 4
 """A death drops the copies that are younger, by design."""
 UNCHANGED = [f"unchanged:{number}" for number in range(100)]
@@ -155,33 +149,10 @@ def start_client(stack, client, node, go_program):
     return process
 
 
-def connect(address):
-    return redis.from_url(f"redis://{address}", retry=Retry(NoBackoff(), 0))
-
-
 def slots_of(address):
     with connect(address) as client:
         ranges = client.execute_command("CLUSTER", "SLOTS")
     return {slot for first, last, node in ranges if address.endswith(f":{node[1]}") for slot in range(first, last + 1)}
-
-
-@contextlib.asynccontextmanager
-async def open_cluster(folder):
-    """Yield three ready nodes. Copies do not age, because that would hide a lost invalidation."""
-    nodes, etcd = [on_loopback(number, folder) for number in range(3)], EmbeddedEtcd()
-    async with contextlib.AsyncExitStack() as stack:
-        stack.push_async_callback(etcd.close)
-        await etcd.start()
-        flags = ["--etcd", etcd.endpoint, "--redis-hello-version", "7.4", "--redis-standalone"]
-        session = await stack.enter_async_context(aiohttp.ClientSession())
-        cluster = Cluster(session, nodes, etcd, [*flags, "--tracking-max-age", NEVER])
-        for node in nodes:
-            node.redis, node.redis_cluster = (f"127.0.0.1:{free_port()}" for _ in range(2))
-            stack.callback(node.kill)
-            cluster.start(node)
-        await cluster.wait_ready()
-        await cluster.wait_rings([node.id for node in nodes], WAIT_MAX_S)
-        yield cluster
 
 
 async def play(story, cluster, tasks):

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 import pytest
-from test_near_caches import TOLD_WITHIN_S, connect, open_cluster
+from near_cache_cluster import TOLD_WITHIN_S, connect, open_cluster
 
 from tools.releases import ROOT
 

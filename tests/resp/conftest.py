@@ -1,7 +1,13 @@
 """A node in this process, and a client of it."""
 
+import shutil
+import subprocess
+
 import pytest
-from resp_wire import serving
+from resp_wire import listens, serving
+from waiting import block_until
+
+from zephyr.local.etcd import free_port
 
 
 @pytest.fixture
@@ -13,3 +19,17 @@ async def served():
 @pytest.fixture
 async def redis(served):
     return await served.connect()
+
+
+@pytest.fixture(scope="module")
+def redis_port(tmp_path_factory):
+    if not shutil.which("redis-server") or b" v=7.0." not in subprocess.check_output(["redis-server", "--version"]):
+        pytest.skip("needs redis-server 7.0; other versions word some errors differently")
+    port = free_port()
+    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("redis"), stdout=subprocess.DEVNULL) as process:
+        try:
+            block_until(lambda: listens(port))
+            yield port
+        finally:
+            process.kill()

@@ -7,13 +7,12 @@ import asyncio
 import gzip
 import json
 import random
-import socket
 import subprocess
 import tempfile
 from hashlib import sha256
 from pathlib import Path
 
-from resp_wire import connected
+from resp_wire import connected, listens
 from waiting import until
 
 from zephyr.local.etcd import free_port
@@ -207,11 +206,6 @@ async def replay(wire, protocol, seed, count, is_large):
         yield (way, words[:12]), await observe(wire, way, words)
 
 
-def _listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
 async def record(runs):
     """Return the lines of a redis-server for each run."""
     port = free_port()
@@ -219,7 +213,7 @@ async def record(runs):
     with tempfile.TemporaryDirectory() as folder:
         process = await asyncio.create_subprocess_exec(*command, cwd=folder, stdout=subprocess.DEVNULL)
         try:
-            await until(lambda: _listens(port))
+            await until(lambda: listens(port))
             async with connected(port) as wire:
                 assert b"redis_version:7.0." in await wire("INFO server")
                 return {name: [line async for _, line in replay(wire, *run)] for name, run in runs.items()}

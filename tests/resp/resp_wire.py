@@ -142,3 +142,8 @@ async def serving(limits=PATIENT, request_timeout=NEVER_S, node_settings=None, *
         served.api.connect(served.node, lambda *_: None)
         served.http.serve(served.node)
         yield served
+
+
+def listens(port):
+    with socket.socket() as probe:
+        return probe.connect_ex(("127.0.0.1", port)) == 0

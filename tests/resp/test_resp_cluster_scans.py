@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 from lone_process import get
 from resp_wire import connected, serving
-from test_resp_slot_maps import NAMES, agreed_map, ask, node_with, row
+from slot_maps import NAMES, agreed_map, ask, node_with, row
 from three_nodes import cluster_flags, three_nodes
 from waiting import NEVER, until
 

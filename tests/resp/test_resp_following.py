@@ -4,6 +4,7 @@ import signal
 
 import lone_process
 import pytest
+from cluster_port import CLUSTER_PORT, ask, owners_at
 from resp_wire import connected, serving
 from three_nodes import cluster_flags, three_nodes
 from waiting import until
@@ -12,16 +13,6 @@ from zephyr.local.etcd import free_port
 from zephyr.ring.slots import key_slot
 
 NAMES = sorted(b"key %d" % number for number in range(100))
-CLUSTER_PORT = ("--redis-cluster-port", "127.0.0.1:0", "--shutdown-delay", "2s")
-
-
-async def ask(port, *commands):
-    async with connected(port) as redis:
-        return await redis(*commands)
-
-
-async def owners_at(port):
-    return [owner[1] for first, last, owner in await ask(port, "CLUSTER SLOTS") for _ in range(first, last + 1)]
 
 
 @pytest.fixture

@@ -2,18 +2,15 @@
 
 import os
 import random
-import shutil
 import signal
-import socket
-import subprocess
 from hashlib import sha1
 
 import lone_process
 import pytest
 from client_secrets import SECRETS, ClientSecrets
-from resp_wire import connected
+from resp_wire import connected, listens
 from three_nodes import three_nodes
-from waiting import block_until, until
+from waiting import until
 
 from zephyr.api.resp.run.table import TABLE
 from zephyr.local.etcd import free_port
@@ -26,25 +23,6 @@ pytestmark = pytest.mark.thorough
 def nodes(tmp_path_factory):
     with three_nodes(tmp_path_factory.mktemp("resp")) as nodes:
         yield nodes
-
-
-def listens(port):
-    with socket.socket() as probe:
-        return probe.connect_ex(("127.0.0.1", port)) == 0
-
-
-@pytest.fixture(scope="module")
-def redis_port(tmp_path_factory):
-    if not shutil.which("redis-server") or b" v=7.0." not in subprocess.check_output(["redis-server", "--version"]):
-        pytest.skip("needs redis-server 7.0; other versions word some errors differently")
-    port = free_port()
-    command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
-    with subprocess.Popen(command, cwd=tmp_path_factory.mktemp("redis"), stdout=subprocess.DEVNULL) as process:
-        try:
-            block_until(lambda: listens(port))
-            yield port
-        finally:
-            process.kill()
 
 
 # --- like redis-server --------------------------------------------------------------------------------

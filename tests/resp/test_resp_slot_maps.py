@@ -1,41 +1,19 @@
 """What cluster clients are told about members that are away, and the map with one range for each node."""
 
 from itertools import combinations, pairwise
-from types import SimpleNamespace
 
 import pytest
 from resp_wire import connected, serving
+from slot_maps import NAMES, agreed_map, ask, node_with, row
 from three_nodes import cluster_flags, three_nodes
 from waiting import NEVER, until
 
 from zephyr.api.resp.cluster.slot_map import SlotMap, away_members, hex_id
 from zephyr.api.resp.cluster.topology import Topology
-from zephyr.config import MEMBERS_MAX, SLOTS, Settings, parse_address
-from zephyr.protocol.model import Member
+from zephyr.config import MEMBERS_MAX, SLOTS, parse_address
 from zephyr.ring.slots import key_slot
 
-NAMES = sorted(b"key %d" % number for number in range(100))
 COMPACT = ("--redis-cluster-port", "127.0.0.1:0", "--redis-slot-map", "compact")
-
-
-def row(name, host="", *, is_compact=True, **fields):
-    extensions = {"redis": f"{host or name}:1"} | ({"slots": "compact"} if is_compact else {})
-    member = Member(name, "h:1", "h:1", "h:1", 1).extended(**extensions)
-    return SimpleNamespace(member=member, **{"in_ring": True, "routable": True, "gossip_since_s": 0.0} | fields)
-
-
-def node_with(rows):
-    """Return the node of the first row."""
-    return SimpleNamespace(
-        member=rows[0].member,
-        view=SimpleNamespace(members=rows, owners=[item.member.id for item in rows if item.in_ring]),
-        settings=Settings(),
-        record=None,
-        calls=SimpleNamespace(has=lambda _feature: False),
-        placement_generation=0,
-        live_owners=lambda _slot: (),
-        readiness=tuple,
-    )
 
 
 @pytest.mark.parametrize(
@@ -73,23 +51,6 @@ def test_the_map_is_compact_only_if_all_nodes_want_that():
             topology = Topology(node_with([row(name, is_compact=name not in exact) for name in "abc"]), id, 0.0)
             topology.poll(0.0)
             assert (topology.map.own_slots.bit_count() == SLOTS) == bool(exact)
-
-
-async def ask(port, *commands):
-    async with connected(port) as redis:
-        return await redis(*commands)
-
-
-async def agreed_map(ports, count):
-    """Wait until these nodes have the same map, with so many ranges. Return it as {port: slots}."""
-    maps = []
-
-    async def agree():
-        maps[:] = [await ask(port, "CLUSTER SLOTS") for port in ports]
-        return all(found == maps[0] for found in maps) and len(maps[0]) == count
-
-    await until(agree)
-    return {owner[1]: range(first, last + 1) for first, last, owner in maps[0]}
 
 
 async def assert_each_answers_for_its_range(ranges, *, has_changed=False):

@@ -7,13 +7,12 @@ import itertools
 import aiohttp
 import lone_process
 import pytest
+from cluster_port import CLUSTER_PORT, owners_at
 from resp_wire import connected, serving
-from test_resp_following import CLUSTER_PORT, owners_at
 from three_nodes import three_nodes
-from tracking_wire import ALL, Tracked
+from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, Tracked, redirected, tracking
 from waiting import until
 
-from zephyr.api.access import Role, TokenLine
 from zephyr.api.resp.cluster.masters import Peer
 from zephyr.api.resp.commands._tracking import PREFIXES_MAX
 from zephyr.config import KEY_BYTES_MAX, parse_address
@@ -21,25 +20,6 @@ from zephyr.resources.policy import recall
 from zephyr.ring.slots import key_slot
 from zephyr.tracking._readers import KEYS_MAX
 from zephyr.tracking._tracker import FULL_NOTICE
-
-LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in (Role.MONITOR, Role.READ, Role.WRITE)]
-MONITOR, READ, WRITE = [["AUTH", line.secret] for line in LINES]
-
-
-async def tracking(served, options="", **connection):
-    client = Tracked(await served.connect(**connection))
-    assert (await client("HELLO 3", f"CLIENT TRACKING ON {options}"))[1] == "+OK"
-    return client
-
-
-async def redirected(served, protocol, *logins):
-    """Return a tracking client and the receiver of its invalidations."""
-    client, receiver = Tracked(await served.connect()), Tracked(await served.connect())
-    for one, login in zip((client, receiver), logins, strict=False):
-        await one(login)
-    number = (await receiver("HELLO 3"))[b"id"]
-    assert (await client(f"HELLO {protocol}", f"CLIENT TRACKING ON REDIRECT {number}"))[1] == "+OK"
-    return client, receiver
 
 
 async def figures(redis):

@@ -6,7 +6,6 @@ import random
 
 import pytest
 from resp_wire import connected, serving
-from test_resp_processes import redis_port  # noqa: F401
 from three_nodes import three_nodes
 from tracking_wire import ALL, Tracked
 
@@ -72,7 +71,7 @@ class Side:
         return replies
 
 
-async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):  # noqa: F811
+async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):
     async with contextlib.AsyncExitStack() as stack:
         theirs = await Side().open(stack, [redis_port], mode, receiver)
         ours = await Side().open(stack, ports, mode, receiver)
@@ -93,7 +92,7 @@ async def compare(redis_port, ports, mode, receiver, count, *, may_repeat):  # n
 
 
 @pytest.mark.parametrize(("mode", "receiver"), [*itertools.product(MODES, RECEIVERS)])
-async def test_one_node_gives_the_pushes_of_redis_and_only_bcast_repeats_any(redis_port, mode, receiver):  # noqa: F811
+async def test_one_node_gives_the_pushes_of_redis_and_only_bcast_repeats_any(redis_port, mode, receiver):
     async with serving() as served:
         ports = [parse_address(served.api.bound_address)[1]]
         await compare(redis_port, ports, mode, receiver, 300, may_repeat="BCAST" in mode)
@@ -106,7 +105,7 @@ def ports(tmp_path_factory):
 
 
 @pytest.mark.parametrize(("mode", "receiver"), [*zip(MODES, itertools.cycle(RECEIVERS))])
-async def test_changes_through_another_node_give_the_pushes_of_redis(redis_port, ports, mode, receiver):  # noqa: F811
+async def test_changes_through_another_node_give_the_pushes_of_redis(redis_port, ports, mode, receiver):
     await compare(redis_port, ports, mode, receiver, 120, may_repeat=True)
 
 
@@ -114,7 +113,7 @@ WORDS = ["OPTIN", "OPTOUT", "BCAST", "NOLOOP", "PREFIX a", "PREFIX ab", "PREFIX 
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
-async def test_options_are_accepted_and_shown_as_by_redis(redis_port, redis, protocol):  # noqa: F811
+async def test_options_are_accepted_and_shown_as_by_redis(redis_port, redis, protocol):
     def plain(reply):
         return "-ERR Prefix" if str(reply).startswith("-ERR Prefix") else reply
 

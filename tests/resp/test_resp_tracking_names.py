@@ -4,8 +4,7 @@ import dataclasses
 
 import pytest
 from resp_wire import PATIENT, serving
-from test_resp_tracking import LINES, MONITOR, READ, WRITE, redirected, tracking
-from tracking_wire import ALL
+from tracking_wire import ALL, LINES, MONITOR, READ, WRITE, redirected, tracking
 from waiting import until
 
 from zephyr.api.resp._tracking import encode_invalidations

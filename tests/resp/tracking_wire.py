@@ -2,7 +2,11 @@
 
 from resp_wire import Wire
 
+from zephyr.api.access import Role, TokenLine
+
 ALL = "everything"
+LINES = [TokenLine(f"app-{role}", role, f"the-secret-of-{role}") for role in (Role.MONITOR, Role.READ, Role.WRITE)]
+MONITOR, READ, WRITE = [["AUTH", line.secret] for line in LINES]
 
 
 class Tracked:
@@ -40,3 +44,19 @@ class Tracked:
     async def wait_for(self, *names):
         while not set(names) <= set(self.pushes):
             assert self._is_push(await self.wire.read())
+
+
+async def tracking(served, options="", **connection):
+    client = Tracked(await served.connect(**connection))
+    assert (await client("HELLO 3", f"CLIENT TRACKING ON {options}"))[1] == "+OK"
+    return client
+
+
+async def redirected(served, protocol, *logins):
+    """Return a tracking client and the receiver of its invalidations."""
+    client, receiver = Tracked(await served.connect()), Tracked(await served.connect())
+    for one, login in zip((client, receiver), logins, strict=False):
+        await one(login)
+    number = (await receiver("HELLO 3"))[b"id"]
+    assert (await client(f"HELLO {protocol}", f"CLIENT TRACKING ON REDIRECT {number}"))[1] == "+OK"
+    return client, receiver

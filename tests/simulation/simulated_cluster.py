@@ -142,3 +142,12 @@ def values(cluster: Cluster, node_id: str) -> set[bytes]:
     cluster.wait(3)
     outcomes = [item if isinstance(item, Outcome) else cluster.simulation.outcomes[item] for item in asked]
     return {record_value(item.record) if item.record else b"" for item in outcomes if item.failure is None}
+
+
+def ended(cluster: Cluster, begun: tuple[str, int]) -> Outcome:
+    """Wait until a flush is answered."""
+    if isinstance(begun, Outcome):
+        return begun
+    while begun not in cluster.simulation.outcomes:
+        cluster.wait(0.01)
+    return cluster.simulation.outcomes[begun]

@@ -1,8 +1,8 @@
 """In a full cluster, sessions that wait unread outlast pages that were used once, long before."""
 
 import pytest
-from test_large_collections import block
-from test_restored_entries import Restarts
+from large_hash import block
+from restarting_cluster import Restarts
 
 from zephyr.protocol.model import ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot

@@ -3,9 +3,8 @@
 from collections import Counter
 
 import pytest
-from test_large_collections import FIELDS, Large, block, hset
-from test_round_budget import keys_of
-from test_update_rounds import KEY
+from large_hash import FIELDS, Large, block, hset
+from update_scene import KEY, keys_of
 
 from zephyr.protocol.model import CensusRequest, Outcome, PublishRequest, ReadRequest, SubscribeRequest, TrackRequest
 from zephyr.protocol.posts import CHANNEL

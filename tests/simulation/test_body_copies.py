@@ -1,9 +1,9 @@
 """Only a head with its body is a copy: for writes, for changes of the ring, for a full cache and for state files."""
 
 import pytest
-from test_large_collections import FIELDS, Large, block, held, hset
-from test_restored_entries import Restarts
-from test_update_rounds import KEY
+from large_hash import FIELDS, Large, block, held, hset
+from restarting_cluster import Restarts
+from update_scene import KEY
 
 from zephyr.protocol.model import Failure, ReadRequest
 from zephyr.protocol.operations import OK, RepairRecord, WriteRecord

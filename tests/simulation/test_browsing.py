@@ -4,10 +4,10 @@ import copy
 from urllib.parse import quote, unquote_to_bytes
 
 import pytest
+from large_hash import block, hset
+from listed_keys import plant
 from simulated_cluster import IDS
-from test_large_collections import block, hset
-from test_listing_at_size import plant
-from test_replication import Cluster
+from synced_cluster import Cluster
 
 from zephyr.api.admin import browser
 from zephyr.api.admin.browser import Browser

@@ -3,8 +3,8 @@
 import random
 
 import pytest
-from test_large_collections import Large, block, held, hset
-from test_update_rounds import KEY
+from large_hash import Large, block, held, hset
+from update_scene import KEY
 
 from zephyr.protocol.model import ReadRequest
 from zephyr.protocol.operations import Batch, WriteRecord, call_of

@@ -1,8 +1,8 @@
 """An owner that is busy says so, and is neither judged unfit nor hedged against. It works only for those who wait."""
 
 import pytest
-from test_large_collections import FIELDS, Large, block
-from test_update_rounds import KEY, Scene, increment, passed_over
+from large_hash import FIELDS, Large, block
+from update_scene import KEY, Scene, increment, passed_over
 
 from zephyr.protocol.model import CLUSTER_VERSION_MAX, Failure, ReadRequest
 from zephyr.replication.large import body_reads

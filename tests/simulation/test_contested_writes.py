@@ -3,9 +3,8 @@
 from collections import Counter
 
 import pytest
-from test_redis_updates import block
-from test_replication import IDS
-from test_update_rounds import KEY, Scene, increment
+from synced_cluster import IDS
+from update_scene import KEY, Scene, block, increment
 
 from zephyr.protocol.model import FlushRequest, ReadRequest, WriteRequest
 from zephyr.protocol.operations import ReadRecord

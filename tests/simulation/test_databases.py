@@ -2,11 +2,10 @@
 
 import asyncio
 from functools import partial
-from types import SimpleNamespace
 
 import pytest
-from simulated_cluster import IDS, Cluster
-from test_flushes import ended
+from listed_keys import all_keys, through
+from simulated_cluster import IDS, Cluster, ended
 
 from zephyr.api import keyspace
 from zephyr.api.errors import RefusedError
@@ -53,28 +52,6 @@ def put_hash(cluster, key, owners):
     for owner in owners:
         cluster.node(owner).coordinator.replica.repair(key, record, now)
     return record
-
-
-def through(cluster, node_id):
-    """Return the command layer and the caller that `zephyr.api.keyspace` needs."""
-
-    async def page(_caller, request):
-        asked = cluster.simulation.submit(node_id, request)
-        while asked not in cluster.simulation.surveys:
-            cluster.wait(0.005)
-        return cluster.simulation.surveys[asked]
-
-    return SimpleNamespace(page=page), SimpleNamespace(is_closed=False)
-
-
-async def all_keys(commands, caller, selection):
-    names = []
-
-    async def take(page):
-        names.extend(page)
-
-    await keyspace.list_keys(commands, caller, selection, take)
-    return names
 
 
 def assert_on_all_owners(cluster, key, record):

@@ -3,7 +3,7 @@
 import random
 
 import pytest
-from simulated_cluster import IDS, KEYS, Cluster
+from simulated_cluster import IDS, KEYS, Cluster, ended
 
 from zephyr.protocol.model import Failure, FlushRequest, Outcome, ReadRequest, WriteRequest
 from zephyr.ring.slots import key_slot
@@ -14,15 +14,6 @@ def flush(cluster: Cluster, node_id: str, prefix: bytes = b"key-", timeout_s: fl
     stamp = cluster.ask(node_id, WriteRequest(prefix + b"\0", None))
     assert stamp.failure is None
     return cluster.simulation.submit(node_id, FlushRequest(prefix, stamp.version, timeout_s))
-
-
-def ended(cluster: Cluster, begun: tuple[str, int]) -> Outcome:
-    """Wait until a flush is answered."""
-    if isinstance(begun, Outcome):
-        return begun
-    while begun not in cluster.simulation.outcomes:
-        cluster.wait(0.01)
-    return cluster.simulation.outcomes[begun]
 
 
 @pytest.mark.slow

@@ -3,7 +3,7 @@
 from dataclasses import replace
 
 import pytest
-from test_full_clusters import ROOM, FullCluster
+from full_cluster import ROOM, FullCluster
 
 from zephyr.membership.proposals import Proposer
 from zephyr.protocol.model import ReadRequest

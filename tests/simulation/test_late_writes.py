@@ -4,9 +4,9 @@ import itertools
 from math import inf
 
 import pytest
-from test_large_collections import block, hset
-from test_long_commands import MORE, Slow
-from test_update_rounds import KEY
+from large_hash import block, hset
+from slow_slices import MORE, Slow
+from update_scene import KEY
 
 from zephyr.chaos.sim.late_scenarios import ABANDONED, BEFORE, LATER, LateCluster, LateRun
 from zephyr.protocol.model import Failure, FlushRequest, WriteRequest

@@ -3,32 +3,21 @@
 from itertools import count
 
 import pytest
+from listed_keys import all_keys, plant, through
 from simulated_cluster import IDS, Cluster
-from test_databases import all_keys, through
 
 from zephyr.api import keyspace
 from zephyr.api.keyspace import EXACT_KEYS_MAX, Selection
 from zephyr.config import SLOTS
-from zephyr.protocol.keys import in_database
 from zephyr.protocol.model import FlushMark, ScanCursor, ScanRequest
 from zephyr.replication.scan_part import LOOKED_MAX, key_rank
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import pack_record
 
 pytestmark = pytest.mark.thorough
 
 TAGGED = [b"{tag}%d" % number for number in range(2 * LOOKED_MAX + 2000)]
 SLOT = key_slot(TAGGED[0])
 SPREAD = [b"key-%d" % number for number in range(2 * EXACT_KEYS_MAX)]
-
-
-def plant(cluster, names, database=0, owners=slice(None), **fields):
-    """Put records straight into the stores of their owners."""
-    unix_ms, first = cluster.simulation.instant().unix_ms, cluster.node("n1")
-    for name in names:
-        record = pack_record(first.clock.stamp(unix_ms), b"", **fields)
-        for owner in first.ring.owners(key_slot(name))[owners]:
-            cluster.node(owner).store.apply(key_slot(name), in_database(database, name), record, unix_ms)
 
 
 class Asking:

@@ -3,7 +3,7 @@
 from collections import Counter, defaultdict
 
 import pytest
-from test_messages import Cluster
+from messaging_cluster import Cluster
 
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest

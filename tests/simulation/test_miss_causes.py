@@ -2,8 +2,7 @@
 
 import pytest
 from cause_runs import CausesRun
-from test_redis_updates import block
-from test_update_rounds import KEY, Scene
+from update_scene import KEY, Scene, block
 
 from zephyr.protocol.model import (
     Condition,

@@ -1,6 +1,7 @@
 """Every kind of request on the same keys keeps the guarantees, and breaks them without one of its safeguards."""
 
 import pytest
+from mixed_runs import assert_green
 
 from zephyr.chaos.checks.calls import Call
 from zephyr.chaos.sim import mixed_scenarios
@@ -23,13 +24,6 @@ from zephyr.store.memory import Memory
 from zephyr.updates.updater import Updater
 
 APPLY, APPLY_STEP, OVERTAKEN_STEP = Updater.apply, Bodies.apply, write_states._overtaken_step
-
-
-def assert_green(run):
-    report = run.run()
-    assert [violation.text for verdict in report.red for violation in verdict.violations] == []
-    assert {verdict.colour for verdict in report.verdicts} == {"green"}
-    return report
 
 
 @pytest.mark.thorough

@@ -4,7 +4,7 @@ from itertools import product
 from math import inf
 
 import pytest
-from test_restored_entries import KEY, OTHER, Restarts
+from restarting_cluster import KEY, OTHER, Restarts
 
 from zephyr.node import shutdown
 from zephyr.protocol.events import Departure, DrainRequested, EvictionRequested, StopRequested

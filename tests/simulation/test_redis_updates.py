@@ -1,9 +1,8 @@
 """Redis commands and scripts travel to an owner that can run them."""
 
 import pytest
-from test_update_rounds import KEY, Scene, increment
+from update_scene import KEY, Scene, block, increment
 
-from zephyr.config import Settings
 from zephyr.protocol.model import Failure, ReadRequest, UpdateRequest
 from zephyr.redis._types import strings
 from zephyr.redis.requests import request_for
@@ -13,10 +12,6 @@ from zephyr.store.record import ValueType, record_type
 from zephyr.updates import http
 
 SCRIPT = [b"eval", b"return redis.call('incr', KEYS[1])", b"1", KEY]
-
-
-def block(*commands):
-    return request_for(KEY, commands, Settings().value_max)
 
 
 @pytest.mark.slow

@@ -1,8 +1,7 @@
 """A removed value stays removed, also if only an owner outside the update's quorum had it."""
 
 import pytest
-from test_redis_updates import block
-from test_update_rounds import KEY, Scene
+from update_scene import KEY, Scene, block
 
 from zephyr.protocol.model import Condition, ReadRequest, UpdateRequest, WriteRequest
 from zephyr.replication.routes import SEARCH_S

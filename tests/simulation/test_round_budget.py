@@ -3,17 +3,12 @@
 from itertools import pairwise
 
 import pytest
-from test_update_rounds import Scene
+from update_scene import Scene, keys_of
 
 from zephyr.protocol.model import UpdateRequest, WriteRequest
 from zephyr.redis._lua.scripts import Scripts
 from zephyr.redis.draft import WORK_MAX
 from zephyr.resources.scheduler import REST_S
-
-
-def keys_of(scene, owner, count):
-    keys = (b"key-%d" % number for number in range(100 * count))
-    return [key for key in keys if scene.owners(key)[0] == owner][:count]
 
 
 def script(key, text):

@@ -1,7 +1,7 @@
 """When an update takes one round trip, and what becomes of a wrong guess. The explorer plays all orders."""
 
 import pytest
-from test_update_rounds import KEY, Scene, increment
+from update_scene import KEY, Scene, increment
 
 from zephyr.protocol.model import Condition, Failure, WriteRequest
 from zephyr.protocol.operations import BATCHED

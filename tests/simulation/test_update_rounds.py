@@ -1,7 +1,8 @@
 """Rounds of updates and unfit owners on whole nodes, and a mutant for each of their rules."""
 
 import pytest
-from test_replication import IDS, Cluster
+from synced_cluster import IDS
+from update_scene import KEY, Scene, increment, passed_over
 
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.simulator import Simulation
@@ -17,53 +18,6 @@ from zephyr.replication.updates.fitness import PASSES_MIN, PROBE_S, Fitness
 from zephyr.ring.slots import key_slot
 from zephyr.store.record import HybridLogicalClock, pack_record, record_value
 from zephyr.updates import updater
-
-KEY = b"counter"
-
-
-def increment(step=1, **more):
-    return UpdateRequest(KEY, "increment", step=step, **more)
-
-
-class Scene(Cluster):
-    """A cluster, with the roles of its nodes for `KEY`."""
-
-    def __init__(self, **changes):
-        super().__init__(**changes)
-        ranked = [*self.owners(KEY), *(node_id for node_id in IDS if node_id not in self.owners(KEY))]
-        self.first, self.second, self.third, self.outsider = ranked[:4]
-
-    def updates(self, node_id):
-        return self.node(node_id).coordinator.updates
-
-    def unfit(self):
-        return [*self.updates(self.outsider).fitness.unfit]
-
-    def together(self, node_id, *requests, wait_s=0.1):
-        results = [self.begin(node_id, request) for request in requests]
-        self.wait(wait_s)
-        return [*map(self.ended, results)]
-
-    def value(self):
-        return int(record_value(self.ask(self.outsider, ReadRequest(KEY)).record))
-
-    def until(self, condition):
-        end_s = self.simulation.now_s + 5
-        while not condition():
-            assert self.simulation.now_s < end_s
-            self.wait(0.0001)
-
-    def finish(self, node_id, request):
-        result = self.begin(node_id, request)
-        self.until(lambda: result in self.simulation.outcomes)
-        return self.ended(result)
-
-    def keep_sending(self, node_ids, request, period_s):
-        def send():
-            self.begin(self.simulation.rng.choice(node_ids), request)
-            self.simulation.at(self.simulation.now_s + period_s, send)
-
-        send()
 
 
 @pytest.mark.thorough
@@ -248,10 +202,6 @@ def test_an_owner_that_gets_the_cpu_in_short_bursts_is_passed_over(period_s):
     assert all(prompt[200:])
     scene.wait((PASSES_MIN + 2) * PROBE_S)
     assert scene.unfit() == []
-
-
-def passed_over(scene):
-    return [entry.detail for node_id in IDS for entry in scene.node(node_id).timeline if entry.kind == "owner-unfit"]
 
 
 @pytest.mark.thorough

@@ -1,10 +1,10 @@
 """What an outcome asks of its coordinator: by fields from cluster version 5 on, and by texts before."""
 
 import pytest
+from large_hash import hset
+from movable_keys import Keys
 from msgspec.structs import replace
-from test_large_collections import hset
-from test_long_commands import MORE, Slow
-from test_moves import Keys
+from slow_slices import MORE, Slow
 
 from zephyr.redis.requests import request_for
 from zephyr.replication.updates import dispatch

@@ -3,8 +3,7 @@
 import random
 
 import pytest
-from test_full_store import MEMORY, ROOM, Cache
-from test_surplus import declare
+from small_cache import MEMORY, ROOM, Cache, declare
 
 from zephyr.ring.slots import key_slot
 from zephyr.store import queues

@@ -1,7 +1,7 @@
 """What one store says of why a key has no value, and when it says nothing."""
 
 import pytest
-from test_store import GRACE_MS, START_MS, Writer, make, put
+from stores import GRACE_MS, START_MS, Writer, make, put
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark

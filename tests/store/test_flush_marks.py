@@ -3,7 +3,7 @@
 from unittest.mock import Mock
 
 import pytest
-from test_store import GRACE_MS, START_MS, Writer, make, put
+from stores import GRACE_MS, START_MS, Writer, make, put
 
 from zephyr.config import SLOTS
 from zephyr.protocol.model import FlushMark

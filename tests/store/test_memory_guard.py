@@ -5,7 +5,7 @@ import sys
 from unittest.mock import Mock
 
 import pytest
-from test_full_store import Cache
+from small_cache import Cache
 
 from zephyr.config import Settings
 from zephyr.resources.ledger import Ledger

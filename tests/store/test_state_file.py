@@ -4,42 +4,19 @@ import struct
 from zlib import crc32
 
 import pytest
+from state_pieces import CLOCK, DEPARTURE, NOW_MS, filled, pieces_of
 
-from zephyr.config import SLOTS, Settings
+from zephyr.config import SLOTS
 from zephyr.protocol.events import Departure
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.protocol.limits import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from zephyr.protocol.model import FlushMark
 from zephyr.protocol.pages import unpack_page
-from zephyr.resources.ledger import Ledger
-from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
-from zephyr.store.record import HybridLogicalClock, pack_record
-from zephyr.store.state_file import ENTRY_BYTES_MIN, MAGIC, SMALL_PAGE_BYTES, StateReader, StateWriter
-from zephyr.store.store import Store
+from zephyr.store.state_file import ENTRY_BYTES_MIN, MAGIC, SMALL_PAGE_BYTES, StateReader
 
-NOW_MS = 1_700_000_000_000
-DEPARTURE = Departure("n1", "07ca176317c314fe", "stop", b"{}", NOW_MS)
-CLOCK = HybridLogicalClock("n1")
 SMALL_PAGE_KEYS = SMALL_PAGE_BYTES // ENTRY_BYTES_MIN
 HEAD_BYTES = 17
-
-
-def filled(values):
-    store = Store(
-        memory_bytes_max=64 << 20, tombstone_bytes_max=1 << 20, tombstone_grace_ms=60_000, ghosts_max=100,
-        eviction="slru", slot_of=key_slot, scheduler=Scheduler(Ledger(Settings())),
-    )  # fmt: skip
-    records = {
-        key: pack_record(CLOCK.stamp(NOW_MS), value or b"", tombstone=not value) for key, value in values.items()
-    }
-    for key, record in records.items():
-        store.apply(key_slot(key), key, record, NOW_MS)
-    return store, records
-
-
-def pieces_of(store, departure=DEPARTURE):
-    return [piece for piece in StateWriter(departure, store, lambda _slot: True, range(SLOTS)).pieces() if piece]
 
 
 def page_bytes(piece):

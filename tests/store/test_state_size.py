@@ -1,7 +1,7 @@
 """The bound of a state file's size is never too low, and not much too high."""
 
 import pytest
-from test_state_file import NOW_MS, filled, pieces_of
+from state_pieces import NOW_MS, filled, pieces_of
 
 from zephyr.protocol.keys import DatabaseKey
 from zephyr.ring.slots import key_slot

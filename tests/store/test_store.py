@@ -4,17 +4,15 @@ import random
 from sys import getsizeof
 
 import pytest
+from stores import GRACE_MS, START_MS, Writer, make, put
 
-from zephyr.config import SLOTS, Settings
+from zephyr.config import SLOTS
 from zephyr.protocol.model import Applied, FlushMark
-from zephyr.resources.ledger import Ledger
-from zephyr.resources.scheduler import Scheduler
 from zephyr.ring.slots import key_slot
 from zephyr.store.ghosts import GHOSTS_OF_SLOT_MAX
 from zephyr.store.memory import COLD_FILL_MAX
 from zephyr.store.record import (
     VERSION_ZERO,
-    HybridLogicalClock,
     pack_record,
     record_expires_unix_ms,
     record_is_tombstone,
@@ -24,38 +22,6 @@ from zephyr.store.record import (
 )
 from zephyr.store.store import Store
 from zephyr.store.tombstones import TOMBSTONE_OVERHEAD_BYTES
-
-START_MS = 1_700_000_000_000
-GRACE_MS = 60_000
-
-
-def make(policy: str = "slru", *, memory: int = 1 << 20, tombstones: int = 1 << 16, ghosts: int = 100) -> Store:
-    return Store(
-        memory_bytes_max=memory,
-        tombstone_bytes_max=tombstones,
-        tombstone_grace_ms=GRACE_MS,
-        ghosts_max=ghosts,
-        eviction=policy,
-        slot_of=key_slot,
-        scheduler=Scheduler(Ledger(Settings())),
-    )
-
-
-class Writer:
-    """Stamps records as a coordinator would."""
-
-    def __init__(self) -> None:
-        self.clock = HybridLogicalClock("n1")
-
-    def value(self, at_ms: int, value: bytes = b"v", ttl_ms: int = 0) -> bytes:
-        return pack_record(self.clock.stamp(at_ms), value, expires_unix_ms=at_ms + ttl_ms if ttl_ms else 0)
-
-    def tombstone(self, at_ms: int) -> bytes:
-        return pack_record(self.clock.stamp(at_ms), b"", tombstone=True)
-
-
-def put(store: Store, key: bytes, record: bytes, at_ms: int, *, is_copy: bool = False):
-    return store.apply(key_slot(key), key, record, at_ms, is_copy=is_copy)
 
 
 def get(store: Store, key: bytes, at_ms: int) -> bytes | None:

@@ -1,18 +1,10 @@
 """A store that knows its surplus copies evicts them before any entry that may be a last copy."""
 
 import pytest
-from test_full_store import MEMORY, POLICIES, ROOM, Cache
+from small_cache import MEMORY, POLICIES, ROOM, Cache, declare
 
 from zephyr.ring.slots import key_slot
 from zephyr.store.uses import IN_USE_MS
-
-
-def declare(cache, keys, *, is_third=False):
-    memory = cache.store.memory
-    memory.surplus = memory.surplus or memory.new_surplus()
-    for key in keys:
-        memory.surplus.add(key_slot(key), {key: cache.store.stored(key_slot(key), key)[:16]}, is_third=is_third)
-    memory.surplus.fix_cold()
 
 
 def full(policy="slru"):

@@ -4,7 +4,7 @@ import itertools
 import random
 
 import pytest
-from test_store import START_MS, Writer, make, put
+from stores import START_MS, Writer, make, put
 
 from zephyr.config import SLOTS
 from zephyr.protocol.keys import in_database, key_database
