@@ -186,7 +186,8 @@ def test_a_terminal_has_a_line_a_node_that_changes_in_its_place():
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "rb", buffering=0) as screen:
         command = [sys.executable, "-m", "zephyr", "chaos", "run", "kill-one", *SIMULATED]
-        process = subprocess.Popen(command, stdin=theirs, stdout=subprocess.PIPE, stderr=theirs)
+        variables = {**os.environ, "TERM": "xterm"}
+        process = subprocess.Popen(command, stdin=theirs, stdout=subprocess.PIPE, stderr=theirs, env=variables)
         os.close(theirs)
         seen = b""
         while True:

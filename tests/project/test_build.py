@@ -106,13 +106,13 @@ def test_a_package_is_compiled_except_for_the_listed_modules(project):
 @needs_compiler
 def test_a_compiler_that_fails_half_way_leaves_the_plain_source(project):
     compiler = project / "cc"
-    compiler.write_text('#!/bin/sh\ncase "$*" in *core/second.c*) exit 1 ;; esac\nexec gcc "$@"\n')
+    compiler.write_text('#!/bin/sh\ncase "$*" in *core/second.c*) echo no second.c >&2; exit 1; esac\nexec gcc "$@"\n')
     compiler.chmod(0o755)
     wheel, extensions, warnings = build_wheel(project, CC=str(compiler))
     assert wheel.name.endswith("none-any.whl")
     assert extensions == set()
     assert "compiling failed" in warnings
-    assert "core/second.c" in warnings
+    assert "no second.c" in warnings
 
 
 @pytest.mark.thorough
