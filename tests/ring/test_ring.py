@@ -365,14 +365,14 @@ def test_no_step_makes_more_tokens_than_its_bound(nothing_built, monkeypatch, vi
 def test_no_slice_of_filling_merges_more_than_its_bound(monkeypatch, count, virtual_nodes, weight):
     # The tokens of a segment are spread at random: twice the mean is beyond reach, and each run adds its next one.
     merged = []
-    original = ring_module._merge
+    original = ring_module.merge
 
     def counted(runs, low, high):
         tokens = original(runs, low, high)
         merged.append(len(tokens) - len(runs))
         return tokens
 
-    monkeypatch.setattr(ring_module, "_merge", counted)
+    monkeypatch.setattr(ring_module, "merge", counted)
     ring = build_ring([replace(member, weight=weight) for member in numbered(count, 77)], 3, virtual_nodes)
     before = ring._table.unfilled
     ring.fill()

@@ -43,6 +43,7 @@ from zephyr.config import MEMBERS_MAX, SLOTS, SPECS
 from zephyr.errors import ConfigError
 from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
 from zephyr.protocol.model import NodeId
+from zephyr.ring.walk import RANK_BITS, RANK_MASK, SLOT_STEP, Run, choose, first_distinct, merge, midpoint
 
 STEP_TOKENS_MAX: Final = 4096
 """Limit of tokens that one step of a builder makes in several runs. They take about 1.5 ms to hash and sort."""
@@ -68,15 +69,6 @@ replicas."""
 
 VIRTUAL_NODES_MAX: Final = SPECS["virtual_nodes"].high or 0
 """With the largest weight, a member has 40,960 tokens."""
-_TOKEN_BITS: Final = 64
-_CIRCLE: Final = 1 << _TOKEN_BITS
-_SLOT_BITS: Final = 14
-_SLOT_SHIFT: Final = _TOKEN_BITS - _SLOT_BITS
-_RANK_BITS: Final = 8
-_RANK_MASK: Final = (1 << _RANK_BITS) - 1
-_SLOT_STEP: Final = 1 << (_SLOT_SHIFT + _RANK_BITS)
-assert 1 << _SLOT_BITS == SLOTS
-assert 1 << _RANK_BITS >= MEMBERS_MAX
 
 Owners: TypeAlias = tuple[NodeId, ...]
 """The owners of a slot, the primary first."""
@@ -101,14 +93,6 @@ class _Placement(NamedTuple):
     virtual_nodes: int
 
 
-class _Run(NamedTuple):
-    """A part of one member's tokens."""
-
-    rank: int
-    tokens: Sequence[int]
-    """Sorted tokens, at least one."""
-
-
 class _Table:
     """The owners of all slots for one placement. All rings with this placement share the table."""
 
@@ -117,7 +101,7 @@ class _Table:
         "owners", "slice_slots", "unfilled",
     )  # fmt: skip
 
-    def __init__(self, placement: _Placement, runs: list[_Run]) -> None:
+    def __init__(self, placement: _Placement, runs: list[Run]) -> None:
         members = placement.members
         zone_numbers = {zone: number for number, zone in enumerate(dict.fromkeys(member.zone for member in members))}
         self._ids = tuple(member.id for member in members)
@@ -146,17 +130,17 @@ class _Table:
 
     def _fill_segment(self, first: int) -> None:
         stop = first + self._segment_slots
-        tokens = _merge(self._runs, _midpoint(first), _midpoint(stop))
-        ranks = bytes([token & _RANK_MASK for token in tokens])
+        tokens = merge(self._runs, midpoint(first), midpoint(stop))
+        ranks = bytes([token & RANK_MASK for token in tokens])
         position = 0
-        midpoint = _midpoint(first) << _RANK_BITS
+        place = midpoint(first) << RANK_BITS
         for slot in range(first, stop):
-            position = bisect_left(tokens, midpoint, position)
-            midpoint += _SLOT_STEP
+            position = bisect_left(tokens, place, position)
+            place += SLOT_STEP
             if self._zones_wanted == 1:
-                chosen = _first_distinct(ranks[position:], self._owners_per_slot)
+                chosen = first_distinct(ranks[position:], self._owners_per_slot)
             else:
-                chosen = _choose(ranks[position:], self._zones, self._zones_wanted, self._owners_per_slot)
+                chosen = choose(ranks[position:], self._zones, self._zones_wanted, self._owners_per_slot)
             self.owners[slot] = self._known.get(chosen) or self._name(chosen)
         self.unfilled -= self._segment_slots
 
@@ -267,7 +251,7 @@ class RingBuilder:
         self._replicas = replicas
         self._parts = _parts(ordered, virtual_nodes)
         self._cursor = 0
-        self._runs: list[_Run] = []
+        self._runs: list[Run] = []
         self._table = _tables.get(self._placement)
         self._ring: Ring | None = None
 
@@ -291,7 +275,7 @@ class RingBuilder:
                 return None
             tokens += stop - start
             if self._table is None:
-                self._runs.append(_Run(rank, _sorted_tokens(member_id, start, stop)))
+                self._runs.append(Run(rank, _sorted_tokens(member_id, start, stop)))
             self._cursor += 1
         if self._ring is None:
             table = self._table or _tables.get(self._placement) or _Table(self._placement, self._runs)
@@ -373,65 +357,3 @@ def _slice_slots(segment_slots: int, runs: int) -> int:
     if not runs:
         return SLOTS
     return segment_slots * FILL_SEGMENTS_MAX if runs <= FILL_RUNS_MAX else segment_slots
-
-
-def _midpoint(slot: int) -> int:
-    """Return the place on the circle where a slot starts its walk."""
-    return (slot << _SLOT_SHIFT) + (1 << (_SLOT_SHIFT - 1))
-
-
-def _merge(runs: list[_Run], low: int, high: int) -> list[int]:
-    """Return the tokens until before `high`, and each run's next token after them, in the order of a walk from `low`.
-
-    Each value is `token << 8 | rank`. A token behind the end of the circle has 2^64 added. Equal tokens are in order of
-    rank.
-    """
-    merged = [
-        token << _RANK_BITS | rank
-        for rank, tokens in runs
-        for token in tokens[bisect_left(tokens, low) : bisect_left(tokens, high) + 1]
-    ]
-    merged += [tokens[0] + _CIRCLE << _RANK_BITS | rank for rank, tokens in runs if tokens[-1] < high]
-    merged.sort()
-    return merged
-
-
-def _first_distinct(ranks: bytes, owners_wanted: int) -> bytes:
-    """Choose the owners of a slot when all members are in one zone.
-
-    The result is the same as that of `_choose`, in a third of the time.
-    """
-    chosen: list[int] = []
-    for rank in ranks:
-        if rank not in chosen:
-            chosen.append(rank)
-            if len(chosen) == owners_wanted:
-                break
-    return bytes(chosen)
-
-
-def _choose(ranks: bytes, zones: bytes, zones_wanted: int, owners_wanted: int) -> bytes:
-    """Choose the owners of a slot from its walk: one member of each new zone, then the skipped ones.
-
-    `ranks` has the ranks in the order of the walk, every member included. `zones` has the zone of each rank.
-    """
-    firsts: list[int] = []
-    zones_used: list[int] = []
-    skipped: list[int] = []
-    skipped_wanted = owners_wanted - zones_wanted
-    missing = owners_wanted
-    for rank in ranks:
-        zone = zones[rank]
-        if zone not in zones_used:
-            # This member is always an owner. With fewer zones than owners, each zone is used. Otherwise, each owner is
-            # in a new zone.
-            zones_used.append(zone)
-            firsts.append(rank)
-        elif len(skipped) < skipped_wanted and rank not in firsts and rank not in skipped:
-            skipped.append(rank)
-        else:
-            continue
-        missing -= 1
-        if not missing:
-            break
-    return bytes(firsts + skipped)
