@@ -333,7 +333,7 @@ def test_a_table_filled_in_slices_equals_one_filled_by_questions(nothing_built, 
     while not sliced.fill(slots_max):
         calls += 1
     assert sliced._table is not asked._table
-    assert calls == -(-SLOTS // (slots_max or sliced._table.slice_slots))
+    assert calls == -(-SLOTS // (slots_max or sliced._slice_slots))
     assert None not in sliced._owners
     assert {slot: sliced.owners(slot) for slot in slots} == owners
     assert sliced.shares() == shares
@@ -376,7 +376,7 @@ def test_no_slice_of_filling_merges_more_than_its_bound(monkeypatch, count, virt
     ring = build_ring([replace(member, weight=weight) for member in numbered(count, 77)], 3, virtual_nodes)
     before = ring._table.unfilled
     ring.fill()
-    assert before - ring._table.unfilled == ring._table.slice_slots
+    assert before - ring._table.unfilled == ring._slice_slots
     assert 1 <= len(merged) <= ring_module.FILL_SEGMENTS_MAX
     assert max(merged) <= 2 * ring_module.SEGMENT_TOKENS_MAX
 
@@ -511,3 +511,77 @@ def test_a_slice_of_a_diff_fills_no_more_than_its_segments(nothing_built):
 
 def test_diff_with_a_ring_of_the_same_placement_is_empty():
     assert build_ring(MIXED, 3, 64).diff(build_ring(MIXED, 3, 64)) == ()
+
+
+# --- rings that are derived from the previous one ---------------------------------------------------
+
+
+def derived_from(previous: Ring, members) -> tuple[Ring, bool]:
+    """Return the next ring, and whether it is derived."""
+    ring_module._tables.clear()
+    builder = RingBuilder(members, previous.replicas, previous.virtual_nodes)
+    builder.reuse([previous])
+    while (ring := builder.step()) is None:
+        pass
+    return ring, ring._table._derivation is not None
+
+
+@pytest.fixture
+def always_derived(nothing_built, monkeypatch):
+    monkeypatch.setattr(ring_module, "LOOKUPS_PER_SLOT", 10**6)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("replicas", [1, 2, 3])
+def test_small_changes_of_members_and_zones_derive_the_plain_definition(always_derived, monkeypatch, replicas):
+    """Each of three members is absent or in one of three zones, beside two that stay."""
+    monkeypatch.setattr(ring_module, "FILL_LOOKUPS_MAX", 128)
+    staying, slots = members_of("y", "z", zone="a"), [*range(20), *range(SLOTS - 20, SLOTS)]
+    sets = [
+        [*staying, *(RingMember(name, zone=zone) for name, zone in zip("pqr", zones, strict=True) if zone)]
+        for zones in itertools.product(["", "a", "b", "c"], repeat=3)
+    ]
+    rings = [build_ring(members, replicas, 1024) for members in sets]
+    expected = [owners_by_definition(members, replicas, 1024, slots) for members in sets]
+    derived_count = 0
+    for previous, (members, owners) in itertools.product(rings[::5], zip(sets, expected, strict=True)):
+        ring, is_derived = derived_from(previous, members)
+        derived_count += is_derived
+        assert {slot: ring.owners(slot) for slot in slots} == owners
+    assert derived_count > 300
+
+
+@pytest.mark.parametrize(
+    ("virtual_nodes", "weight", "zone_count"), [(1, 1.0, 1), (16, 0.1, 2), (64, 1.0, 5), (1024, 10.0, 1)]
+)
+@pytest.mark.slow
+def test_a_derived_table_equals_the_whole_one_slot_for_slot(always_derived, virtual_nodes, weight, zone_count):
+    members = [replace(item, zone=str(at % zone_count)) for at, item in enumerate(numbered(14))]
+    following = [*members[2:], replace(members[0], weight=weight, zone="1" if zone_count > 1 else "0")]
+    whole = all_owners(build_ring(following, 3, virtual_nodes))
+    ring, is_derived = derived_from(build_ring(members[:12], 3, virtual_nodes), following)
+    assert is_derived
+    assert all_owners(ring) == whole
+
+
+@pytest.mark.parametrize("token", [0, 1 << 49, (1 << 64) - 1])
+def test_a_newcomer_whose_token_is_that_of_all_others_is_derived_by_its_id(always_derived, monkeypatch, token):
+    monkeypatch.setattr(ring_module, "_tokens", lambda *_: [token])
+    ring, is_derived = derived_from(build_ring(members_of("a", "c", "d"), 2, 1), members_of("a", "b", "c", "d"))
+    assert is_derived
+    assert {ring.owners(slot) for slot in (0, 1, SLOTS - 1)} == {("a", "b")}
+
+
+@pytest.mark.parametrize("count", [50, MEMBERS_MAX - 1])
+@pytest.mark.parametrize("step", [1, -1])
+def test_a_join_or_a_death_takes_a_quarter_of_the_slices_of_a_whole_table_at_most(count, step):
+    previous = build_ring(numbered(count), 3, 1024)
+    ring, is_derived = derived_from(previous, numbered(count + step))
+    assert is_derived
+    assert ring._slice_slots >= 4 * previous._slice_slots
+
+
+def test_the_slots_of_a_member_are_those_that_it_owns():
+    ring = build_ring(numbered(5), 3, 16)
+    for node_id in ("node-0-1", "stranger"):
+        assert [*ring.slots_of(node_id)] == [slot for slot in range(SLOTS) if node_id in ring.owners(slot)]

@@ -1,5 +1,6 @@
 """The owners of slots while a ring changes, less the members that died."""
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -23,3 +24,11 @@ def test_the_owners_that_are_left_keep_their_order_and_without_any_the_next_ones
     left = tuple(item for item in BEFORE.owners(slot) if item not in lost)
     assert survivors.owners(slot) == (left or FOLLOWING.owners(slot))
     assert [member.id for member in survivors.members] == [item for item in IDS if item not in lost]
+
+
+@pytest.mark.parametrize("count", range(len(BEFORE.members) + 1))
+def test_the_slots_of_a_member_are_those_of_which_it_is_a_surviving_owner(count):
+    survivors = SurvivingRing(BEFORE, tuple(member.id for member in BEFORE.members[:count]), FOLLOWING)
+    owners = survivors.owners_of_range(range(SLOTS))
+    for member in (*BEFORE.members, *FOLLOWING.members):
+        assert [*survivors.slots_of(member.id)] == [slot for slot in range(SLOTS) if member.id in owners[slot]]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from math import inf
 
-from zephyr.config import SLOTS, Settings
+from zephyr.config import Settings
 from zephyr.node.ring_installer import Installed
 from zephyr.node.timeline import note
 from zephyr.protocol.calls import Services
@@ -82,7 +82,7 @@ class Repair:
         """Number of slots that are not in sync. While the state file is checked, none of this node's is."""
         if not self.restore.is_checking:
             return self.rebalancing.pending or len({*map(key_slot, self.rebalancing.missing_bodies())})
-        return sum([self._own_id in owners for owners in self.rebalancing.ring.owners_of_range(range(SLOTS))])
+        return len(self.rebalancing.ring.slots_of(self._own_id))
 
     @property
     def _checks_file(self) -> bool:

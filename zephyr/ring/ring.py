@@ -20,6 +20,8 @@ next token of each member after it. That is enough, because a member that is met
 meetings. No call ever sorts or walks the whole circle. A member with few tokens, or a zone with few members, therefore
 causes no long walk. A member's tokens are kept sorted, in *runs* that are short enough to be made in one call.
 
+A ring that differs little from the one in use gets its segments from that one (`zephyr.ring.derivation`).
+
 Source: Karger et al., "Consistent Hashing and Random Trees" (1997). Any change of the placement needs a new
 `zephyr.config.HASH_VERSION`.
 """
@@ -43,6 +45,7 @@ from zephyr.config import MEMBERS_MAX, SLOTS, SPECS
 from zephyr.errors import ConfigError
 from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
 from zephyr.protocol.model import NodeId
+from zephyr.ring.derivation import Derivation, lookups_of
 from zephyr.ring.walk import RANK_BITS, RANK_MASK, SLOT_STEP, Run, choose, first_distinct, merge, midpoint
 
 STEP_TOKENS_MAX: Final = 4096
@@ -61,6 +64,11 @@ FILL_SEGMENTS_MAX: Final = 2
 tokens allowed."""
 FILL_RUNS_MAX: Final = 128
 """Limit of runs for slices of this length. In a ring with more runs, a slice is one segment."""
+FILL_LOOKUPS_MAX: Final = 2048
+"""Limit of lookups in a segment of a derived table, on average. Such a segment is a slice, of 1 to 2 ms."""
+LOOKUPS_PER_SLOT: Final = 2
+LOOKUPS_PER_TOKEN: Final = 1
+"""What a table costs that is not derived, in the time of so many lookups."""
 RUNS_CACHED_MAX: Final = 1024
 """Limit of runs cached for the next ring: five rings of 200 members at the defaults (8 MiB), or 64 MiB at worst."""
 TABLES_CACHED_MAX: Final = 8
@@ -93,15 +101,24 @@ class _Placement(NamedTuple):
     virtual_nodes: int
 
 
+class _Change(NamedTuple):
+    """How a placement differs from a ring from which its table can be derived."""
+
+    previous: Ring
+    departing: frozenset[NodeId]
+    newcomers: frozenset[NodeId]
+    segment_slots: int
+
+
 class _Table:
     """The owners of all slots for one placement. All rings with this placement share the table."""
 
     __slots__ = (
-        "__weakref__", "_ids", "_known", "_owners_per_slot", "_runs", "_segment_slots", "_zones", "_zones_wanted",
-        "owners", "slice_slots", "unfilled",
+        "__weakref__", "_derivation", "_ids", "_known", "_owners_per_slot", "_runs", "_segment_slots", "_zones",
+        "_zones_wanted", "owned", "owners", "slice_slots", "unfilled",
     )  # fmt: skip
 
-    def __init__(self, placement: _Placement, runs: list[Run]) -> None:
+    def __init__(self, placement: _Placement, runs: list[Run], change: _Change | None) -> None:
         members = placement.members
         zone_numbers = {zone: number for number, zone in enumerate(dict.fromkeys(member.zone for member in members))}
         self._ids = tuple(member.id for member in members)
@@ -109,9 +126,15 @@ class _Table:
         self._owners_per_slot = placement.owners_per_slot
         self._zones_wanted = min(placement.owners_per_slot, len(zone_numbers))
         self._runs = runs
+        self._derivation: Derivation | None = None
         self._segment_slots = _segment_slots(sum(len(run.tokens) for run in runs))
         self.slice_slots = _slice_slots(self._segment_slots, len(runs))
-        """Number of slots that one slice of work fills. It depends on the placement alone."""
+        """Number of slots that one slice of work fills, unless they are derived. It depends on the placement alone."""
+        if change is not None:
+            previous, departing, newcomers, self._segment_slots = change
+            self._derivation = Derivation(previous.owners_of_range, self._ids, runs, departing, newcomers)
+        self.owned: dict[NodeId, Sequence[int]] = {}
+        """The slots of the members for which `Ring.slots_of` was called."""
         self._known: dict[bytes, Owners] = {}
         self.owners: list[Owners | None] = [None if members else ()] * SLOTS
         """Owners by slot. None: not filled yet."""
@@ -122,11 +145,15 @@ class _Table:
         if not self.unfilled:
             return
         for slot in range(start & -self._segment_slots, stop, self._segment_slots):
-            if self.owners[slot] is None:
+            if self.owners[slot] is not None:
+                continue
+            if self._derivation is None:
                 self._fill_segment(slot)
+            else:
+                self._derive_segment(self._derivation, slot)
+            self.unfilled -= self._segment_slots
         if not self.unfilled:
-            self._runs = []
-            self._known = {}
+            self._runs, self._known, self._derivation = [], {}, None
 
     def _fill_segment(self, first: int) -> None:
         stop = first + self._segment_slots
@@ -137,12 +164,20 @@ class _Table:
         for slot in range(first, stop):
             position = bisect_left(tokens, place, position)
             place += SLOT_STEP
-            if self._zones_wanted == 1:
-                chosen = first_distinct(ranks[position:], self._owners_per_slot)
-            else:
-                chosen = choose(ranks[position:], self._zones, self._zones_wanted, self._owners_per_slot)
-            self.owners[slot] = self._known.get(chosen) or self._name(chosen)
-        self.unfilled -= self._segment_slots
+            self.owners[slot] = self._owners_of(ranks[position:])
+
+    def _derive_segment(self, derivation: Derivation, first: int) -> None:
+        stop = first + self._segment_slots
+        self.owners[first:stop] = previous = derivation.previous(range(first, stop))
+        for slot, ranks in derivation.walks(first, previous).items():
+            self.owners[slot] = self._owners_of(ranks)
+
+    def _owners_of(self, walk: bytes) -> Owners:
+        if self._zones_wanted == 1:
+            chosen = first_distinct(walk, self._owners_per_slot)
+        else:
+            chosen = choose(walk, self._zones, self._zones_wanted, self._owners_per_slot)
+        return self._known.get(chosen) or self._name(chosen)
 
     def _name(self, chosen: bytes) -> Owners:
         """Return the ids of these ranks as a tuple. Slots with equal owners share it."""
@@ -153,9 +188,11 @@ class _Table:
 class Ring:
     """The owners of each slot. A ring never changes: other members make another ring."""
 
-    __slots__ = ("_cursor", "_owners", "_table", "members", "owners_per_slot", "replicas", "virtual_nodes")
+    __slots__ = (
+        "_cursor", "_owners", "_slice_slots", "_table", "members", "owners_per_slot", "replicas", "virtual_nodes",
+    )  # fmt: skip
 
-    def __init__(self, placement: _Placement, replicas: int, table: _Table) -> None:
+    def __init__(self, placement: _Placement, replicas: int, table: _Table, slice_slots: int) -> None:
         """Make a ring. Only `RingBuilder` and `build_ring` call this."""
         self.members: Final = placement.members
         """Sorted by id."""
@@ -166,6 +203,7 @@ class Ring:
         self.virtual_nodes: Final = placement.virtual_nodes
         self._table = table
         self._owners = table.owners
+        self._slice_slots = slice_slots
         self._cursor = 0
 
     def owners(self, slot: int) -> Owners:
@@ -181,6 +219,14 @@ class Ring:
         self._table.fill(slots.start, slots.stop)
         return self._owners[slots.start : slots.stop]  # type: ignore[return-value]  # they are filled
 
+    def slots_of(self, node_id: NodeId) -> Sequence[int]:
+        """Return the slots that a member owns, ascending. The first call for a member takes 1 ms in a filled ring."""
+        owned = self._table.owned
+        if node_id not in owned:
+            slots = enumerate(self.owners_of_range(range(SLOTS)))
+            owned[node_id] = array("H", [slot for slot, owners in slots if node_id in owners])
+        return owned[node_id]
+
     def _fill_for(self, slot: int) -> Owners:
         self._table.fill(slot, slot + 1)
         owners = self._owners[slot]
@@ -190,12 +236,12 @@ class Ring:
     def fill(self, slots_max: int | None = None) -> bool:
         """Fill the next slots of the table, and return True when the table is complete.
 
-        Without `slots_max`, a call fills one slice of work, which takes less than 5 ms. That is 128 slots for up to 128
-        members, and fewer for more members or denser tokens. The table fills whole segments, so a call may fill up to
-        63 more slots. The number of calls never depends on earlier fills, so a replay takes the same steps.
+        Without `slots_max`, a call fills one slice of work, which takes less than 5 ms. The table fills whole segments,
+        so a call may fill more slots than it was asked for. The number of calls never depends on earlier fills,
+        so a replay takes the same steps.
         """
         assert slots_max is None or slots_max > 0
-        stop = min(self._cursor + (slots_max or self._table.slice_slots), SLOTS)
+        stop = min(self._cursor + (slots_max or self._slice_slots), SLOTS)
         self._table.fill(self._cursor, stop)
         self._cursor = stop
         return stop == SLOTS
@@ -234,7 +280,7 @@ class Ring:
 class RingBuilder:
     """Builds a ring in steps. Each step is a limited slice of work."""
 
-    __slots__ = ("_cursor", "_parts", "_placement", "_replicas", "_ring", "_runs", "_table")
+    __slots__ = ("_change", "_cursor", "_parts", "_placement", "_replicas", "_ring", "_runs", "_table")
 
     def __init__(self, members: Iterable[RingMember], replicas: int, virtual_nodes: int) -> None:
         """Prepare a ring of these members, in any order and each id once.
@@ -254,32 +300,40 @@ class RingBuilder:
         self._runs: list[Run] = []
         self._table = _tables.get(self._placement)
         self._ring: Ring | None = None
+        self._change: _Change | None = None
 
     def reuse(self, rings: Iterable[Ring]) -> None:
-        """Skip the work if one of these rings is the wanted one. All steps of a ring change use the same two rings."""
+        """Skip the work if one of these rings is the wanted one, or else derive it from the most similar one.
+
+        All steps of a ring change use the same two rings. Call this before the first step.
+        """
         wanted = self._placement.members, self._replicas, self._placement.virtual_nodes
         for ring in rings:
             if (ring.members, ring.replicas, ring.virtual_nodes) == wanted:
                 self._ring, self._cursor = ring, len(self._parts)
+            elif change := _change_from(ring, self._placement):
+                self._change = max(self._change or change, change, key=attrgetter("segment_slots"))
 
     def step(self) -> Ring | None:
         """Do the next slice of the work. Return the ring when it is complete, and the same ring from then on.
 
         A step makes one run, or several runs with at most `STEP_TOKENS_MAX` tokens together. The number of steps
-        depends on the members alone and never on the caches, so a replay takes the same steps.
+        depends on the members and on `reuse`, and never on the caches, so a replay takes the same steps.
         """
         tokens = 0
         while self._cursor < len(self._parts):
             rank, member_id, start, stop = self._parts[self._cursor]
-            if tokens and tokens + stop - start > STEP_TOKENS_MAX:
-                return None
-            tokens += stop - start
+            if self._change is None or member_id in self._change.newcomers:  # The others have made theirs lately.
+                if tokens and tokens + stop - start > STEP_TOKENS_MAX:
+                    return None
+                tokens += stop - start
             if self._table is None:
                 self._runs.append(Run(rank, _sorted_tokens(member_id, start, stop)))
             self._cursor += 1
         if self._ring is None:
-            table = self._table or _tables.get(self._placement) or _Table(self._placement, self._runs)
-            self._ring = Ring(self._placement, self._replicas, _interned(self._placement, table))
+            table = self._table or _tables.get(self._placement) or _Table(self._placement, self._runs, self._change)
+            slice_slots = max(table.slice_slots, 0 if self._change is None else self._change.segment_slots)
+            self._ring = Ring(self._placement, self._replicas, _interned(self._placement, table), slice_slots)
         return self._ring
 
 
@@ -357,3 +411,26 @@ def _slice_slots(segment_slots: int, runs: int) -> int:
     if not runs:
         return SLOTS
     return segment_slots * FILL_SEGMENTS_MAX if runs <= FILL_RUNS_MAX else segment_slots
+
+
+def _change_from(previous: Ring, placement: _Placement) -> _Change | None:
+    """Return how a placement differs from a ring. None if its table cannot be derived, or is made sooner without."""
+    members, owners_per_slot, virtual_nodes = placement
+    zones_wanted = {min(owners_per_slot, len({item.zone for item in side})) for side in (members, previous.members)}
+    if (previous.owners_per_slot, previous.virtual_nodes) != placement[1:] or len(zones_wanted) > 1 or not members:
+        return None
+    parts = _parts(members, virtual_nodes)
+    if len(parts) > RUNS_CACHED_MAX // 2:  # The staying members would have to make their tokens again.
+        return None
+    departing = frozenset(item.id for item in set(previous.members).difference(members))
+    newcomers = frozenset(item.id for item in set(members).difference(previous.members))
+    lookups = lookups_of(
+        departing=len(departing), newcomers=len(newcomers), members=len(members), owners_per_slot=owners_per_slot,
+        virtual_nodes=virtual_nodes,
+    )  # fmt: skip
+    if lookups > LOOKUPS_PER_SLOT * SLOTS + LOOKUPS_PER_TOKEN * sum(stop - start for _, _, start, stop in parts):
+        return None
+    segment_slots = SLOTS
+    while segment_slots > 1 and lookups * segment_slots > FILL_LOOKUPS_MAX * SLOTS:
+        segment_slots //= 2
+    return _Change(previous, departing, newcomers, segment_slots)

@@ -6,6 +6,7 @@ group may have to acknowledge writes too. A settled ring has no second group, so
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TypeAlias
 
 from zephyr.protocol.model import NodeId
@@ -35,6 +36,14 @@ class SurvivingRing:
         before, following = self._ring.owners_of_range(slots), self._next.owners_of_range(slots)
         survivors = {owners: tuple([item for item in owners if item not in self._lost]) for owners in set(before)}
         return [survivors[owners] or heirs for owners, heirs in zip(before, following, strict=True)]
+
+    def slots_of(self, node_id: NodeId) -> Sequence[int]:
+        """Return the slots that a member owns, ascending."""
+        kept = () if node_id in self._lost else self._ring.slots_of(node_id)
+        if len(self._lost) < self.owners_per_slot:
+            return kept
+        inherited = [slot for slot in self._next.slots_of(node_id) if self._lost.issuperset(self._ring.owners(slot))]
+        return sorted([*kept, *inherited])
 
     @property
     def owners_per_slot(self) -> int:

@@ -32,6 +32,11 @@ def midpoint(slot: int) -> int:
     return (slot << SLOT_SHIFT) + (1 << (SLOT_SHIFT - 1))
 
 
+def last_slot_before(token: int) -> int:
+    """Return the last slot whose walk starts at this token or before it; -1 if there is none."""
+    return (token - midpoint(0)) >> SLOT_SHIFT
+
+
 def merge(runs: list[Run], low: int, high: int) -> list[int]:
     """Return the tokens until before `high`, and each run's next token after them, in the order of a walk from `low`.
 

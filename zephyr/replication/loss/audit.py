@@ -110,9 +110,9 @@ class LossAudit:
             self.copies.interrupt()
         elif (last.places, last.shape, last.former) == (record.places, record.shape, record.former):
             return
-        owned = set(_slots_of(own_id, ring))
+        owned = set(ring.slots_of(own_id))
         if former is not None and record.former is not None and own_id not in record.former.lost:
-            owned.update(_slots_of(own_id, former))
+            owned.update(former.slots_of(own_id))
         # A node that was removed keeps its data (`zephyr.replication.repair.departed`).
         if place is not None or (last is not None and last.is_handing_over(own_id)):
             self.copies.keep_only(owned)
@@ -121,7 +121,7 @@ class LossAudit:
         for slots in (self.open, self._due, self._deferred):
             slots.intersection_update(owned)
         if last is None and place is not None and place.founder == epoch:
-            self.copies.complete(_slots_of(own_id, self._holders), (), now.unix_ms)
+            self.copies.complete(self._holders.slots_of(own_id), (), now.unix_ms)
         if last is not None and owned and record.former is None and set(last.ids).isdisjoint(record.ids):
             self._deserted = earlier_holders
             held = [slot for slot in owned if self.copies.is_audited(slot)]  # Rebalancing fetches only the others.
@@ -232,7 +232,3 @@ class LossAudit:
             if report.lost and report not in self._corrected:
                 self.log.add([replace(report, survived=self.copies.survivors_of(report))], now)
         self._corrected = self.log.reports
-
-
-def _slots_of(node_id: NodeId, ring: Ring) -> list[int]:
-    return [slot for slot, owners in enumerate(ring.owners_of_range(range(SLOTS))) if node_id in owners]

@@ -81,8 +81,7 @@ class SharedTree:
         self.rings = rings
         shared: set[int] = set()
         for ring in rings:
-            owners_by_slot = enumerate(ring.owners_of_range(range(SLOTS)))
-            shared.update([slot for slot, owners in owners_by_slot if other_id in owners and own_id in owners])
+            shared.update([slot for slot in ring.slots_of(own_id) if other_id in ring.owners(slot)])
         self.slots = array("H", sorted(shared))
 
     def digests(self, node: int) -> list[tuple[int, int]]:

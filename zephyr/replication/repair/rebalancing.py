@@ -40,8 +40,9 @@ member is removed from the ring. `zephyr.replication.loss.audit` then checks whe
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Sequence
 from functools import partial
 from math import inf
 from typing import Final
@@ -76,6 +77,10 @@ SCAN_SLOTS: Final = 1024
 
 def _majority(owners: int) -> int:
     return owners // 2 + 1
+
+
+def _within(ascending: Sequence[int], slots: range) -> Sequence[int]:
+    return ascending[bisect_left(ascending, slots.start) : bisect_left(ascending, slots.stop)]
 
 
 class Rebalancing:
@@ -271,11 +276,9 @@ class Rebalancing:
     def _scan(self) -> None:
         """Examine the next slice of slots."""
         slots = range(self._cursor, min(self._cursor + SCAN_SLOTS, SLOTS))
-        lost: set[int] = set()
-        for group in self._alike(slots):
-            if not self.owns(group[0]):
-                lost.update(group)
-                continue
+        owned = {slot for ring in self.rings for slot in _within(ring.slots_of(self._id), slots)}
+        lost = set(slots) - owned
+        for group in self._alike(sorted(owned)):
             owners = self.ring.owners(group[0])
             if not self._is_owner(group[0], self._held):
                 self._sources.add(self.others(group[0]), group)
@@ -298,11 +301,11 @@ class Rebalancing:
             for sources in (self._sources, self._hand_over):
                 sources.order(SLOTS * rank // max(1, len(self.ring.members)))
 
-    def _alike(self, slots: range) -> Iterable[list[int]]:
+    def _alike(self, slots: list[int]) -> Iterable[list[int]]:
         """Group the slots that have the same owners in each ring, and therefore the same sources."""
         alike: defaultdict[tuple[tuple[NodeId, ...], ...], list[int]] = defaultdict(list)
-        columns = [ring.owners_of_range(slots) for ring in (*self.rings, *self._held)]
-        for slot, owners in enumerate(zip(*columns, strict=True), slots.start):
+        columns = [[ring.owners(slot) for slot in slots] for ring in (*self.rings, *self._held)]
+        for slot, owners in zip(slots, zip(*columns, strict=True), strict=True):
             alike[owners].append(slot)
         return alike.values()
 
