@@ -12,7 +12,8 @@ few keys, and judges the values that come back (`mixed_scenarios`). The scenario
 save their state and start again (`restart_scenarios`). The scenario `messages` publishes and subscribes
 (`message_scenarios`). The scenario `tracking` keeps near caches (`_tracking_scenarios`). The scenario `losses`
 compares the reports of lost data with the keys that are gone (`loss_scenarios`). In the scenario `late`, clients give
-up on writes that their nodes hold up (`late_scenarios`).
+up on writes that their nodes hold up (`late_scenarios`). The scenario `growth` counts what membership costs slow nodes
+(`growth_scenarios`).
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from zephyr.chaos.report import Table, tables
 from zephyr.chaos.sim import _tracking_scenarios as tracking
 from zephyr.chaos.sim import claims_scenarios as claims
 from zephyr.chaos.sim import gossip_scenarios as scenarios
+from zephyr.chaos.sim import growth_scenarios as growth
 from zephyr.chaos.sim import late_scenarios as late
 from zephyr.chaos.sim import loss_scenarios as losses
 from zephyr.chaos.sim import message_scenarios as messages
@@ -67,6 +69,7 @@ PLANS = {
     "tracking": Plan(300, ()),
     "losses": Plan(100, (3, 4, 6)),
     "late": Plan(100, (3, 5)),
+    "growth": Plan(1, (10, 50)),
     "lifeguard": Plan(20, scenarios.LIFEGUARD_NODES),
     "crash": Plan(20, (10, 100, 1000)),
     "container": Plan(20, (10, 100)),
@@ -77,7 +80,7 @@ PLANS = {
     "idle": Plan(1, (10, 100, 1000)),
     "plan": Plan(1000, (10,)),
 }
-SELF_CHECKING = {"losses": losses.run_case, "late": late.run_case}
+SELF_CHECKING = {"losses": losses.run_case, "late": late.run_case, "growth": growth.run_case}
 RECORDED: dict[str, Callable[[int, int], claims.RecordedRun]] = {
     "claims": claims.ClaimsRun,
     "mixed": mixed.MixedRun,

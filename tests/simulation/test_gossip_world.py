@@ -211,6 +211,7 @@ def test_every_scenario_is_planned_for():
     assert set(PLANS) == {
         "cluster",
         "claims",
+        "growth",
         "late",
         "losses",
         "messages",

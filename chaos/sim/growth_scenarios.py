@@ -1,0 +1,157 @@
+"""What membership costs each node of a cluster of slow nodes: a wave of joins, a death, and an outage of etcd.
+
+Work is the number of function calls that a node's events take, so the scenario needs the source, not the compiled
+build. A node has a small share of a core, and its next events wait until that work is done. Simulated nodes share their
+ring tables, so the work of building one is not included.
+
+A run fails if a living node is declared dead or loses its lease, if the ring does not settle, or if a quorum write
+fails while etcd is away.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from statistics import mean
+from typing import Final
+
+from zephyr.chaos.sim.cluster_scenarios import log_digest
+from zephyr.chaos.sim.faults import SETTINGS
+from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.installation import IS_COMPILED
+from zephyr.protocol.events import Effect, Event, OpenStream, SendDatagram
+from zephyr.protocol.model import Instant, Outcome, WriteRequest
+
+CALL_S: Final = 0.5e-6
+EVENT_S: Final = 30e-6
+"""CPU time of a function call in the core, and of the shell's part of an event."""
+CORE_SHARE: Final = 1 / 32
+"""That of 64 nodes on two cores."""
+WAVE: Final = 8
+OUTAGE_S: Final = 10.0
+SETTLE_MAX_S: Final = 60.0
+LOOK_S: Final = 0.25
+
+
+class SlowNodes(Simulation):
+    """Counts each node's work and gossip messages. With `is_slow`, that work takes time."""
+
+    def __init__(self, seed: int) -> None:
+        super().__init__(seed, settings=replace(SETTINGS, join=()))
+        self.is_slow = False
+        self.calls: Counter[str] = Counter()
+        self.messages: Counter[str] = Counter()
+
+    def start(self, node_id: str, host: str = "") -> None:
+        """Start a node whose events are measured."""
+        super().start(node_id, host)
+        simulated = self.nodes[host or node_id]
+        simulated.node.handle = partial(self._measured, simulated, simulated.node.handle)  # type: ignore[method-assign]
+
+    def _measured(
+        self, simulated: SimulatedNode, handle: Callable[[Event, Instant], list[Effect]], event: Event, now: Instant
+    ) -> list[Effect]:
+        if not self.is_slow:
+            return handle(event, now)
+        count = 0
+
+        def on_call_or_return(*_details: object) -> None:
+            nonlocal count
+            count += 1
+
+        sys.setprofile(on_call_or_return)
+        try:
+            effects = handle(event, now)
+        finally:
+            sys.setprofile(None)
+        self.calls[simulated.host] += count // 2
+        self.messages[simulated.host] += sum(isinstance(effect, SendDatagram | OpenStream) for effect in effects)
+        simulated.resumes_s = self.now_s + (EVENT_S + count // 2 * CALL_S) / CORE_SHARE
+        return effects
+
+
+class GrowthRun:
+    """A cluster that reaches its size by the wave."""
+
+    def __init__(self, seed: int, node_count: int) -> None:
+        self.simulation = SlowNodes(seed)
+        self.figures: dict[str, float] = {}
+        ids = [f"n{number:03}" for number in range(1, node_count + 1)]
+        old_count = max(node_count - WAVE, node_count // 2)
+        self._old, self._new = ids[:old_count], ids[old_count:]
+
+    def run(self) -> None:
+        """Play the whole run. Raises AssertionError when a condition does not hold."""
+        assert not IS_COMPILED, "this scenario counts function calls, which needs the source"
+        simulation = self.simulation
+        simulation.tick_etcd(0.5, 4 * SETTLE_MAX_S)
+        for node_id in self._old:
+            simulation.start(node_id)
+        self._settle()
+        simulation.is_slow = True
+        self._measure("join", self._join)
+        self._measure("death", self._death)
+        self._measure("outage", self._outage)
+
+    def _measure(self, name: str, play: Callable[[], None]) -> None:
+        simulation, began_s, first_line = self.simulation, self.simulation.now_s, len(self.simulation.log)
+        simulation.calls.clear()
+        simulation.messages.clear()
+        play()
+        self._settle()
+        self.figures[f"{name}_s"] = simulation.now_s - began_s
+        self.figures[f"{name}_messages"] = mean(simulation.messages[item] for item in self._old)
+        self.figures[f"{name}_calls"] = mean(simulation.calls[item] for item in self._old)
+        for line in simulation.log[first_line:]:
+            _, _, what = line.split(" ", 2)
+            assert not what.startswith("note lease-lost") or name == "outage", line
+            assert not what.startswith("note member-dead") or what.split()[2] not in simulation.nodes, line
+
+    def _join(self) -> None:
+        simulation = self.simulation
+        for node_id in self._new:
+            simulation.at(simulation.now_s + simulation.rng.random(), simulation.start, node_id)
+        simulation.run_until(simulation.now_s + 1)
+
+    def _death(self) -> None:
+        self.simulation.crash(self._new[-1])
+
+    def _outage(self) -> None:
+        simulation = self.simulation
+        simulation.etcd_up = False
+        simulation.break_watches()
+        simulation.run_until(simulation.now_s + OUTAGE_S / 2)
+        begun = []
+        for node_id in self._old[:10]:
+            begun.append(simulation.submit(node_id, WriteRequest(node_id.encode(), b"v", quorum="quorum")))
+            simulation.run_until(simulation.now_s + OUTAGE_S / 20)
+        simulation.run_until(simulation.now_s + simulation.settings.request_timeout)
+        simulation.etcd_up = True
+        for item in begun:
+            outcome = item if isinstance(item, Outcome) else simulation.outcomes[item]
+            assert outcome.failure is None, f"a write failed without etcd: {outcome.detail}"
+
+    def _settle(self) -> None:
+        simulation, end_s = self.simulation, self.simulation.now_s + SETTLE_MAX_S
+        while not all(map(self._is_settled, simulation.nodes.values())):
+            assert simulation.now_s < end_s, f"the ring has not settled within {SETTLE_MAX_S:g} s"
+            simulation.run_until(simulation.now_s + LOOK_S)
+
+    def _is_settled(self, simulated: SimulatedNode) -> bool:
+        node, record = simulated.node, simulated.node.record
+        is_whole = record is not None and record.step == "settled" and {*record.ids} == self.simulation.nodes.keys()
+        return is_whole and node.view.authority == "both" and not node.readiness()
+
+
+def run_case(case: Case, *, keeps_log: bool = False) -> Result:
+    """Play one run."""
+    run, failure = GrowthRun(case.seed, case.nodes), ""
+    try:
+        run.run()
+    except Exception as error:  # noqa: BLE001  # any failure of a run is its result
+        failure = f"{type(error).__name__}: {error}"
+    return Result(case, run.figures, failure, log_digest(run.simulation.log), run.simulation.log if keeps_log else None)
