@@ -7,7 +7,8 @@ import pytest
 from witnesses import SETTINGS, Etcd, Gossip, at, ring
 
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
-from zephyr.membership.ownership import Ownership
+from zephyr.membership.ownership import SPARE_MEMBERS, Ownership
+from zephyr.membership.progress import PINGS_PER_S
 from zephyr.ring.record import Place
 
 IDS = ("n1", "n2", "n3", "n4", "n5")
@@ -23,6 +24,7 @@ class Side:
         self.gossip = Gossip(*IDS[1:])
         self.etcd = Etcd(RING, *IDS) if has_etcd else None
         self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
+        self.gossip.on_report = self.ownership.on_report
 
     def state(self, second: float, record=RING) -> str:
         """Return the state when this node and etcd have the same record."""
@@ -263,3 +265,38 @@ def test_the_members_are_asked_before_the_confirmation_of_etcd_ends(early_s, is_
     side.etcd.verified_sent_s = 100
     assert side.state(100 + confirmed_for_s(SETTINGS) - SETTINGS.confirm_max / 2 - early_s) == "owner"
     assert bool(side.gossip.rolls) == is_asking
+
+
+def without_etcd(count: int, seconds: int, answers):
+    """Return n1 of a large ring and its states, while the members for which `answers(id, second)` holds answer."""
+    side, others = Side(), [f"m{number}" for number in range(count - 1)]
+    side.etcd.reachable, side.gossip.members = False, {}
+    side.gossip.status = side.gossip.members.get
+    for node_id in others:
+        side.gossip.says(node_id, "alive")
+    record, states = ring("n1", *others), []
+    for step in range(seconds * 20):
+        second, rounds = 1 + step / 20, len(side.gossip.asked)
+        states.append(side.state(second, record))
+        for asked in side.gossip.asked[rounds:]:
+            side.gossip.show(record, second, *[item for item in asked if answers(item, second)])
+    return side, states
+
+
+@pytest.mark.parametrize("count", [10, 50, 200])
+def test_a_bare_majority_and_some_spares_keep_the_ring_confirmed(count):
+    side, states = without_etcd(count, 10, lambda *_: True)
+    assert set(states[1:]) == {"owner"}
+    assert [len(asked) for asked in side.gossip.asked] == [count - 1, *[count // 2 + SPARE_MEMBERS] * 6]
+
+
+def test_the_ring_stays_confirmed_when_the_members_that_were_asked_last_fall_silent():
+    silent = set(sorted(f"m{number}" for number in range(49))[:24])
+    _, states = without_etcd(50, 10, lambda node_id, second: second < 3 or node_id not in silent)
+    assert set(states[1:]) == {"owner"}
+
+
+def test_a_node_that_hears_nobody_asks_a_large_ring_no_faster_than_the_budget():
+    side, states = without_etcd(200, 10, lambda *_: False)
+    assert set(states) == {"unconfirmed"}
+    assert 6 * 199 <= sum(map(len, side.gossip.asked)) <= 10 * PINGS_PER_S

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 from witnesses import Gossip, at
 
-from zephyr.membership.progress import ASK_ONCE_PAUSE_S, Report, decode_report
+from zephyr.membership.progress import ASK_ONCE_PAUSE_S, BURST_S, PINGS_PER_S, Report, decode_report
 
 RING = b"r" * 16
 
@@ -43,3 +43,36 @@ def test_single_requests_are_spaced():
         gossip.progress.ask_once(at(tenth * ASK_ONCE_PAUSE_S / 10))
         gossip.progress.poll(at(tenth * ASK_ONCE_PAUSE_S / 10))
     assert (len(gossip.rolls), gossip.progress.deadline()) == (1, ASK_ONCE_PAUSE_S)
+
+
+def pinged(gossip: Gossip, seconds: int) -> int:
+    for step in range(seconds * 100):
+        gossip.progress.poll(at(step / 100))
+    return sum(map(len, gossip.asked))
+
+
+def cluster_of(count: int) -> Gossip:
+    return Gossip(*(f"m{number}" for number in range(count - 1)))
+
+
+@pytest.mark.parametrize("count", [10, 50, 200])
+def test_all_watches_together_keep_to_the_budget(count):
+    gossip = cluster_of(count)
+    for watcher in ("flush", "stop", "readiness"):
+        gossip.progress.watch(watcher, None, 0.01, 0.01, at(0))
+    assert 9 * PINGS_PER_S < pinged(gossip, 10) <= (10 + BURST_S) * PINGS_PER_S + count
+
+
+def test_a_watch_asks_only_the_members_that_it_waits_for():
+    gossip = cluster_of(50)
+    gossip.progress.watch("step", None, 1, 1, at(0), awaited=lambda: ["m3", "m4"])
+    assert pinged(gossip, 3) == 6
+
+
+def test_the_confirmation_of_the_ring_never_waits_for_the_budget_and_leaves_the_others_a_turn():
+    gossip = cluster_of(200)
+    gossip.progress.watch("ownership", None, 0.25, 0.25, at(0), awaited=lambda: list(gossip.members)[:150])
+    gossip.progress.watch("flush", None, 0.01, 0.01, at(0), awaited=lambda: ["m198"])
+    pinged(gossip, 10)
+    assert sum("m0" in asked for asked in gossip.asked) == 40
+    assert sum("m198" in asked for asked in gossip.asked[-8:]) > 0

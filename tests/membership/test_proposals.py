@@ -15,6 +15,7 @@ from zephyr.membership.proposals import (
     RETRY_S,
     STEP_ASK_S,
     SWITCH_MAX_S,
+    TURN_MAX_S,
     TURN_S,
 )
 from zephyr.protocol.model import Registration
@@ -257,9 +258,10 @@ def test_the_first_in_turn_asks_often_how_far_a_change_is_and_the_others_rarely(
     asked = []
     for own in ("n1", "n2", "n3"):
         side = changing(COPY, own)
-        side.gossip.copies()
+        side.gossip.copies("n5")
         for step in range(101):
             side.poll(1 + step * STEP_ASK_S / 5)
+        assert all(members == {"n5"} for members in side.gossip.asked)
         asked.append(len(side.gossip.rolls))
     assert asked == [21, 5, 3]
 
@@ -269,6 +271,54 @@ def test_nobody_asks_how_far_a_change_is_once_it_is_settled():
     side.gossip.copies()
     side.poll(1)
     assert side.gossip.rolls == []
+
+
+def test_a_member_that_was_last_heard_to_copy_is_asked_once_when_the_ring_has_settled():
+    side = changing(ring(*IDS))
+    side.gossip.copies("n3")
+    for second in range(1, 100):
+        side.poll(second)
+    assert side.gossip.asked == [{"n3"}]
+
+
+def test_a_step_waits_for_a_member_that_has_restarted_since_it_reported_the_end_of_its_copying():
+    side = changing(COPY)
+    side.gossip.change("n5", life_since_s=0.5)
+    assert side.poll(1) is None
+    side.gossip.show(COPY, 1, "n5")
+    assert side.poll(1.1) == SWITCH
+
+
+MANY = tuple(f"n{number:02}" for number in range(1, 21))
+
+
+@pytest.mark.parametrize("change", ["step", "addition", "removal"])
+@pytest.mark.parametrize(("own", "first_s"), [("n10", 0), ("n11", TURN_MAX_S), ("n19", TURN_MAX_S)])
+def test_members_with_the_last_turn_ask_nothing_before_it_and_then_make_the_change(change, own, first_s):
+    record = ring(*MANY).next("n01", "n20 leaves", remove=["n20"]) if change == "step" else ring(*MANY)
+    side = Side(*MANY, own=own, record=record)
+    side.gossip.progress.publish(record.version, is_copying=False)
+    side.gossip.show(ring(*MANY), 0, *side.gossip.members)
+    proposals = {"step": {}, "addition": {"n21": "add"}, "removal": {"n20": "remove"}}[change]
+    side.appears("n21")
+    side.gossip.says("n20", "dead")
+    second = 1.0
+    while side.poll(second, **proposals) is None and not side.gossip.rolls:
+        second += 0.25
+    assert second == 1 + first_s
+    answering = [item for item in side.gossip.members if item != "n20"]
+    side.gossip.answer(second + TURN_MAX_S, *answering)
+    side.gossip.show(record, second, *answering)
+    assert any(side.poll(second + step / 4, **proposals) for step in range(1, 30))
+
+
+def test_newcomers_wait_for_a_registered_node_that_gossip_has_not_met_but_not_for_ever():
+    side = Side(*IDS)
+    side.appears("n5")
+    side.etcd.registrations["n6"] = Registration(member("n6"), 1, 1, (SHAPE.replicas, SHAPE.virtual_nodes))
+    side.gossip.answer(100, *IDS[1:])
+    assert [side.poll(second, n5="add") for second in (1, 1 + 2 * JOIN_PAUSE_S)] == [None, None]
+    assert "n5" in side.poll(1 + JOIN_WAIT_MAX_S, n5="add").ids
 
 
 def test_a_ring_deserted_during_the_switch_is_replaced():

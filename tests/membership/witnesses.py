@@ -28,7 +28,9 @@ class Gossip:
 
     def __init__(self, *ids: NodeId) -> None:
         self.member, self.is_leaving, self.is_id_contested = member("n1"), False, False
-        self.progress, self.payload_count = Progress(self), 0
+        self.progress, self.on_report = Progress(self), lambda _node_id: None
+        self.asked: list[set[NodeId]] = []
+        """The live members that each question went to."""
         self.rolls: list[tuple[NodeId, ...]] = []
         """The silent members that each question to all members included."""
         self.members: dict[NodeId, MemberStatus] = {}
@@ -42,6 +44,10 @@ class Gossip:
     def change(self, node_id: NodeId, **fields: object) -> None:
         self.members[node_id] = self.members[node_id]._replace(**fields)
 
+    @property
+    def size(self) -> int:
+        return 1 + sum(map(self.is_live, self.members))
+
     def is_live(self, node_id: NodeId) -> bool:
         return node_id in self.members and self.members[node_id].is_live
 
@@ -50,9 +56,9 @@ class Gossip:
             self.change(node_id, heard_s=second)
 
     def show(self, record: RingRecord, second: float, *ids: NodeId) -> None:
-        self.payload_count += 1
         for node_id in ids:
             self.change(node_id, payload=Report(record.version).encode(), payload_s=second)
+            self.on_report(node_id)
 
     def copies(self, node_id: NodeId = "", *, is_copying: bool = True) -> None:
         """Set whether a member copies data; by default this node."""
@@ -61,7 +67,8 @@ class Gossip:
         else:
             self.progress.publish(self.progress.own.ring_version, is_copying=is_copying)
 
-    def ping_all(self, _now: Instant, *, silent: tuple[NodeId, ...] = ()) -> list[object]:
+    def ping_all(self, _now: Instant, *, silent: tuple[NodeId, ...] = (), among=None) -> list[object]:
+        self.asked.append({item for item in self.members if self.is_live(item) and (among is None or item in among)})
         self.rolls.append(tuple(silent))
         return []
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from functools import partial
 from math import inf
 
@@ -75,11 +75,11 @@ class Pings:
         """Return this node's answer to a ping."""
         return encode_message(Ack(sequence, self.payload, int(self._health.lag_s * 1000)))
 
-    def ping_all(self, now: Instant, *, silent: Iterable[NodeId] = ()) -> None:
+    def ping_all(self, now: Instant, *, silent: Iterable[NodeId] = (), among: Container[NodeId] | None = None) -> None:
         """Ping up to `PING_ALL_MAX` members at once, to learn which of them answer and which ring they have.
 
-        Members with blocked UDP are pinged by TCP too. `silent` names dead members, which get one more ping by UDP and
-        TCP.
+        `among` narrows them. Members with blocked UDP are pinged by TCP too. `silent` names dead members, which get one
+        more ping by UDP and TCP.
         """
         for expired in list(self._pinged_all)[:-OPEN_PINGS_MAX]:
             del self._pinged_all[expired]
@@ -89,7 +89,8 @@ class Pings:
                 self._outbox.send(dead.member.gossip, ping, with_broadcasts=False)
                 if len(self._outbox.streams) < PING_ALL_STREAMS_MAX:
                     self._outbox.open_stream(dead.member.gossip, ping, self._pace.probe_interval_s, self.on_heartbeat)
-        for record in self._table.some(PING_ALL_MAX):
+        live = self._table.some(PING_ALL_MAX) if among is None else self._table.live
+        for record in [item for item in live if among is None or item.member.id in among][:PING_ALL_MAX]:
             sequence = self._outbox.next_sequence()
             ping = self.messages(record, sequence)
             self._pinged_all[sequence] = (record.member.id, now.monotonic_s)
@@ -132,5 +133,7 @@ class Pings:
     def record_payload(self, record: Record, message: Ack, epoch: int, sent_s: float) -> None:
         """Record the payload of a member's ack. `epoch` is that of the answering life."""
         if epoch == record.member.epoch and sent_s > record.payload_s:
+            reporters, node_id = self._table.reporters, record.member.id
+            has_changed = message.payload != record.payload or record.payload_s < record.life_since_s
+            reporters[node_id] = has_changed or reporters.get(node_id, False)
             record.payload, record.payload_s = message.payload, sent_s
-            self._table.payload_count += 1

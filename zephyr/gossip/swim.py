@@ -47,7 +47,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -214,10 +214,17 @@ class Swim:
             if member.id != self._own.member.id:
                 self.table.add(Record(member, 0, now.monotonic_s))
 
-    def ping_all(self, now: Instant, *, silent: Iterable[NodeId] = ()) -> list[Effect]:
-        """Ping the live members and the dead ones in `silent`. Their statuses show the answers and payloads."""
-        self._pings.ping_all(now, silent=silent)
+    def ping_all(
+        self, now: Instant, *, silent: Iterable[NodeId] = (), among: Container[NodeId] | None = None
+    ) -> list[Effect]:
+        """Ping the live members, or those `among` them, and the dead ones in `silent`. Statuses show the answers."""
+        self._pings.ping_all(now, silent=silent, among=among)
         return self._outbox.flush()
+
+    def take_reporters(self) -> dict[NodeId, bool]:
+        """Return the members whose payloads have arrived since the last call, each with whether it has changed."""
+        reporters, self.table.reporters = self.table.reporters, {}
+        return reporters
 
     def request_heartbeat(self, now: Instant) -> list[Effect]:
         """Find out whether any member answers at all. `heard_s` shows the result."""
@@ -306,11 +313,6 @@ class Swim:
     def change_count(self) -> int:
         """A number that rises whenever a member or its state changes."""
         return self.table.change_count
-
-    @property
-    def payload_count(self) -> int:
-        """A number that rises whenever a member reports its payload."""
-        return self.table.payload_count
 
     @property
     def certificates(self) -> Certificates:

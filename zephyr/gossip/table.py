@@ -213,14 +213,16 @@ class Table:
         "heard_s",
         "live",
         "members",
-        "payload_count",
+        "reporters",
     )
 
     def __init__(self, rng: random.Random, probe_interval_s: float) -> None:
         self.members: dict[NodeId, Record] = {}
         self.live: list[Record] = []
         """Alive and suspected members, in no order."""
-        self.change_count = self.payload_count = 0
+        self.change_count = 0
+        self.reporters: dict[NodeId, bool] = {}
+        """The members whose payloads have arrived since membership last asked -> whether the payload has changed."""
         self.heard_s = -inf
         """Monotonic seconds of the last packet from any other member."""
         self._round: list[Record] = []

@@ -16,6 +16,9 @@ The states are:
     returning      this node was removed and added again, and the others         past     yes; it is an owner again when
                    wrote without it in between                                            the new ring is in use
 
+While it depends on the members, a node renews their confirmation when half of it is left. It asks a majority and
+`SPARE_MEMBERS` more, and all the others only if that is not enough.
+
 A node that saves its state *retires*: it is unconfirmed from then on, so that its file has all that it acknowledged.
 
 A process that was paused for more than half a lease ignores all answers to earlier questions, because they may have
@@ -24,18 +27,21 @@ waited as long. Without etcd, both sides of a split serve, and a node in the rin
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import Literal, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
-from zephyr.membership.progress import Progress
-from zephyr.protocol.model import Instant, NodeId
-from zephyr.ring.record import RingRecord, version_of
+from zephyr.membership.majority import Majority
+from zephyr.membership.progress import PINGS_PER_S, Progress
+from zephyr.protocol.model import NO_RING, Instant, NodeId
+from zephyr.ring.record import RingRecord
 
 ASK_AGAIN_MIN_S = 0.05
 """Time after a change of the ring at which the other members are asked a second time which ring they use."""
+SPARE_MEMBERS = 2
 
 OwnershipState: TypeAlias = Literal["out", "owner", "unconfirmed", "returning"]
 
@@ -66,10 +72,22 @@ class Ownership:
         self._is_out = True
         self._compared_s = -inf
         """Monotonic second of the last comparison with an etcd that has the record of the ring."""
-        self._seen: tuple[int, bytes, float] = (-1, b"", -inf)
-        self._shown_until_s = -inf
-        """Time until which the other members confirm the ring. It is computed again when one of its inputs has
-        changed."""
+        self._version = NO_RING
+        self._majorities: list[Majority] = []
+        """The members and the voters of the ring with that version."""
+        self._ask_s = inf
+        """Monotonic second at which the members must be asked, unless a witness renews the confirmation."""
+        self._asked_s = -inf
+
+    def deadline(self) -> float:
+        """Return the monotonic second at which `update` has work."""
+        return self._ask_s
+
+    def on_report(self, node_id: NodeId) -> None:
+        """Count a member's new report. A call of `update` follows."""
+        report = self._progress.report(node_id)
+        for majority in self._majorities:
+            majority.note(node_id, report.asked_s if report.ring_version == self._version else -inf)
 
     def state(self, now: Instant) -> OwnershipState:
         """Return the state, for people."""
@@ -101,7 +119,7 @@ class Ownership:
         The method must cost next to nothing, because each event calls it.
         """
         place = record.owner_place(self._settings.id) if record is not None else None
-        self._is_out = place is None
+        self._is_out, self._ask_s = place is None, inf
         if record is None or place is None or self.is_retired or self._swim.is_id_contested:
             self.until_s = -inf
             self._progress.unwatch("ownership")
@@ -114,11 +132,13 @@ class Ownership:
             return
         until_s = self._by_etcd(self._etcd, record)
         pause_s = self._settings.confirm_max / 2
-        if until_s > now.monotonic_s + pause_s:
+        if until_s - pause_s <= now.monotonic_s:
+            until_s = max(until_s, min(self._by_majority(record), now.monotonic_s + self._settings.confirm_max))
+        if until_s - pause_s > now.monotonic_s:
+            self._ask_s = until_s - pause_s
             self._progress.unwatch("ownership")
         else:
-            until_s = max(until_s, min(self._by_majority(record), now.monotonic_s + self._settings.confirm_max))
-            self._progress.watch("ownership", record.version, ASK_AGAIN_MIN_S, pause_s, now)
+            self._watch(record, until_s, now)
         self.until_s = -inf if self.must_refetch else min(until_s, now.monotonic_s + self._gap_max_s)
 
     def _by_etcd(self, etcd: EtcdMembership, record: RingRecord) -> float:
@@ -133,20 +153,34 @@ class Ownership:
 
         Without the voters, the others could remove this node. Without new members, the others could end the change.
         """
-        seen = (self._progress.report_count, version_of(record), self._floor_s)
-        if seen == self._seen:
-            return self._shown_until_s
-        self._seen = seen
-        self._shown_until_s = min(self._confirmed_by(record, group) for group in {record.voters, record.ids})
-        return self._shown_until_s
+        if record.version != self._version:
+            self._version = record.version
+            self._majorities = [
+                Majority(group, self._settings.id) for group in dict.fromkeys((record.voters, record.ids))
+            ]
+            for node_id in {*record.voters, *record.ids}:
+                self.on_report(node_id)
+        confirmed_s = min(majority.confirmed_s for majority in self._majorities)
+        return -inf if confirmed_s < self._floor_s else confirmed_s + self._settings.confirm_max
 
-    def _confirmed_by(self, record: RingRecord, group: tuple[NodeId, ...]) -> float:
-        own = self._settings.id
-        reports = [self._progress.report(item) for item in group if item != own]
-        shown_s = sorted((item.asked_s for item in reports if item.ring_version == record.version), reverse=True)
-        others_needed = len(group) // 2 + (own not in group)
-        if others_needed == 0:
-            return inf
-        if len(shown_s) < others_needed or shown_s[others_needed - 1] < self._floor_s:
-            return -inf
-        return shown_s[others_needed - 1] + self._settings.confirm_max
+    def _watch(self, record: RingRecord, until_s: float, now: Instant) -> None:
+        """Ask the members. Only a node whose requests wait repeats its question quickly."""
+        pause_s, is_confirmed = self._settings.confirm_max / 2, now.monotonic_s < until_s
+        again_s = pause_s / 2 if is_confirmed else max(ASK_AGAIN_MIN_S, len(record.places) / PINGS_PER_S)
+        awaited = partial(self._awaited, until_s, now)
+        self._progress.watch("ownership", (record.version, is_confirmed), again_s, pause_s, now, awaited=awaited)
+
+    def _awaited(self, until_s: float, now: Instant) -> list[NodeId]:
+        """Return the members to ask in this round."""
+        renewal_s = until_s - self._settings.confirm_max / 2
+        is_first_try = self._asked_s < renewal_s
+        self._asked_s = now.monotonic_s
+        # Reports that are about to be too old are renewed in the same round.
+        outdated_s = max(now.monotonic_s - self._settings.confirm_max / 2 + ASK_AGAIN_MIN_S, self._floor_s)
+        awaited: list[NodeId] = []
+        for majority in self._majorities:
+            members, needed = majority.outdated(outdated_s)
+            live = [node_id for node_id in members if self._swim.is_live(node_id)]
+            if needed > 0:
+                awaited += live[: needed + SPARE_MEMBERS] if is_first_try else live
+        return awaited

@@ -6,13 +6,17 @@ Members report this in the payload of their gossip acks:
     1 byte     1 while the member copies data
     4 bytes    a count that rises while its copying advances; from cluster version 2 on
 
-Probes bring in about one report a second. Code that needs them sooner *watches* the members. One timer then pings all
-members for all watchers: at once, and again after pauses that double.
+Probes bring in about one report a second. Code that needs them sooner *watches* the members that it waits for. They are
+pinged at once, and again after pauses that double.
+
+Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. Two kinds of rounds
+are outside it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions
+before it adds or removes members.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Callable, Hashable, Iterable
 from math import inf
 from typing import Literal, NamedTuple, TypeAlias
 
@@ -22,11 +26,16 @@ from zephyr.protocol.model import NO_RING, RING_VERSION_BYTES, Instant, NodeId, 
 
 ASK_ONCE_PAUSE_S = 0.5
 """Least time between two rounds that `ask_once` causes."""
+PINGS_PER_S = 200
+BURST_S = 1.0
+"""The budget of pings, and for how long a node may save it up."""
 _COUNT_BYTES = 4
 
 Watcher: TypeAlias = Literal[
-    "founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop", "restore"
+    "founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop", "restore", "settled"
 ]
+Awaited: TypeAlias = Callable[[], Iterable[NodeId]]
+"""Returns the members to ping. It is called for each round."""
 
 
 class Report(NamedTuple):
@@ -56,8 +65,15 @@ def decode_report(payload: bytes, asked_s: float) -> Report:
 class _Watch(NamedTuple):
     subject: Hashable
     since_s: float
+    asked_s: float
     pause_min_s: float
     pause_max_s: float
+    awaited: Awaited | None
+
+    @property
+    def due_s(self) -> float:
+        pause_s = min(max(self.pause_min_s, self.asked_s - self.since_s), self.pause_max_s)
+        return self.since_s if self.asked_s == -inf else self.asked_s + pause_s
 
 
 class Progress:
@@ -71,11 +87,8 @@ class Progress:
         self._watches: dict[Watcher, _Watch] = {}
         self._wanted_s = inf
         self._asked_once_s = -inf
-
-    @property
-    def report_count(self) -> int:
-        """Rises with each report that arrives."""
-        return self._swim.payload_count
+        self._paid_s = -inf
+        """Monotonic second at which the budget has covered all pings so far."""
 
     def publish(
         self, ring_version: RingVersion, *, is_copying: bool, copied: int = 0, misses_members: bool = False
@@ -101,19 +114,27 @@ class Progress:
         statuses = self._swim.statuses().items()
         return {node_id: decode_report(item.payload, item.payload_s) for node_id, item in statuses if item.is_live}
 
-    def ahead_of(self, version: RingVersion) -> list[NodeId]:
-        """Return the live members that use a newer ring."""
-        statuses = self._swim.statuses().items()
-        return [node_id for node_id, item in statuses if item.payload[:RING_VERSION_BYTES] > version and item.is_live]
+    def lagging(self, node_ids: Iterable[NodeId], version: RingVersion, *, must_have_copied: bool) -> list[NodeId]:
+        """Return the live ones of these members that have not reported this ring, or the end of their copying."""
+        return [
+            node_id
+            for node_id in node_ids
+            if self._swim.is_live(node_id)
+            and (self.report(node_id).ring_version != version or (must_have_copied and not self.has_copied(node_id)))
+        ]
 
-    def watch(self, watcher: Watcher, subject: Hashable, pause_min_s: float, pause_max_s: float, now: Instant) -> None:
-        """Keep the reports fresh until `unwatch`. A new `subject`, such as the awaited ring, starts over."""
+    def watch(
+        self, watcher: Watcher, subject: Hashable, pause_min_s: float, pause_max_s: float, now: Instant, *,
+        awaited: Awaited | None = None,
+    ) -> None:  # fmt: skip
+        """Keep the reports of the `awaited` members, or else of all, fresh until `unwatch`.
+
+        A new `subject`, such as the awaited ring, starts over.
+        """
         known = self._watches.get(watcher)
-        if known is None or known.subject != subject:
-            since_s = self._wanted_s = now.monotonic_s
-        else:
-            since_s = known.since_s
-        self._watches[watcher] = _Watch(subject, since_s, pause_min_s, pause_max_s)
+        is_new = known is None or known.subject != subject
+        since_s, asked_s = (now.monotonic_s, -inf) if known is None or is_new else (known.since_s, known.asked_s)
+        self._watches[watcher] = _Watch(subject, since_s, asked_s, pause_min_s, pause_max_s, awaited)
 
     def unwatch(self, watcher: Watcher) -> None:
         """End a watch, if there is one."""
@@ -127,17 +148,40 @@ class Progress:
 
     def deadline(self) -> float:
         """Return the monotonic second of the next round."""
-        due_s = self._wanted_s
-        for watch in self._watches.values():
-            pause_s = min(max(watch.pause_min_s, self.asked_s - watch.since_s), watch.pause_max_s)
-            due_s = min(due_s, max(watch.since_s, self.asked_s + pause_s))
+        due_s = max(self._wanted_s, self._paid_s)
+        for watcher in self._watches:
+            due_s = min(due_s, self._due_s(watcher))
         return due_s
 
+    def _due_s(self, watcher: Watcher) -> float:
+        due_s = self._watches[watcher].due_s
+        return due_s if watcher == "ownership" else max(due_s, self._paid_s)
+
     def poll(self, now: Instant) -> list[Effect]:
-        """Ping all members if a round is due."""
-        return self.ask_now(now) if now.monotonic_s >= self.deadline() else []
+        """Ping the members of all watches that are due."""
+        at_s = now.monotonic_s
+        if at_s < self.deadline():
+            return []
+        due = {watcher: watch for watcher, watch in self._watches.items() if at_s >= self._due_s(watcher)}
+        is_wanted = at_s >= max(self._wanted_s, self._paid_s)
+        narrow = {watcher: {*watch.awaited()} for watcher, watch in due.items() if watch.awaited is not None}
+        if is_wanted or len(narrow) < len(due):
+            self._pay(self._swim.size - 1, now)
+            return self.ask_now(now)
+        among: set[NodeId] = set().union(*narrow.values())
+        self._pay(len(among.difference(narrow.get("ownership", ()))), now)
+        self._note_round(due, now)
+        return self._swim.ping_all(now, among=among) if among else []
 
     def ask_now(self, now: Instant, *, silent: Iterable[NodeId] = ()) -> list[Effect]:
         """Ping all live members, and the dead ones in `silent`."""
-        self.asked_s, self._wanted_s = now.monotonic_s, inf
+        self._wanted_s = inf
+        self._note_round(self._watches, now)
         return self._swim.ping_all(now, silent=silent)
+
+    def _note_round(self, served: dict[Watcher, _Watch], now: Instant) -> None:
+        self.asked_s = now.monotonic_s
+        self._watches |= {watcher: watch._replace(asked_s=self.asked_s) for watcher, watch in served.items()}
+
+    def _pay(self, ping_count: int, now: Instant) -> None:
+        self._paid_s = max(self._paid_s, now.monotonic_s - BURST_S) + ping_count / PINGS_PER_S

@@ -5,7 +5,8 @@ combines these changes into the next record.
 
 **Turns.** Any member may propose a record. The one with the lowest id goes first, and each further member a little
 later. Two proposals do no harm, because etcd accepts one and refuses the other. Without etcd, a member uses its own
-proposal at once, and sends it to the others.
+proposal at once, and sends it to the others. In a large ring, most members share the last turn. They ask no questions
+before it, because the change is usually over by then.
 
 **Questions.** Before a silent member is removed, the proposer pings all members once more, the silent one included. The
 silent member keeps its place if it answers. If the policy requires half of the ring, half of its members must have
@@ -33,6 +34,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterable, Mapping
+from functools import partial
 from math import inf
 
 from msgspec.structs import replace
@@ -113,6 +115,8 @@ class Proposer:
         """Time of the last question to all members before a removal."""
         self._asked_about: frozenset[NodeId] = frozenset()
         """Silent members that this question was about."""
+        self._silent_s = inf
+        """Time since which there are silent members to remove."""
         self._asked_by_half = False
         """Whether this node heard half of the ring when it asked. If not, a network that works again now may have lost
         the question."""
@@ -186,6 +190,7 @@ class Proposer:
         self._founders.clear()
         self._progress.unwatch("founding")
         self._start_from(record, now)
+        self._forget_copying(record, now)
         amended = upgraded or self.orders.next_record(record, now)
         if amended is not None and self._is_my_turn((), now):  # No other member has this order.
             return amended, []
@@ -211,7 +216,7 @@ class Proposer:
         shape = agreed_shape(record, self._etcd, present) if is_open else record.shape
         is_lost = hears_half and self._etcd is not None and self._etcd.ring_version < record.version
         if not (removed or lost or joined or changed or shape != record.shape or is_lost):
-            if not self._asked_about and not self._newcomers_s and not is_over:
+            if self._silent_s == inf and not self._newcomers_s and not is_over:
                 self._wanted_s = inf
             return None, effects
         if not self._is_my_turn(record.ids, now):
@@ -230,6 +235,14 @@ class Proposer:
             self._progress.unwatch("step")
             self._ordered = {item: None for item in self._ordered if record.place(item) is not None}
             self._former = self._former.union(record.ids).intersection(self._swim.statuses())
+
+    def _forget_copying(self, record: RingRecord, now: Instant) -> None:
+        """After a change, ask the members once that were last heard to copy. The next probe may be minutes away."""
+        if record.step == "settled":
+            self._progress.watch("settled", record.version, inf, inf, now, awaited=partial(self._still_copying, record))
+
+    def _still_copying(self, record: RingRecord) -> list[NodeId]:
+        return [item for item in record.ids if self._swim.is_live(item) and not self._progress.has_copied(item)]
 
     @property
     def _number_in_etcd(self) -> int:
@@ -325,22 +338,22 @@ class Proposer:
     def _is_step_over(self, record: RingRecord, now: Instant) -> bool:
         """Return whether all members have completed a step of the change. If not, keep asking them."""
         progress, own = self._progress, self._settings.id
-        reports = progress.of_live_members()
         former = record.former.places if record.former is not None else ()
         lost = record.former.lost if record.former is not None else ()
         is_copy = record.step == "copy"
-        waits = progress.own.ring_version != record.version or (is_copy and progress.own.is_copying)
         # A member that was lost and has joined again copies its data like any other.
-        for node_id in ({place.id for place in former}.difference(lost) | {*record.ids}) - {own}:
-            if (report := reports.get(node_id)) is not None:
-                waits |= report.ring_version != record.version or (is_copy and report.is_copying)
-            else:  # The step does not wait for the dead. But a dead new owner is removed first, and never read.
-                waits |= is_copy and record.place(node_id) is not None
+        others = sorted(({place.id for place in former}.difference(lost) | {*record.ids}) - {own})
+        awaited = partial(progress.lagging, others, record.version, must_have_copied=is_copy)
+        waits = progress.own.ring_version != record.version or (is_copy and progress.own.is_copying) or bool(awaited())
+        # The step does not wait for the dead. But a dead new owner is removed first, and never read.
+        waits |= is_copy and not all(self._swim.is_live(item) for item in record.ids if item != own)
         if not waits or (not is_copy and not self._before(self._step_since_s + SWITCH_MAX_S, now)):
             progress.unwatch("step")
             return True
-        pause_s = STEP_ASK_S * (1 + 4 * sum(item < own and self._is_heard(item) for item in record.ids))
-        progress.watch("step", record.version, pause_s, pause_s, now)
+        if self._stands_by(record, self._step_since_s, now):
+            return False
+        pause_s = STEP_ASK_S * (1 + 4 * self._members_ahead(record.ids))
+        progress.watch("step", record.version, pause_s, pause_s, now, awaited=awaited)
         self._look_for_answers(progress.asked_s if self._before(progress.deadline(), now) else now.monotonic_s, now)
         return False
 
@@ -356,9 +369,12 @@ class Proposer:
         silent = [item for item in record.ids if proposals.get(item) in ("remove", "remove by any")]
         silent += [item for item in _leaving(record) if self._is_silent(item, now)]
         if not silent:
-            self._removal_asked_s, self._asked_about = -inf, frozenset()
+            self._removal_asked_s, self._asked_about, self._silent_s = -inf, frozenset(), inf
             return willing, [], []
         self._wanted_s = min(self._wanted_s, now.monotonic_s)
+        self._silent_s = min(self._silent_s, now.monotonic_s)
+        if self._stands_by(record, self._silent_s, now):
+            return willing, [], []
         has_half = self._asked_by_half and self._has_half_answered(record, self._removal_asked_s)
         is_open = not has_half or not self._asked_about.issuperset(silent)
         if is_open and not self._before(self._removal_asked_s + ASK_AGAIN_S, now):
@@ -395,18 +411,25 @@ class Proposer:
         if not newcomers:
             self._addition_asked_s = -inf
             return [], []
+        first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
+        if self._stands_by(record, first_s, now):
+            return [], []
         effects: list[Effect] = []
         if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
             self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
-        first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
         pause_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S
-        is_tried = all(item in connected for item in newcomers)
-        if self._before(min(first_s + JOIN_WAIT_MAX_S, last_s + pause_s if is_tried else inf), now):
+        is_complete = all(item in connected for item in newcomers) and not (pause_s and self._is_any_arriving(record))
+        if self._before(min(first_s + JOIN_WAIT_MAX_S, last_s + pause_s if is_complete else inf), now):
             return [], effects
         if self._has_half_answered(record, self._addition_asked_s):
             return [present[item] for item in newcomers], effects
         self._look_for_answers(self._addition_asked_s, now)
         return [], effects
+
+    def _is_any_arriving(self, record: RingRecord) -> bool:
+        """Return whether a node is about to join: it is registered, but gossip has not met it yet."""
+        registrations = () if self._etcd is None else self._etcd.registrations
+        return any(record.place(item) is None and self._swim.status(item) is None for item in registrations)
 
     def _changed(self, record: RingRecord, present: Mapping[NodeId, Member]) -> list[Place]:
         """Return new places for the members with a changed weight or zone."""
@@ -456,11 +479,23 @@ class Proposer:
         """Look again when twice as much time has passed since the question, as most answers take less than 1 ms."""
         self._before(now.monotonic_s + max(LOOK_FIRST_S, now.monotonic_s - asked_s), now)
 
+    def _members_ahead(self, ids: Iterable[NodeId]) -> int:
+        """Return the number of members whose turn comes before this one's."""
+        return sum(item < self._settings.id and self._is_heard(item) for item in ids)
+
+    def _stands_by(self, record: RingRecord, since_s: float, now: Instant) -> bool:
+        """Return whether this member leaves the questions about a change to those ahead of it, for now."""
+        is_last = not self._is_own_affair and self._members_ahead(record.ids) * TURN_S >= TURN_MAX_S
+        return is_last and self._before(since_s + TURN_MAX_S, now)
+
+    @property
+    def _is_own_affair(self) -> bool:
+        return bool(self._ordered or self.orders or self._swim.member.state == "leaving")
+
     def _is_my_turn(self, ids: Iterable[NodeId], now: Instant) -> bool:
         """Return whether it is this member's turn to propose the wanted change."""
         self._wanted_s = min(self._wanted_s, now.monotonic_s)
-        is_own_affair = self._ordered or self.orders or self._swim.member.state == "leaving"
-        before = 0 if is_own_affair else sum(item < self._settings.id and self._is_heard(item) for item in ids)
+        before = 0 if self._is_own_affair else self._members_ahead(ids)
         turn_s = self._wanted_s + min(before * TURN_S, TURN_MAX_S)
         if self._before(max(turn_s, self._proposed_s + RETRY_S), now):
             return False

@@ -40,6 +40,7 @@ from zephyr.protocol.events import (
     PeerDisconnected,
     PeerRefused,
     SeedsResolved,
+    SendDatagram,
     Started,
     StateFound,
     Stop,
@@ -89,7 +90,8 @@ class ControlPlane:
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
-        self._ring_reports_seen = 0
+        self._has_new_reports = False
+        """Whether a member has reported something new since the last `poll`."""
         self._received_records: list[RingRecord] = []
         """Records that peers have sent since the last event."""
 
@@ -133,7 +135,7 @@ class ControlPlane:
 
     def deadline(self) -> float:
         """Return the monotonic second at which a part of the control plane has work."""
-        if self._received_records:
+        if self._received_records or self._has_new_reports:
             return -inf
         return min(
             inf if self.etcd is None else self.etcd.deadline(),
@@ -141,13 +143,31 @@ class ControlPlane:
             self.cluster.deadline(),
             self.cluster.proposer.orders.deadline(),
             self.cluster.progress.deadline(),
+            self.ownership.deadline(),
             self.trust.deadline(),
         )
 
-    def notice_pause(self, now: Instant) -> None:
-        """Distrust what etcd said before a pause of this process."""
-        if self.ownership.was_paused(now) and self.etcd is not None:
+    def notice_pause(self, now: Instant) -> bool:
+        """Return whether this process was paused, and if so, distrust what etcd said before."""
+        was_paused = self.ownership.was_paused(now)
+        if was_paused and self.etcd is not None:
             self.etcd.verify(now)
+        return was_paused
+
+    def take_reports(self) -> None:
+        """Follow the acks that have arrived. One that only repeats a member's report leaves `poll` no work."""
+        for node_id, has_changed in self.swim.take_reporters().items():
+            self.ownership.on_report(node_id)
+            is_ahead = self.cluster.progress.report(node_id).ring_version > version_of(self.cluster.record)
+            if is_ahead:
+                self.exchange.ask(node_id)
+            self._has_new_reports = self._has_new_reports or has_changed or is_ahead
+
+    def has_news_of_members(self, effects: list[Effect]) -> bool:
+        """Return whether gossip has done more than to answer a packet with these effects."""
+        if self.swim.change_count != self._changes_seen[0]:
+            return True
+        return any(type(effect) is not SendDatagram for effect in effects)
 
     def _on_started(self, _event: Started, now: Instant) -> list[Effect]:
         effects = self.swim.start(now)
@@ -207,17 +227,13 @@ class ControlPlane:
 
     def poll(self, now: Instant) -> list[Effect]:
         """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
+        self._has_new_reports = False
         if (stop := self._reason_to_exit()) is not None:
             return [stop]
         effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
         for told in self._received_records:
             effects += self._learn_from_peer(told, now)
         self._received_records.clear()
-        progress = self.cluster.progress
-        if self._ring_reports_seen != progress.report_count:
-            self._ring_reports_seen = progress.report_count
-            for node_id in progress.ahead_of(version_of(self.cluster.record)):
-                self.exchange.ask(node_id)
         effects += self.exchange.poll(self.links.connected, now)
         if self.etcd is not None:
             effects += self.etcd.announce(self.swim.member, now, self.swim.duplicates.silent_lives)

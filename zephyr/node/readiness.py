@@ -16,6 +16,7 @@ that starts one node after the other would otherwise never start the rest.
 
 from __future__ import annotations
 
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -82,7 +83,10 @@ class Readiness:
         if self._has_settled:
             return
         if self._waits_for_others(view, now):
-            self._cluster.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, LOOK_AROUND_MAX_S, now)
+            awaited = partial(self._copying, view)
+            self._cluster.progress.watch(
+                "readiness", None, LOOK_AROUND_FIRST_S, LOOK_AROUND_MAX_S, now, awaited=awaited
+            )
         else:
             self._cluster.progress.unwatch("readiness")
 
@@ -161,12 +165,7 @@ class Readiness:
 
     def _copying(self, view: ClusterView) -> list[NodeId]:
         """Return the live members of the ring that have not yet reported that they hold all their data."""
-        members = self._cluster.progress.of_live_members()
-        return [
-            node_id
-            for node_id in view.owners
-            if node_id in members and (members[node_id].is_copying or members[node_id].ring_version != view.version)
-        ]
+        return self._cluster.progress.lagging(view.owners, view.version, must_have_copied=True)
 
 
 def _awaits_place(node_id: NodeId, view: ClusterView) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from math import inf
+from typing import Final
 
 from zephyr.config import Settings
 from zephyr.node.ring_installer import Installed
@@ -33,9 +34,14 @@ from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.restore import Restore
 from zephyr.replication.repair.retention.use_reports import UseReports
 from zephyr.replication.repair.transfer import TransferContext
+from zephyr.resources.scheduler import Kind
+from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.ring import Ring
 from zephyr.ring.slots import key_slot
 from zephyr.ring.transition import SurvivingRing
+
+SLICES_WORK: Final = SLICE_WORK // 4
+"""What a slice of the scan, of the audit or of the departed slots costs."""
 
 
 class Repair:
@@ -43,6 +49,7 @@ class Repair:
 
     def __init__(self, settings: Settings, ring: Ring, transfers: TransferContext, now: Instant) -> None:
         self._own_id = settings.id
+        self._share = transfers.store.scheduler.shares[Kind.RING_CHANGES]
         self._saves = bool(settings.state_dir)
         write_quorum = partial(settings.quorum, settings.write_quorum)
         self.rebalancing = Rebalancing(
@@ -89,14 +96,23 @@ class Repair:
         """Whether fetching must wait. The next ring must not, because it may remove an owner that does not answer."""
         return self.restore.is_checking and not self.rebalancing.holds_up_next_ring
 
+    @property
+    def has_slices(self) -> bool:
+        """Whether slots are left to scan, to audit or to drop. `poll` needs time for that."""
+        return self._is_scanning or self._is_auditing or self.departed.deadline() == -inf
+
+    @property
+    def _is_scanning(self) -> bool:
+        return self.rebalancing.is_scanning and not self._checks_file
+
     def deadline(self) -> float:
-        """Return the monotonic second at which `poll` has work."""
+        """Return the monotonic second at which `poll` has other work."""
+        fetching_s = inf if self.rebalancing.is_scanning else self.rebalancing.deadline()
         return min(
-            self.restore.deadline() if self._checks_file else self.rebalancing.deadline(),
+            self.restore.deadline() if self._checks_file else fetching_s,
             self.anti_entropy.deadline(),
-            self.departed.deadline(),
             self._use_reports.deadline(),
-            -inf if self._is_auditing else self.audit.log.deadline(),
+            self.audit.log.deadline(),
         )
 
     def ring_changed(
@@ -114,9 +130,11 @@ class Repair:
         if not self.rebalancing.census.is_running:  # Otherwise, a flapping connection would never let it end.
             self.rebalancing.holders.doubt()
 
-    def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
-        """Do one slice of each kind of work."""
-        self.audit.copies.forget(self.departed.poll(ring))
+    def poll(self, ring: Ring, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
+        """Send the calls that are due. With `has_time`, also do one slice of each kind of work."""
+        if has_time and self.has_slices:
+            self._share.spend(SLICES_WORK)
+            self.audit.copies.forget(self.departed.poll(ring))
         self.rebalancing.follow_bodies()
         effects: list[Effect] = []
         was_done = self.rebalancing.is_done
@@ -126,7 +144,7 @@ class Repair:
         if self._checks_file:
             effects = self.restore.poll(living, now)
         elif self.rebalancing.is_copying or self.rebalancing.census.is_running:
-            effects = self.rebalancing.poll(living, now)
+            effects = self.rebalancing.poll(living, now) if has_time or not self.rebalancing.is_scanning else []
             if self.rebalancing.is_done and not was_done:
                 text = f"{self.rebalancing.transfers.records_taken} records fetched since the start"
                 if left_out := self.rebalancing.transfers.left_out:
@@ -134,17 +152,17 @@ class Repair:
                 effects.append(note(now, "in-sync", "", text, source="repair"))
         else:
             self.rebalancing.holders.rest()
-        effects += self._poll_audit(living, now)
+        effects += self._poll_audit(living, now, has_time=has_time)
         return effects + self.anti_entropy.poll(living, now) + self._use_reports.poll(living, now)
 
-    def _poll_audit(self, living: dict[NodeId, bool], now: Instant) -> list[Effect]:
+    def _poll_audit(self, living: dict[NodeId, bool], now: Instant, *, has_time: bool) -> list[Effect]:
         audit, rebalancing, restore = self.audit, self.rebalancing, self.restore
         audit.copies.is_file_intact = not (restore.pages_left or restore.is_waiting or restore.unconfirmed)
         if not rebalancing.awaits_bodies:
             audit.resume()
         # A node that saves counts nobody as living, and gives up its sources.
         may_judge = audit.has_work and self._own_id in living and not (rebalancing.is_scanning or restore.is_checking)
-        if may_judge:
+        if may_judge and has_time:
             audit.poll({key_slot(key) for key in rebalancing.missing_bodies()}, now)
         self._is_auditing = may_judge and audit.has_work
         audit.correct_reports(now)

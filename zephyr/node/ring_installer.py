@@ -7,15 +7,20 @@ admin endpoints show the previous view.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from math import inf
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from zephyr.config import Settings
 from zephyr.protocol.model import (
     ClusterView,
 )
+from zephyr.resources.scheduler import Share
+from zephyr.resources.slices import SLICE_WORK
 from zephyr.ring.record import ClusterShape, Place, RingRecord
 from zephyr.ring.ring import Ring, RingBuilder, RingMember, build_ring
+
+STEP_WORK: Final = SLICE_WORK // 10
+STEPS_MAX: Final = 3
+"""A step of a builder takes about 1 ms. Slices are short, because all nodes build at the same time."""
 
 
 class Installed(NamedTuple):
@@ -49,9 +54,15 @@ class RingInstaller:
         self._built: list[Ring] = []
         """The rings of the current record. The next step of a ring change needs the same ones."""
 
-    def deadline(self) -> float:
-        """Return the monotonic second at which `build` has work."""
-        return inf if self._next is None else -inf
+    @property
+    def is_building(self) -> bool:
+        """Whether `build` has work."""
+        return self._next is not None and not self._complete_rings()
+
+    def _complete_rings(self) -> list[Ring]:
+        """Return the rings of the next record, once all are complete."""
+        rings = [builder.complete for builder in self._next.builders] if self._next is not None else []
+        return [ring for ring in rings if ring is not None] if None not in rings else []
 
     def offer(self, record: RingRecord | None, view: ClusterView) -> None:
         """Use a view at once if it belongs to the ring in use, and otherwise when its ring is built."""
@@ -67,20 +78,27 @@ class RingInstaller:
             for builder in self._next.builders:
                 builder.reuse(self._built)
 
-    def build(self, may_install: Callable[[Ring], bool]) -> Installed | None:
-        """Build one slice of the next ring, and install it if it is complete and `may_install` agrees."""
-        if self._next is None:
+    def build(self, share: Share) -> None:
+        """Build one slice of the next ring."""
+        steps = 0
+        for builder in self._next.builders if self._next is not None else ():
+            while builder.complete is None and steps < STEPS_MAX:
+                steps += 1
+                if (ring := builder.step()) is not None:
+                    ring.fill()
+        share.spend(steps * STEP_WORK)
+
+    def may_install(self, is_ready_for: Callable[[Ring], bool]) -> bool:
+        """Return whether the next ring is complete, and `is_ready_for` agrees."""
+        rings = self._complete_rings()
+        return bool(rings) and is_ready_for(rings[0])
+
+    def install(self, is_ready_for: Callable[[Ring], bool]) -> Installed | None:
+        """Use the next ring if `may_install` says so."""
+        if self._next is None or not self.may_install(is_ready_for):
             return None
-        record, view, builders = self._next
-        rings: list[Ring] = []
-        for builder in builders:
-            built = builder.step()
-            if built is None or not built.fill():
-                return None
-            rings.append(built)
+        record, view, rings = self._next.record, self._next.view, self._complete_rings()
         ring, former = rings[0], rings[1] if record.former is not None else None
-        if not may_install(ring):
-            return None
         installed = Installed(record, ring, former, not ring.has_owners_of(self.ring), self.record)
         self.change_count += installed.has_new_owners
         self.record, self.ring, self.view, self._next = record, ring, view, None

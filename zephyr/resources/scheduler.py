@@ -50,6 +50,7 @@ class Kind(Enum):
     MESSAGES = "deliveries to subscribers"
     CENSUS = "questions about subscribers"
     INVALIDATIONS = "the lines of journals, and the copies of tracking clients that must go"
+    RING_CHANGES = "building a ring, and finding the slots that a node gains, must audit or can drop"
 
 
 class Task:

@@ -246,6 +246,11 @@ class Ring:
         self._cursor = stop
         return stop == SLOTS
 
+    @property
+    def is_filled(self) -> bool:
+        """Whether `fill` has returned True."""
+        return self._cursor == SLOTS
+
     def has_owners_of(self, other: Ring) -> bool:
         """Return whether each slot has the same owners in both rings, from the same members, weights and numbers."""
         return self._table is other._table
@@ -301,6 +306,11 @@ class RingBuilder:
         self._table = _tables.get(self._placement)
         self._ring: Ring | None = None
         self._change: _Change | None = None
+
+    @property
+    def complete(self) -> Ring | None:
+        """The ring, once it is built and `Ring.fill` has returned True."""
+        return self._ring if self._ring is not None and self._ring.is_filled else None
 
     def reuse(self, rings: Iterable[Ring]) -> None:
         """Skip the work if one of these rings is the wanted one, or else derive it from the most similar one.
