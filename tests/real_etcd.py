@@ -9,14 +9,18 @@ from __future__ import annotations
 import asyncio
 import os
 import subprocess
+import tempfile
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import NoReturn
 
 import grpc
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from skips import skip_outside_ci
-from waiting import WAIT_MAX_S
+from waiting import WAIT_MAX_S, until
 
-from zephyr.local.etcd import EmbeddedEtcd, find_program
+from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port
+from zephyr.system.children import die_with_parent
 
 ETCD, ETCDCTL = find_program("etcd"), find_program("etcdctl")
 WATCH_CHANGES_HELD, WATCH_CHANGE_BYTES = 400, 64 << 10
@@ -50,6 +54,30 @@ async def etcdctl(etcd: EmbeddedEtcd, *words: str) -> str:
         subprocess.run, command, check=True, capture_output=True, text=True, env={"ETCDCTL_API": "3"}
     )
     return done.stdout
+
+
+@asynccontextmanager
+async def grpc_proxy(etcd: EmbeddedEtcd) -> AsyncIterator[str]:
+    """Run `etcd grpc-proxy` in front of an etcd. Yield its address once it listens."""
+    port = free_port()
+
+    async def listens() -> bool:
+        try:
+            _, writer = await asyncio.open_connection("127.0.0.1", port)
+        except OSError:
+            return False
+        writer.close()
+        return True
+
+    with tempfile.TemporaryDirectory() as data:
+        flags = (f"--endpoints={etcd.endpoint}", f"--listen-addr=127.0.0.1:{port}", f"--data-dir={data}")
+        proxy = await asyncio.create_subprocess_exec(ETCD, "grpc-proxy", "start", *flags, preexec_fn=die_with_parent)
+        try:
+            await until(listens)
+            yield f"127.0.0.1:{port}"
+        finally:
+            proxy.kill()
+            await proxy.wait()
 
 
 def revoke_behind_a_full_watch(etcd: EmbeddedEtcd, watched_key: bytes, lease: int) -> int:

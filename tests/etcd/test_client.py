@@ -115,6 +115,20 @@ async def test_each_call_is_answered_by_its_own_event(dialogue):
     assert (await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)).pairs == ()
 
 
+@pytest.mark.slow
+async def test_a_lease_is_renewed_through_the_grpc_proxy_until_it_is_gone(etcd):
+    async with real_etcd.grpc_proxy(etcd) as proxy:
+        dialogue = Dialogue(proxy)
+        try:
+            lease_id = (await dialogue.ask(GrantLease(300), LeaseGranted)).lease_id
+            for _ in range(4):
+                assert (await dialogue.ask(KeepLeaseAlive(lease_id), LeaseKeptAlive)).ttl_s == 300
+            await dialogue.ask(RevokeLease(lease_id), LeaseRevoked)
+            assert (await dialogue.ask(KeepLeaseAlive(lease_id), LeaseKeptAlive)).ttl_s <= 0
+        finally:
+            await dialogue.client.close()
+
+
 async def test_a_lease_that_is_gone_is_reported_as_such(dialogue):
     assert (await dialogue.ask(KeepLeaseAlive(12345), LeaseKeptAlive)).ttl_s == 0
     assert await dialogue.ask(RevokeLease(12345), LeaseRevoked) == LeaseRevoked(12345)

@@ -28,7 +28,7 @@ import contextlib
 import os
 import random
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeAlias, TypeVar, get_args
@@ -404,13 +404,18 @@ class EtcdClient:
     async def _keep_alive(self, channel: grpc.aio.Channel, options: dict[str, Any], lease_id: int) -> int:
         """Renew the lease once, and return its time to live: 0 for an unknown lease.
 
-        etcd has only a stream for this purpose. The client sends one request on it and reads one answer.
+        etcd has only a stream for this purpose. The client closes it after the answer, and neither sooner nor later.
+        etcd's gRPC proxy drops the answer on a half-closed stream, and renews the lease by itself on an open one.
         """
-
-        async def one() -> AsyncIterator[Any]:
-            yield messages.LeaseKeepAliveRequest(ID=lease_id)
-
-        answer = await stubs.LeaseStub(channel).LeaseKeepAlive(one(), **options).read()
+        call = stubs.LeaseStub(channel).LeaseKeepAlive(**options)
+        try:
+            with contextlib.suppress(asyncio.InvalidStateError):  # The call has ended, and `read` tells why.
+                await call.write(messages.LeaseKeepAliveRequest(ID=lease_id))
+            answer = await call.read()
+            await call.done_writing()
+            await call.code()  # etcd's metrics count a cancelled stream as a failed request.
+        finally:
+            call.cancel()
         if answer is grpc.aio.EOF:
             raise EtcdError("etcd ended the keep-alive without an answer")
         return int(answer.TTL)
