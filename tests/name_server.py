@@ -11,8 +11,10 @@ from typing import cast
 
 import aiodns
 
+from zephyr.system import dns
+
 A, AAAA, SRV = 1, 28, 33
-NXDOMAIN = 3
+SERVFAIL, NXDOMAIN, REFUSED = 2, 3, 5
 TTL_S = 600
 """The TTL that Docker's DNS gives for the services of Compose."""
 
@@ -24,6 +26,8 @@ class NameServer(asyncio.DatagramProtocol):
         self.records: dict[tuple[str, int], list[bytes]] = {}
         self.queries: list[tuple[str, int]] = []
         self.is_silent = False
+        self.failure = 0
+        """The error code of all answers, if any."""
         self.unanswered: set[str] = set()
         """Names that get no answer, as when the server forwards them to one that is down."""
         self.ndots = 1
@@ -62,9 +66,9 @@ class NameServer(asyncio.DatagramProtocol):
         self.queries.append((name, kind))
         if self.is_silent or name in self.unanswered:
             return
-        answers = self.records.get((name, kind), [])
+        answers = [] if self.failure else self.records.get((name, kind), [])
         known = any(name == known_name for known_name, _kind in self.records)
-        flags = 0x8180 | (0 if known else NXDOMAIN)
+        flags = 0x8180 | (self.failure or (0 if known else NXDOMAIN))
         body = b"".join(struct.pack(">HHHIH", 0xC00C, kind, 1, TTL_S, len(answer)) + answer for answer in answers)
         self.transport.sendto(data[:2] + struct.pack(">HHHHH", flags, 1, len(answers), 0, 0) + question + body, addr)
 
@@ -82,3 +86,4 @@ async def name_server() -> AsyncIterator[NameServer]:
         yield server
     finally:
         transport.close()
+        dns._last_answers.clear()  # The next test may use the same names.

@@ -1,9 +1,10 @@
 """The adapter to etcd against a real etcd."""
 
 import asyncio
+import contextlib
 import dataclasses
 import random
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import grpc
 import pytest
@@ -11,7 +12,7 @@ import real_etcd
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
 from msgspec.structs import replace
-from name_server import A, name_server
+from name_server import A, NameServer, name_server
 from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.config import Settings
@@ -38,6 +39,7 @@ from zephyr.protocol.events import (
     WatchKeys,
 )
 from zephyr.system.clock import monotonic_s
+from zephyr.system.dns import Resolver
 
 KEYS = Keyspace("dev")
 KEY = KEYS.member("n1")
@@ -46,10 +48,13 @@ KEY = KEYS.member("n1")
 class Dialogue:
     """A client, and its answers in order."""
 
-    def __init__(self, *endpoints: str, **settings: object):
+    def __init__(self, *endpoints: str, server: NameServer | None = None, **settings: object):
         self.events: asyncio.Queue = asyncio.Queue()
         changed = Settings(**{"id": "n1", "etcd": endpoints, "etcd_timeout": WAIT_MAX_S, **settings})
-        self.client = EtcdClient(changed, KEYS.range_start, KEYS.range_end, self.events.put_nowait, random.Random(1))
+        self.client = EtcdClient(
+            changed, KEYS.range_start, KEYS.range_end, self.events.put_nowait, random.Random(1),
+            resolver=server and Resolver(server.make_resolver),
+        )  # fmt: skip
 
     async def next(self, kind: type):
         """Return the next event, which must be of this kind."""
@@ -79,6 +84,7 @@ def patient_connections(monkeypatch):
     """A busy etcd may take more than `CONNECT_TIME_MS` to greet a new connection."""
     options = dict(_CHANNEL_OPTIONS) | {"grpc.min_reconnect_backoff_ms": int(1000 * NEVER_S)}
     monkeypatch.setattr("zephyr.etcd.client._CHANNEL_OPTIONS", tuple(options.items()))
+    monkeypatch.setattr("zephyr.system.dns.PATIENCE_S", NEVER_S)
 
 
 @pytest.fixture
@@ -447,17 +453,15 @@ async def test_an_etcd_that_is_out_of_space_refuses_writes_and_nothing_else(etcd
     await dialogue.ask(GrantLease(30), LeaseGranted)
 
 
-def named(etcd: EmbeddedEtcd, server) -> str:
-    """Return the endpoint `etcd.test`, as gRPC takes one that is to be looked up at a certain name server."""
-    host, port = server.transport.get_extra_info("sockname")
-    return f"dns://{host}:{port}/etcd.test:{etcd.endpoint.rpartition(':')[2]}"
+def named(etcd: EmbeddedEtcd) -> str:
+    return f"etcd.test:{etcd.endpoint.rpartition(':')[2]}"
 
 
 @pytest.mark.slow
 async def test_an_etcd_that_returns_at_another_address_is_found(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
-        dialogue = Dialogue(named(etcd, server))
+        dialogue = Dialogue(named(etcd), server=server)
         try:
             await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
             await etcd.kill()
@@ -470,15 +474,15 @@ async def test_an_etcd_that_returns_at_another_address_is_found(etcd):
             await dialogue.client.close()
 
 
-async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd):
-    # gRPC itself would wait longer after each failure, for two minutes in the end.
+async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd, monkeypatch):
+    monkeypatch.setattr(EtcdClient, "_survey", AsyncMock())  # A call would share the lookup of a survey.
     async with name_server() as server:
-        dialogue = Dialogue(named(etcd, server))
+        dialogue = Dialogue(named(etcd), server=server)
         try:
             for _ in range(5):
                 server.queries.clear()
                 failed = await dialogue.ask(ReadSnapshot(), EtcdCallFailed)
-                assert failed.reason.endswith(": Domain name not found")
+                assert failed.reason.endswith(": no address of etcd.test, domain name not found")
                 assert ("etcd.test", A) in server.queries
             server.set("etcd.test", etcd.host)
             await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
@@ -487,10 +491,33 @@ async def test_a_name_without_an_address_is_looked_up_for_each_call(etcd):
 
 
 @pytest.mark.slow
+async def test_while_dns_is_silent_tls_checks_the_name_at_its_last_address(tmp_path, monkeypatch):
+    authority, ca, pem = trustme.CA(), str(tmp_path / "ca.pem"), str(tmp_path / "etcd.pem")
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("etcd.test", "127.0.0.1").private_key_and_cert_chain_pem.write_to_path(pem)
+    etcd = EmbeddedEtcd(scheme="https", arguments=("--cert-file", pem, "--key-file", pem))
+    async with name_server() as server, contextlib.AsyncExitStack() as stack:
+        stack.push_async_callback(etcd.close)
+        await etcd.start()
+        server.set("etcd.test", "::1", etcd.host)  # Nothing listens at the first one.
+        server.set("other.test", etcd.host)
+        right, wrong = (Dialogue(f"{name}.test:{etcd._port}", server=server, etcd_ca=ca) for name in ("etcd", "other"))
+        stack.push_async_callback(right.client.close)
+        stack.push_async_callback(wrong.client.close)
+        await right.until_answered()
+        assert "another host" in (await wrong.ask(ReadSnapshot(), EtcdCallFailed)).reason
+        server.is_silent = True
+        monkeypatch.setattr("zephyr.system.dns.PATIENCE_S", 0.0)
+        right.client._reconnect(named(etcd), "as after a failure")
+        await right.ask(ReadSnapshot(), EtcdSnapshotRead)
+        assert "another host" in (await wrong.ask(ReadSnapshot(), EtcdCallFailed)).reason
+
+
+@pytest.mark.slow
 async def test_an_address_that_has_gone_silent_is_left_after_one_call_by_the_watch_too(etcd):
     async with name_server() as server:
         server.set("etcd.test", etcd.host)
-        dialogue = Dialogue(named(etcd, server), etcd_follow="off")  # The other etcd stands in for a member.
+        dialogue = Dialogue(named(etcd), server=server, etcd_follow="off")  # The other etcd stands in for a member.
         other = EmbeddedEtcd()
         other.host, other._port = "127.0.0.2", etcd._port
         try:

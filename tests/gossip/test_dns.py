@@ -5,11 +5,19 @@ import asyncio
 import aiodns
 import pytest
 import uvloop
-from name_server import SRV, name_server
+from name_server import REFUSED, SERVFAIL, SRV, name_server
 from waiting import NEVER_S, WAIT_MAX_S, until
 
 from zephyr.system import dns
 from zephyr.system.dns import SEED_ADDRESSES_MAX, SRV_TARGETS_MAX, Resolver, resolve_seeds
+
+FORMS = ["there.test:7946", "dns:there.test:7946", "srv:_there._udp.test"]
+
+
+@pytest.fixture(autouse=True)
+def patient_lookups(monkeypatch):
+    """On a busy machine, the last answer would stand in for a name server that works."""
+    monkeypatch.setattr(dns, "PATIENCE_S", NEVER_S)
 
 
 async def test_a_literal_stands_for_itself_and_asks_nobody():
@@ -152,6 +160,76 @@ async def test_an_answer_is_not_remembered_for_as_long_as_its_server_says(seed):
         assert (await resolve_seeds([seed], resolver)).addresses == ("192.0.2.1:7946",)
         server.set("moved.test", "192.0.2.2")
         assert (await resolve_seeds([seed], resolver)).addresses == ("192.0.2.2:7946",)
+
+
+def place(server, host):
+    server.set("there.test", host)
+    server.set_services("_there._udp.test", (1, 1, 7946, "there.test"))
+
+
+@pytest.mark.parametrize("seed", FORMS)
+@pytest.mark.parametrize("failure", [0, SERVFAIL, REFUSED], ids=["silent", "failing", "refusing"])
+async def test_the_last_answer_of_any_resolver_stands_in_until_dns_is_back(seed, failure, monkeypatch):
+    async with name_server() as server:
+        place(server, "192.0.2.1")
+        await resolve_seeds([seed], Resolver(server.make_resolver))
+        place(server, "192.0.2.2")
+        server.is_silent, server.failure = not failure, failure
+        resolver = Resolver(server.make_resolver)
+        with monkeypatch.context() as patch:
+            patch.setattr(dns, "PATIENCE_S", NEVER_S if failure else 0.0)
+            assert (await resolve_seeds([seed], resolver)).addresses == ("192.0.2.1:7946",)
+        await resolver.close()
+        server.is_silent, server.failure = False, 0
+        assert (await resolve_seeds([seed], resolver)).addresses == ("192.0.2.2:7946",)
+
+
+@pytest.mark.parametrize("seed", FORMS)
+async def test_a_name_that_dns_has_denied_has_no_last_answer(seed):
+    async with name_server() as server:
+        resolver = Resolver(server.make_resolver)
+        place(server, "192.0.2.1")
+        await resolve_seeds([seed], resolver)
+        server.records.clear()
+        for server.failure in (0, SERVFAIL):
+            assert (await resolve_seeds([seed], resolver)).addresses == ()
+
+
+async def test_an_answer_that_comes_too_late_for_its_caller_serves_the_next_one(monkeypatch):
+    monkeypatch.setattr(dns, "PATIENCE_S", 0.0)
+    async with name_server() as server:
+        resolver = Resolver(server.make_resolver)
+        place(server, "192.0.2.1")
+        await resolver.addresses("there.test")
+        place(server, "192.0.2.2")
+        assert await resolver.addresses("there.test") == ["192.0.2.1"]
+        await until(lambda: not resolver._lookups)
+        server.is_silent = True
+        assert await resolver.addresses("there.test") == ["192.0.2.2"]
+        await resolver.close()
+
+
+async def test_a_lookup_that_hangs_keeps_no_other_answer_in_a_cache():
+    async with name_server() as server:
+        resolver = Resolver(server.make_resolver)
+        server.unanswered = {"slow.test"}
+        slow = asyncio.create_task(resolver_failures("slow.test:1", resolver))
+        await until(lambda: server.queries)
+        for host in ("192.0.2.1", "192.0.2.2"):
+            place(server, host)
+            assert await resolver.addresses("there.test") == [host]
+        await resolver.close()
+        await slow
+
+
+async def test_the_last_answers_have_a_bound(monkeypatch):
+    monkeypatch.setattr(dns, "LAST_ANSWERS_MAX", 2)
+    monkeypatch.setattr(dns, "_last_answers", {})
+    async with name_server() as server:
+        for name in ("a.test", "b.test", "a.test", "c.test"):
+            server.set(name, "192.0.2.1")
+            await Resolver(server.make_resolver).addresses(name)
+        assert [name for _, name in dns._last_answers] == ["a.test", "c.test"]
 
 
 async def test_a_silent_server_is_waited_for_no_longer_than_the_bound(monkeypatch):

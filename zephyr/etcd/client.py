@@ -5,8 +5,9 @@ makes no decisions: `zephyr.etcd.lease` decides when to call and what an answer 
 
 All calls and the watch share one connection to one endpoint. The client never uses a failed connection again. The next
 connection goes to the next endpoint, and looks up its address again. The client therefore finds an etcd that has moved,
-and never waits for gRPC's back-off. A call that is safe to repeat gets a second try at the next endpoint, within the
-same deadline.
+and never waits for gRPC's back-off. Names are looked up by `zephyr.system.dns`, because gRPC's own resolver finds
+nothing while DNS is silent. A call that is safe to repeat gets a second try at the next endpoint, within the same
+deadline.
 
 `zephyr.etcd._endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
 neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses.
@@ -28,7 +29,7 @@ import contextlib
 import os
 import random
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Coroutine, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, TypeAlias, TypeVar, get_args
@@ -44,7 +45,7 @@ import structlog
 from etcd3.etcdrpc import rpc_pb2 as messages
 from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
-from zephyr.config import Settings
+from zephyr.config import Settings, format_address, parse_address
 from zephyr.errors import EtcdError
 from zephyr.etcd._endpoints import NAMELESS, Endpoints
 from zephyr.etcd.tls import Certificates
@@ -71,6 +72,8 @@ from zephyr.protocol.events import (
     WatchKeys,
 )
 from zephyr.system.clock import monotonic_s
+from zephyr.system.dns import Resolver, is_literal
+from zephyr.system.errors import error_name
 from zephyr.system.tasks import Tasks, spawn
 
 KEYS_MAX = 4096
@@ -136,7 +139,8 @@ _CHANNEL_OPTIONS = (
 @dataclass(slots=True)
 class _Connection:
     address: str
-    channel: grpc.aio.Channel
+    channel: grpc.aio.Channel | None = None
+    """None until the first call. It closes when nothing refers to it any more."""
     cluster_id: int | None = None
     """The cluster that answers. None until the connection may be used."""
 
@@ -151,6 +155,8 @@ class EtcdClient:
         range_end: bytes,
         emit: Callable[[EtcdEvent], None],
         rng: random.Random,
+        *,
+        resolver: Resolver | None = None,
     ) -> None:
         """Read the certificates. Raises ConfigError when a file cannot be read."""
         self._settings = settings
@@ -158,12 +164,13 @@ class EtcdClient:
         self._range_end = range_end
         self._emit = emit
         self._rng = rng
+        self._resolver = resolver or Resolver()
         self._certificates = Certificates(settings) if settings.etcd_tls else None
         self._counts: Counter[tuple[str, str]] = Counter()
         self._sums_s: defaultdict[tuple[str, str], float] = defaultdict(float)
         """Finished calls, and their total time, by (call, result)."""
         self.endpoints = Endpoints(settings, rng.randrange(len(settings.etcd)))
-        self._connection = self._connect(self.endpoints.usable[0])
+        self._connection = _Connection(self.endpoints.usable[0])
         self._survey_wanted = asyncio.Event()
         self._token = ""
         self._authentication: asyncio.Task[None] | None = None
@@ -209,24 +216,40 @@ class EtcdClient:
             self._authentication.cancel()
             awaited.append(self._authentication)
         await asyncio.gather(*awaited, return_exceptions=True)
-        await self._connection.channel.close()
+        await self._resolver.close()
+        if self._connection.channel is not None:
+            await self._connection.channel.close()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return spawn(asyncio.get_running_loop(), work, self._tasks)
 
     # --- the connection -------------------------------------------------------------------------------
 
-    def _connect(self, address: str) -> _Connection:
-        """Return a new connection. It connects at its first call, and closes when nothing refers to it any more."""
+    async def _open(self, address: str, deadline_s: float) -> grpc.aio.Channel:
+        """Return a new channel, which connects at its first call."""
+        host, port = parse_address(address)
+        target, options = address, [*_CHANNEL_OPTIONS]
+        if not is_literal(host):
+            try:
+                async with asyncio.timeout(deadline_s - monotonic_s()):
+                    target = _target(await self._resolver.addresses(host), port)
+            except TimeoutError:
+                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "no answer from DNS in time") from None
+            except OSError as error:
+                raise _rpc_error(grpc.StatusCode.UNAVAILABLE, error_name(error)) from None
+            options.append(("grpc.default_authority", address))  # TLS checks the certificate against this name.
         if self._certificates is None:
-            return _Connection(address, grpc.aio.insecure_channel(address, options=_CHANNEL_OPTIONS))
+            return grpc.aio.insecure_channel(target, options=options)
         pem = self._certificates.pem
         credentials = grpc.ssl_channel_credentials(pem.authorities, pem.key, pem.chain)
-        return _Connection(address, grpc.aio.secure_channel(address, credentials, options=_CHANNEL_OPTIONS))
+        return grpc.aio.secure_channel(target, credentials, options=options)
 
     async def _admitted(self, deadline_s: float) -> _Connection:
         """Return the current connection, once it is known to lead to the right cluster. All calls get theirs here."""
         connection = self._connection
+        if connection.channel is None:
+            channel = await self._open(connection.address, deadline_s)
+            connection.channel = connection.channel or channel  # Another call may have been quicker.
         if connection.cluster_id is None:
             cluster_id = await _identify(connection.channel, deadline_s)
             if objection := self.endpoints.admit(connection.address, cluster_id):
@@ -245,7 +268,7 @@ class EtcdClient:
 
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
-        self._connection = self._connect(address)
+        self._connection = _Connection(address)
         self._survey_wanted.set()
         self._end_watch(self._watch_id, reason)
 
@@ -290,11 +313,12 @@ class EtcdClient:
         """Return the cluster id of each address, or why it tells none. New connections show what a restart finds."""
 
         async def identify(address: str) -> int | str:
-            async with self._connect(address).channel as channel:
-                try:
-                    return await _identify(channel, monotonic_s() + self._settings.etcd_timeout)
-                except grpc.aio.AioRpcError as error:
-                    return _reason(address, error)
+            deadline_s = monotonic_s() + self._settings.etcd_timeout
+            try:
+                async with await self._open(address, deadline_s) as channel:
+                    return await _identify(channel, deadline_s)
+            except grpc.aio.AioRpcError as error:
+                return _reason(address, error)
 
         return dict(zip(addresses, await asyncio.gather(*map(identify, addresses)), strict=True))
 
@@ -490,6 +514,13 @@ class EtcdClient:
             by_revision.setdefault(pair.mod_revision, []).append(change)
         for revision in sorted(by_revision):
             self._emit(EtcdWatched(watch_id, revision, tuple(by_revision[revision])))
+
+
+def _target(hosts: Sequence[str], port: int) -> str:
+    """Return gRPC's name for these IP addresses, which it tries in turn. One name holds only one family."""
+    if not any(":" in host for host in hosts):
+        return "ipv4:" + ",".join(format_address(host, port) for host in hosts)
+    return "ipv6:" + ",".join(format_address(host if ":" in host else f"::ffff:{host}", port) for host in hosts)
 
 
 async def _identify(channel: grpc.aio.Channel, deadline_s: float) -> int:

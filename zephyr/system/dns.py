@@ -1,12 +1,17 @@
-"""DNS lookups: the addresses of a seed, and the current address of a peer that is known by a host name.
+"""DNS lookups: the addresses of a seed, and the current address of a peer or an etcd that is known by a host name.
 
 A `Resolver` decides which records it asks for, in which order it returns the addresses, and how long it waits. Its
 callers decide when they ask again and which address they contact.
 
-Invariants:
+Each call asks anew. The last answer that this process got is only a stand-in, so that a cluster heals without DNS:
 
-- No lookup takes longer than `LOOKUP_TIMEOUT_S` or blocks the event loop. No lookup runs after `close` has returned.
-- No answer is older than its lookup, because this module has no cache.
+    the lookup                          the caller gets      the last answer
+    finds records                       those                is replaced
+    finds that there are none           an error             is forgotten
+    fails, or outlasts `PATIENCE_S`     the last answer      stays; a late result still replaces it
+
+Without a last answer, the caller waits for the lookup. No lookup takes longer than `LOOKUP_TIMEOUT_S` or blocks the
+event loop. No lookup runs after `close` has returned.
 """
 
 from __future__ import annotations
@@ -14,8 +19,11 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import socket
-from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeAlias, TypeVar
 
 import aiodns
 import pycares
@@ -29,12 +37,32 @@ LOOKUP_TIMEOUT_S = 5.0
 QUERY_TIMEOUT_S = 1.0
 """Limit for the first try of a query, with one server. c-ares waits longer in the next tries."""
 QUERY_TRIES = 3
+PATIENCE_S = 0.25
+"""Wait for a name that has a last answer. Most of the second that a connection may take is then left."""
+LAST_ANSWERS_MAX = 2048
+"""Limit of remembered answers: several for each member of the largest ring."""
 SEED_ADDRESSES_MAX = 256
 """Limit of addresses for all seeds together. The largest ring has fewer members."""
 SRV_TARGETS_MAX = 64
 """Limit of targets that are looked up for one SRV name. The targets with the best priority come first."""
 
 _ADDRESS_KINDS = ("A", "AAAA")
+_NO_ANSWER = (
+    aiodns.error.ARES_ETIMEOUT, aiodns.error.ARES_ECONNREFUSED, aiodns.error.ARES_ESERVFAIL,
+    aiodns.error.ARES_EREFUSED, aiodns.error.ARES_EBADRESP,
+)  # fmt: skip
+"""Errors that say something about the name servers, and nothing about the name."""
+
+_T = TypeVar("_T")
+_Ask: TypeAlias = Callable[[aiodns.DNSResolver, str], Awaitable[list[_T]]]
+_Question: TypeAlias = tuple[_Ask[Any], str]
+
+_last_answers: dict[_Question, list[Any]] = {}
+"""Oldest first. All resolvers share them: a link may first need a name that only gossip has looked up so far."""
+
+
+class _ClosedError(OSError):
+    """`Resolver.close` has ended the lookup."""
 
 
 def make_resolver() -> aiodns.DNSResolver:
@@ -43,17 +71,19 @@ def make_resolver() -> aiodns.DNSResolver:
 
 
 class Resolver:
-    """DNS resolver without a cache: each call is a new lookup.
+    """DNS resolver that prefers a new answer to any earlier one.
 
     c-ares, which aiodns wraps, caches an answer for its time to live. Docker's answers live for ten minutes, and a
-    container may lose its address sooner. A c-ares resolver is therefore closed as soon as no lookup is under way.
+    container may lose its address sooner. A c-ares resolver therefore takes no new lookup once it has finished one.
     """
 
     def __init__(self, make: Callable[[], aiodns.DNSResolver] = make_resolver) -> None:
         """Open nothing yet. `make` returns a new resolver for the running loop."""
         self._make = make
         self._resolver: aiodns.DNSResolver | None = None
-        self._lookups = 0
+        """The one that takes new lookups."""
+        self._users: Counter[aiodns.DNSResolver] = Counter()
+        self._lookups: dict[_Question, asyncio.Task[list[Any] | OSError]] = {}
 
     async def addresses(self, host: str) -> list[str]:
         """Return the IP addresses of a host as every program on this machine sees them: /etc/hosts counts.
@@ -61,14 +91,7 @@ class Resolver:
         The list has at least one address, IPv4 or IPv6, and the best one to reach comes first (RFC 6724). An IP address
         is returned unchanged. Raises OSError when the host has no address, or when no answer comes in time.
         """
-        if is_literal(host):
-            return [host]
-        async with self._lookup(host) as resolver:
-            answer = await resolver.getaddrinfo(host, type=socket.SOCK_STREAM)
-        found = _distinct(node.addr[0].decode() for node in answer.nodes)
-        if not found:
-            raise OSError(None, f"no address of {host}")
-        return found
+        return [host] if is_literal(host) else await self._answer(_ask_for_host, host)
 
     async def records(self, name: str) -> list[str]:
         """Return the addresses of all A records of a name, then those of all AAAA records.
@@ -78,21 +101,12 @@ class Resolver:
         """
         if is_literal(name):
             return [name]
-        answers: list[pycares.DNSResult | BaseException] = []
-        async with self._lookup(name) as resolver:
-            with suppress(aiodns.error.DNSError, UnicodeError):
-                first = await _search(resolver, name, _ADDRESS_KINDS)
-                # Both kinds come from the full name that answered, not from two domains of the search list.
-                queries = (resolver.query_dns(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
-                answers = [*await asyncio.gather(*queries, return_exceptions=True), first]
-        found = _distinct(
-            record.data.addr
-            for answer in answers
-            if isinstance(answer, pycares.DNSResult)
-            for record in answer.answer
-            if isinstance(record.data, pycares.ARecordData | pycares.AAAARecordData)
-        )
-        return found or await self.addresses(name)
+        try:
+            return await self._answer(_ask_for_records, name)
+        except _ClosedError:
+            raise
+        except OSError:
+            return await self.addresses(name)
 
     async def services(self, name: str) -> list[tuple[str, int]]:
         """Return (target, port) of each SRV record of a name: lowest priority first, then highest weight.
@@ -100,46 +114,97 @@ class Resolver:
         RFC 2782 lets clients choose among equal records at random, to spread the load. A joining node only needs one
         target that answers, so this order is fixed. Raises OSError as `addresses` does.
         """
-        async with self._lookup(name) as resolver:
-            result = await _search(resolver, name, ["SRV"])
-        services = [record.data for record in result.answer if isinstance(record.data, pycares.SRVRecordData)]
-        services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
-        # A single dot as the target means that the service does not exist (RFC 2782).
-        found = [(data.target.rstrip("."), data.port) for data in services if data.target.rstrip(".")]
-        if not found:
-            raise OSError(None, f"{name} names no service")
-        return found[:SRV_TARGETS_MAX]
+        return await self._answer(_ask_for_services, name)
 
     async def close(self) -> None:
         """End the lookups under way. Their callers get no answer."""
-        if self._resolver is not None:
-            await self._resolver.close()
-            self._resolver = None
+        lookups = list(self._lookups.values())
+        for lookup in lookups:
+            lookup.cancel()
+        await asyncio.gather(*lookups, return_exceptions=True)
 
-    @asynccontextmanager
-    async def _lookup(self, name: str) -> AsyncIterator[aiodns.DNSResolver]:
-        """Lend a resolver for one lookup, and turn its possible errors into OSError."""
-        resolver = self._resolver
-        if resolver is None:
-            resolver = self._resolver = self._make()
-        self._lookups += 1
+    async def _answer(self, ask: _Ask[_T], name: str) -> list[_T]:
+        """Follow the table in the module's header. A lookup outlives its callers, who share it."""
+        question = ask, name
+        lookup = self._lookups.get(question)
+        if lookup is None or lookup.done():
+            lookup = self._lookups[question] = asyncio.create_task(self._look_up(ask, name))
+            lookup.add_done_callback(partial(self._forget, question))
+        await asyncio.wait([lookup], timeout=PATIENCE_S)
+        if not lookup.done() and question not in _last_answers:
+            await asyncio.wait([lookup])
+        if lookup.cancelled():
+            raise _ClosedError(None, f"no address of {name}, the resolver was closed")
+        found = lookup.result() if lookup.done() else _last_answers[question]
+        if not isinstance(found, OSError):
+            return list(found)
+        if question in _last_answers:
+            return list(_last_answers[question])
+        raise OSError(*found.args)
+
+    def _forget(self, question: _Question, lookup: asyncio.Task[Any]) -> None:
+        if self._lookups.get(question) is lookup:
+            del self._lookups[question]
+
+    async def _look_up(self, ask: _Ask[_T], name: str) -> list[_T] | OSError:
+        """Make one lookup, and keep `_last_answers` current. An error is returned, because nobody may wait for it."""
+        try:
+            found = await self._ask_in_time(ask, name)
+        except TimeoutError:
+            return OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s")
+        except pycares.AresError as error:  # c-ares cannot start, as when no more files can be opened.
+            return OSError(None, f"no lookup of {name}, {str(error.args[-1]).lower()}")
+        except (aiodns.error.DNSError, UnicodeError) as error:
+            if error.args[0] not in _NO_ANSWER:
+                _last_answers.pop((ask, name), None)
+            return OSError(None, f"no address of {name}, {str(error.args[-1]).lower()}")
+        _last_answers.pop((ask, name), None)
+        if not found:
+            return OSError(None, f"{name} names no service" if ask is _ask_for_services else f"no address of {name}")
+        if len(_last_answers) >= LAST_ANSWERS_MAX:
+            del _last_answers[next(iter(_last_answers))]
+        _last_answers[ask, name] = found
+        return found
+
+    async def _ask_in_time(self, ask: _Ask[_T], name: str) -> list[_T]:
+        resolver = self._resolver = self._resolver or self._make()
+        self._users[resolver] += 1
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                yield resolver
-        except TimeoutError:
-            raise OSError(None, f"no answer about {name} within {LOOKUP_TIMEOUT_S:g} s") from None
-        except (aiodns.error.DNSError, UnicodeError) as error:
-            raise OSError(None, f"no address of {name}, {str(error.args[-1]).lower()}") from None
-        except RuntimeError:  # pycares refuses the next query of a lookup that `close` has interrupted.
-            if resolver is self._resolver:
-                raise
+                return await ask(resolver, name)
         finally:
-            is_interrupted = resolver is not self._resolver
-            self._lookups -= 1
-            if not self._lookups:
-                await self.close()
-        if is_interrupted:
-            raise OSError(None, f"no address of {name}, the resolver was closed")
+            if self._resolver is resolver:
+                self._resolver = None
+            self._users[resolver] -= 1
+            if not self._users[resolver]:
+                del self._users[resolver]
+                await resolver.close()
+
+
+async def _ask_for_host(resolver: aiodns.DNSResolver, host: str) -> list[str]:
+    answer = await resolver.getaddrinfo(host, type=socket.SOCK_STREAM)
+    return _distinct(node.addr[0].decode() for node in answer.nodes)
+
+
+async def _ask_for_records(resolver: aiodns.DNSResolver, name: str) -> list[str]:
+    first = await _search(resolver, name, _ADDRESS_KINDS)
+    # Both kinds come from the full name that answered, not from two domains of the search list.
+    queries = (resolver.query_dns(first.answer[0].name, kind) for kind in _ADDRESS_KINDS)
+    return _distinct(
+        record.data.addr
+        for answer in (*await asyncio.gather(*queries, return_exceptions=True), first)
+        if isinstance(answer, pycares.DNSResult)
+        for record in answer.answer
+        if isinstance(record.data, pycares.ARecordData | pycares.AAAARecordData)
+    )
+
+
+async def _ask_for_services(resolver: aiodns.DNSResolver, name: str) -> list[tuple[str, int]]:
+    result = await _search(resolver, name, ["SRV"])
+    services = [record.data for record in result.answer if isinstance(record.data, pycares.SRVRecordData)]
+    services.sort(key=lambda data: (data.priority, -data.weight, data.target, data.port))
+    # A single dot as the target means that the service does not exist (RFC 2782).
+    return [(data.target.rstrip("."), data.port) for data in services if data.target.rstrip(".")][:SRV_TARGETS_MAX]
 
 
 async def _search(resolver: aiodns.DNSResolver, name: str, kinds: Sequence[str]) -> pycares.DNSResult:
