@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import itertools
 import random
 import subprocess
 
@@ -9,13 +10,14 @@ import grpc
 import pytest
 import trustme
 from etcd3.etcdrpc import rpc_pb2, rpc_pb2_grpc
-from real_etcd import etcdctl
+from real_etcd import etcdctl, grpc_proxy
 from waiting import until
 
 from zephyr.config import Settings
 from zephyr.etcd.client import EtcdClient, _rpc_error
 from zephyr.local.etcd import EmbeddedEtcd, find_program, free_port
 from zephyr.protocol.events import EtcdSnapshotRead, ReadSnapshot
+from zephyr.ring.record import ClusterShape, Place, first_record
 
 pytestmark = pytest.mark.slow
 
@@ -121,6 +123,7 @@ class Client(EtcdClient):
 async def scene(monkeypatch):
     monkeypatch.setattr("zephyr.etcd.client.SURVEY_PERIOD_S", 0.05)
     monkeypatch.setattr("zephyr.etcd.client.SURVEY_PAUSE_S", 0.05)
+    monkeypatch.setattr("zephyr.etcd.choice.SILENT_WAIT_S", 0.0)
     async with contextlib.AsyncExitStack() as stack:
         yield Scene(stack)
 
@@ -159,8 +162,22 @@ async def test_a_strangers_etcd_at_a_configured_address_is_refused_while_a_membe
     await client.surveys(4)
     await client.until_it_reads("ours")
     assert client.seen == {"ours"}
-    [notice] = client.endpoints.notices()
-    assert f"{old.endpoint}: another etcd cluster answers" in notice
+    [problem] = client.endpoints.disagreements()
+    assert f"{old.endpoint}: another etcd cluster answers" in problem
+
+
+async def test_a_starting_client_reads_only_the_etcd_with_the_ring_directly_or_by_proxy(scene):
+    ours, stranger = await asyncio.gather(scene.cluster("ours"), scene.cluster("stranger"))
+    proxies = [await scene.stack.enter_async_context(grpc_proxy(etcd)) for etcd in (ours, stranger)]
+    early = scene.client(ours.endpoint, stranger.endpoint)
+    await early.until_it_reads("--etcd names different etcd clusters")
+    record = first_record(500, [Place("n1", 1.0, "", 0)], ClusterShape(3, 1024), "n1", "first")
+    await etcdctl(ours, "put", "/zephyrcache/ring", record.text.decode())
+    orders = [*itertools.permutations((ours.endpoint, stranger.endpoint)), *itertools.permutations(proxies)]
+    for client in (early, *(scene.client(*order) for order in orders)):
+        await client.until_it_reads("ours")
+        assert client.seen == {"ours"}
+        await until(client.endpoints.disagreements)
 
 
 async def test_a_strangers_etcd_at_a_learned_address_is_refused_even_if_no_member_answers(scene):
@@ -193,7 +210,7 @@ async def test_a_backup_that_is_restored_under_a_new_cluster_id_is_accepted(scen
     await new.start()
     await client.until_it_reads("backup")
     assert client.endpoints.cluster_id != known
-    await until(lambda: not client.endpoints.notices())
+    await until(lambda: not client.endpoints.notices() and not client.endpoints.disagreements())
 
 
 async def test_a_stranger_that_demands_a_token_for_its_member_list_gets_no_password(scene):
@@ -225,5 +242,6 @@ async def test_a_stranger_that_demands_a_token_for_its_member_list_gets_no_passw
     scene.stack.push_async_callback(server.stop, None)
     client._reconnect(other, "as after a failure")
     await client.until_it_reads("ours")
-    await until(lambda: "another etcd cluster answers (7, not" in "".join(client.endpoints.notices()))
+    await until(lambda: "another etcd cluster answers (7, not" in "".join(client.endpoints.disagreements()))
+    await scene.client(ours.endpoint, other, **AS_ROOT).until_it_reads(f"{other} cannot be read")
     assert asked == []

@@ -243,13 +243,15 @@ async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_i
         await dialogue.client.close()
 
 
-async def test_a_dead_endpoint_among_several_fails_no_call_that_may_be_repeated(etcd):
+async def test_a_dead_endpoint_among_several_fails_no_call_that_may_be_repeated(etcd, monkeypatch):
+    monkeypatch.setattr("zephyr.etcd.choice.SILENT_WAIT_S", 0.0)
     dead = f"127.0.0.1:{free_port()}"
     for endpoints in ((dead, etcd.endpoint), (etcd.endpoint, dead)):
         dialogue = Dialogue(*endpoints)
         try:
             for _ in range(3):
                 await dialogue.ask(ReadSnapshot(), EtcdSnapshotRead)
+                dialogue.client._reconnect(dead, "as if it had died since")
         finally:
             await dialogue.client.close()
 

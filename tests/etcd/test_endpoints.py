@@ -4,6 +4,7 @@ import pytest
 
 from zephyr.config import Settings
 from zephyr.etcd._endpoints import LEARNED_MAX, NAMELESS, SURVEYS_BEFORE_CHANGE, Endpoints
+from zephyr.etcd.choice import Knowledge
 
 OURS, OTHER = 0xA1, 0xB2
 A, B, C, D = "a:2379", "b:2379", "c:2379", "d:2379"
@@ -12,6 +13,8 @@ DEAD = {A: f"{A}: connection refused", B: f"{B}: connection refused"}
 
 def following(*urls, etcd=(A, B), **settings):
     endpoints = Endpoints(Settings(id="n1", etcd=etcd, **settings), 0)
+    if endpoints.undecided:
+        endpoints.decide(dict.fromkeys(etcd, OURS), {}, Knowledge(), 0.0)
     assert endpoints.admit(etcd[0], OURS) == ""
     endpoints.learn(OURS, urls or [f"http://{address}" for address in (A, C, D)])
     return endpoints
@@ -94,6 +97,14 @@ def test_with_following_off_only_configured_addresses_count_whoever_answers_ther
     assert endpoints.notices() == [
         f"--etcd names {B}: connection refused; if that lasts, correct --etcd before a restart"
     ]
+
+
+@pytest.mark.parametrize("follow", ["on", "off"])
+def test_addresses_that_disagree_are_reported_until_they_agree(follow):
+    endpoints = surveyed(following(etcd_follow=follow), {A: OURS, B: OTHER})
+    [problem] = endpoints.disagreements()
+    assert (B in problem, endpoints.notices()) == (True, [])
+    assert surveyed(endpoints, {A: OURS, B: OURS}).disagreements() == []
 
 
 PASSWORD = {"etcd_user": "root", "etcd_password": "secret"}

@@ -1,7 +1,7 @@
 """Which etcd cluster a node belongs to, and at which address it asks next. The module is pure.
 
-*Configured* addresses come from `--etcd`, and *learned* ones from the member list of the known cluster. The first
-cluster that answers becomes the known one. Later, an address is used by this table:
+*Configured* addresses come from `--etcd`, and *learned* ones from the member list of the known cluster. At the
+start, `zephyr.etcd.choice` decides which cluster is the known one. Later, an address is used by this table:
 
     who answers there    configured                                         learned
     the known cluster    yes                                                after the configured ones, once surveyed
@@ -19,13 +19,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from math import inf
 from urllib.parse import urlsplit
 
 from zephyr.config import Settings, is_loopback
+from zephyr.etcd.choice import NAMELESS, Holding, Knowledge, choose, named
 from zephyr.text.readers import format_address
 
-NAMELESS = 0
-"""The cluster id of a server that tells none, such as etcd's gRPC proxy."""
 LEARNED_MAX = 32
 """Limit of learned addresses. etcd advises at most seven members, and each may advertise several."""
 SURVEYS_BEFORE_CHANGE = 2
@@ -43,9 +43,15 @@ class Endpoints:
         self.learned: tuple[str, ...] = ()
         self.cluster_id = NAMELESS
         """The known cluster. With `--etcd-follow off`, there never is one."""
+        is_obvious = len(set(self.configured)) == 1 or settings.etcd_follow == "off"
+        self.undecided = "" if is_obvious else "not all addresses of --etcd have been asked yet"
+        """Why this node has not chosen a cluster. Empty once it has, or if there is nothing to choose."""
+        self._first_answer_s = inf
         self._settings = settings
         self._problems: dict[str, str] = {}
         """Why a configured address was of no use when it was last asked."""
+        self._named: dict[str, int] = {}
+        """The cluster that each configured address named when it was last asked."""
         self._spares: tuple[str, ...] = ()
         """The learned addresses at which the last survey found the known cluster."""
         self._failed: set[str] = set()
@@ -70,9 +76,27 @@ class Endpoints:
         return tuple(sorted((*self.configured, *self._spares), key=self._problems.__contains__))
 
     def notices(self) -> list[str]:
-        """Return a line for each configured address that is of no use. A new process knows no others."""
-        advice = "if that lasts, correct --etcd before a restart"
-        return [f"--etcd names {problem}; {advice}" for problem in sorted(self._problems.values())]
+        """Return a line for each configured address that is silent. A new process knows no others."""
+        silent = sorted(problem for address, problem in self._problems.items() if address not in self._named)
+        return [f"--etcd names {problem}; if that lasts, correct --etcd before a restart" for problem in silent]
+
+    def disagreements(self) -> list[str]:
+        """Return a line for each configured address at which another cluster answers."""
+        if self.cluster_id == NAMELESS:
+            parts = ", ".join(f"{address} is {item:x}" for address, item in sorted(self._named.items()))
+            is_told = bool(self.undecided) or len(named(self._named)) <= 1
+            return [] if is_told else [f"--etcd names different etcd clusters ({parts}); correct --etcd"]
+        objections = (self._objection(address, item) for address, item in sorted(self._named.items()))
+        return [f"--etcd names {objection}; correct --etcd" for objection in objections if objection]
+
+    def decide(
+        self, found: Mapping[str, int | str], holdings: Mapping[str, Holding], knowledge: Knowledge, now_s: float
+    ) -> None:
+        """Choose the known cluster by a survey of the configured addresses, if that is possible yet."""
+        if any(isinstance(result, int) for result in found.values()):
+            self._first_answer_s = min(self._first_answer_s, now_s)
+        choice = choose(found, holdings, knowledge, now_s - self._first_answer_s)
+        self.cluster_id, self.undecided = (choice, "") if isinstance(choice, int) else (NAMELESS, choice)
 
     def after_failure(self, address: str) -> str:
         """Return the address to try next. Each one gets a turn before any gets a second."""
@@ -87,6 +111,8 @@ class Endpoints:
 
     def admit(self, address: str, cluster_id: int) -> str:
         """Return why a connection to this cluster must not be used, or nothing."""
+        if self.undecided:
+            return self.undecided
         if self.cluster_id == NAMELESS and address in self.configured and self._settings.etcd_follow == "on":
             self.cluster_id = cluster_id
         objection = self._objection(address, cluster_id)
@@ -131,13 +157,15 @@ class Endpoints:
     def on_surveyed(self, found: Mapping[str, int | str]) -> None:
         """Take the cluster id of each surveyed address, or the reason why it has told none."""
         ids = {address: result for address, result in found.items() if isinstance(result, int)}
-        others = [ids[address] for address in self.configured if ids.get(address, NAMELESS) != NAMELESS]
+        self._named = {address: ids[address] for address in self.configured if ids.get(address, NAMELESS) != NAMELESS}
+        others = list(self._named.values())
         is_missed = bool(others) and self.cluster_id not in (NAMELESS, *ids.values())
         self._misses = self._misses + 1 if is_missed else 0
         if self._displaced is not None and self._displaced[0] in ids.values():
             (self.cluster_id, self.learned), self._displaced, self._misses = self._displaced, None, 0
         elif self._misses >= SURVEYS_BEFORE_CHANGE:
-            successor, earlier = max(others, key=others.count), self._displaced or (self.cluster_id, self.learned)
+            successor = max(others, key=lambda other: (other not in self._strangers, others.count(other), other))
+            earlier = self._displaced or (self.cluster_id, self.learned)
             self._displaced = earlier if successor in self._strangers else None
             self.cluster_id, self.learned, self._misses = successor, (), 0
         if self.cluster_id in ids.values():

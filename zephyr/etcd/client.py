@@ -10,7 +10,8 @@ nothing while DNS is silent. A call that is safe to repeat gets a second try at 
 deadline.
 
 `zephyr.etcd._endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
-neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses.
+neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses. With
+several addresses, no call goes out until a survey has settled which cluster to join (`zephyr.etcd.choice`).
 
 Calls carry the current token. When etcd refuses it, the client repeats the call with a new token, or without one where
 etcd says that authentication is off. Changes of users, roles or authentication therefore need no rules of their own.
@@ -47,7 +48,9 @@ from etcd3.etcdrpc import rpc_pb2_grpc as stubs
 
 from zephyr.config import Settings, format_address, parse_address
 from zephyr.errors import EtcdError
-from zephyr.etcd._endpoints import NAMELESS, Endpoints
+from zephyr.etcd._endpoints import Endpoints
+from zephyr.etcd.choice import NAMELESS, Holding, Knowledge, is_unanimous, named
+from zephyr.etcd.registration import Keyspace
 from zephyr.etcd.tls import Certificates
 from zephyr.protocol.events import (
     CheckKeys,
@@ -71,6 +74,7 @@ from zephyr.protocol.events import (
     TransactKey,
     WatchKeys,
 )
+from zephyr.ring.record import decode_record
 from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver, is_literal
 from zephyr.system.errors import error_name
@@ -156,9 +160,14 @@ class EtcdClient:
         emit: Callable[[EtcdEvent], None],
         rng: random.Random,
         *,
+        knowledge: Callable[[], Knowledge] = Knowledge,
         resolver: Resolver | None = None,
     ) -> None:
-        """Read the certificates. Raises ConfigError when a file cannot be read."""
+        """Read the certificates. Raises ConfigError when a file cannot be read.
+
+        `knowledge` returns what the node knows of its ring. It is not called before the first effect.
+        """
+        self._knowledge = knowledge
         self._settings = settings
         self._range_start = range_start
         self._range_end = range_end
@@ -172,6 +181,7 @@ class EtcdClient:
         self.endpoints = Endpoints(settings, rng.randrange(len(settings.etcd)))
         self._connection = _Connection(self.endpoints.usable[0])
         self._survey_wanted = asyncio.Event()
+        self._surveyed = asyncio.Event()
         self._token = ""
         self._authentication: asyncio.Task[None] | None = None
         self._tasks: Tasks = set()
@@ -228,7 +238,8 @@ class EtcdClient:
     async def _open(self, address: str, deadline_s: float) -> grpc.aio.Channel:
         """Return a new channel, which connects at its first call."""
         host, port = parse_address(address)
-        target, options = address, [*_CHANNEL_OPTIONS]
+        target = address
+        options: list[tuple[str, int | str]] = [*_CHANNEL_OPTIONS]
         if not is_literal(host):
             try:
                 async with asyncio.timeout(deadline_s - monotonic_s()):
@@ -276,6 +287,8 @@ class EtcdClient:
 
     async def _follow_members(self) -> None:
         """Keep `endpoints` current, until cancelled."""
+        if self.endpoints.undecided:
+            await self._survey_wanted.wait()  # The node has not read its state file before its first call.
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SURVEY_PERIOD_S):
@@ -285,7 +298,8 @@ class EtcdClient:
                 deadline_s = monotonic_s() + self._settings.etcd_timeout
                 with contextlib.suppress(grpc.aio.AioRpcError):  # The core's calls find out whether etcd is at fault.
                     await self._with_token(partial(self._list_members, deadline_s), deadline_s)
-            await self._survey()
+            await (self._decide() if self.endpoints.undecided else self._survey())
+            self._surveyed.set()
             await asyncio.sleep(SURVEY_PAUSE_S)
 
     async def _list_members(self, deadline_s: float, metadata: _Metadata) -> None:
@@ -309,6 +323,33 @@ class EtcdClient:
             self._token = ""
             self._reconnect(endpoints.usable[0], detail)
 
+    async def _decide(self) -> None:
+        """Survey the addresses of a node that has not chosen its cluster yet."""
+        endpoints = self.endpoints
+        found = await self._identify_all(endpoints.configured)
+        asked = [] if is_unanimous(found) else [address for address in found if isinstance(found[address], int)]
+        holdings = await asyncio.gather(*(self._holding(item, is_alone=len(named(found)) <= 1) for item in asked))
+        endpoints.decide(found, dict(zip(asked, holdings, strict=True)), self._knowledge(), monotonic_s())
+        endpoints.on_surveyed(found)
+        self._connection = _Connection(endpoints.usable[0])
+
+    async def _holding(self, address: str, *, is_alone: bool) -> Holding:
+        """Read the ring's key at an address. Of several clusters, one is a stranger, so none gets the password."""
+        deadline_s = monotonic_s() + self._settings.etcd_timeout
+        request = messages.RangeRequest(key=Keyspace(self._settings.cluster).ring)
+        try:
+            async with await self._open(address, deadline_s) as channel:
+                token = await self._new_token(channel, deadline_s) if is_alone and self._settings.etcd_user else ""
+                options = {"timeout": deadline_s - monotonic_s(), "metadata": _metadata(token)}
+                answer = await stubs.KVStub(channel).Range(request, **options)
+        except grpc.aio.AioRpcError as error:
+            is_foreign = _is_token_refused(error) and not self._settings.etcd_user and not is_alone
+            return Holding() if is_foreign else Holding(failure=_reason(address, error))
+        try:
+            return Holding(decode_record(answer.kvs[0].value).cluster_id if answer.kvs else None)
+        except (ValueError, RecursionError):
+            return Holding(failure=f"{address}: its ring record cannot be read")
+
     async def _identify_all(self, addresses: tuple[str, ...]) -> dict[str, int | str]:
         """Return the cluster id of each address, or why it tells none. New connections show what a restart finds."""
 
@@ -328,7 +369,7 @@ class EtcdClient:
         """Make a call with the current token. If etcd refuses that token, repeat the call once with a new one."""
         token = self._token
         try:
-            return await call(self._metadata())
+            return await call(_metadata(self._token))
         except grpc.aio.AioRpcError as error:
             if not self._settings.etcd_user or not _is_token_refused(error):
                 raise
@@ -338,29 +379,39 @@ class EtcdClient:
                 # The waiting calls handle a failure of this task, so it is not in `_tasks`.
                 self._authentication = asyncio.create_task(self._authenticate(deadline_s))
             await asyncio.shield(self._authentication)
-        return await call(self._metadata())
-
-    def _metadata(self) -> _Metadata:
-        return (("token", self._token),) if self._token else ()
+        return await call(_metadata(self._token))
 
     async def _authenticate(self, deadline_s: float) -> None:
-        """Get a new token, or none where authentication is off."""
+        self._token = await self._new_token((await self._admitted(deadline_s)).channel, deadline_s)
+
+    async def _new_token(self, channel: grpc.aio.Channel, deadline_s: float) -> str:
+        """Return a new token, or none where authentication is off."""
         request = messages.AuthenticateRequest(name=self._settings.etcd_user, password=self._settings.etcd_password)
-        stub = stubs.AuthStub((await self._admitted(deadline_s)).channel)
         try:
-            answer = await stub.Authenticate(request, timeout=deadline_s - monotonic_s())
+            answer = await stubs.AuthStub(channel).Authenticate(request, timeout=deadline_s - monotonic_s())
         except grpc.aio.AioRpcError as error:
             if "authentication is not enabled" not in (error.details() or ""):
                 raise
-            self._token = ""
-        else:
-            self._token = answer.token
+            return ""
+        return str(answer.token)
 
     # --- single calls ---------------------------------------------------------------------------------
 
     async def _run_call(self, effect: EtcdEffect) -> None:
         began_s = monotonic_s()
-        deadline_s = began_s + self._settings.etcd_timeout
+        if self.endpoints.undecided:
+            self._survey_wanted.set()
+            await self._surveyed.wait()
+        reason = self.endpoints.undecided
+        event = EtcdCallFailed(effect, reason, definite=False) if reason else await self._call(effect)
+        call = type(effect).__name__, "failed" if isinstance(event, EtcdCallFailed) else "ok"
+        self._counts[call] += 1
+        self._sums_s[call] += monotonic_s() - began_s
+        if not self._closed:
+            self._emit(event)
+
+    async def _call(self, effect: EtcdEffect) -> EtcdEvent:
+        deadline_s = monotonic_s() + self._settings.etcd_timeout
         tries = 2 if isinstance(effect, _IDEMPOTENT) and len(self.endpoints.usable) > 1 else 1
         for remaining in range(tries - 1, -1, -1):
             connection = self._connection
@@ -374,17 +425,12 @@ class EtcdClient:
                     await asyncio.sleep(self._rng.uniform(0, RETRY_PAUSE_MAX_S))
                     continue
                 definite = error.code() not in _UNCERTAIN or _is_token_refused(error)
-                event = EtcdCallFailed(effect, reason, definite=definite)
+                return EtcdCallFailed(effect, reason, definite=definite)
             except EtcdError as error:
-                event = EtcdCallFailed(effect, str(error), definite=error.definite)
-            else:
-                self.endpoints.on_success()
-            call = type(effect).__name__, "failed" if isinstance(event, EtcdCallFailed) else "ok"
-            self._counts[call] += 1
-            self._sums_s[call] += monotonic_s() - began_s
-            if not self._closed:
-                self._emit(event)
-            return
+                return EtcdCallFailed(effect, str(error), definite=error.definite)
+            self.endpoints.on_success()
+            return event
+        raise AssertionError("the last try returns")
 
     async def _invoke(self, effect: EtcdEffect, deadline_s: float, metadata: _Metadata) -> EtcdEvent:
         connection = await self._admitted(deadline_s)
@@ -523,21 +569,38 @@ def _target(hosts: Sequence[str], port: int) -> str:
     return "ipv6:" + ",".join(format_address(host if ":" in host else f"::ffff:{host}", port) for host in hosts)
 
 
+def _metadata(token: str) -> _Metadata:
+    return (("token", token),) if token else ()
+
+
 async def _identify(channel: grpc.aio.Channel, deadline_s: float) -> int:
     """Return the id of the cluster that answers, without sending a token or a password."""
-    for ask in (_ask_for_members, _ask_for_watch):
-        try:
-            answer = await ask(channel, deadline_s - monotonic_s())
-        except grpc.aio.AioRpcError as error:
-            if _is_endpoint_at_fault(error):
-                raise
-        else:
-            return NAMELESS if answer is grpc.aio.EOF else int(answer.header.cluster_id)
-    return NAMELESS
+    cluster_id = await _id_by(_ask_for_members, channel, deadline_s)
+    if cluster_id:
+        return cluster_id
+    return await _id_by(_ask_for_watch if cluster_id is None else _ask_for_key, channel, deadline_s) or NAMELESS
+
+
+async def _id_by(
+    ask: Callable[[grpc.aio.Channel, float], Awaitable[Any]], channel: grpc.aio.Channel, deadline_s: float
+) -> int | None:
+    """Return the cluster id in the answer to a question, or None if the question is refused."""
+    try:
+        answer = await ask(channel, deadline_s - monotonic_s())
+    except grpc.aio.AioRpcError as error:
+        if _is_endpoint_at_fault(error):
+            raise
+        return None
+    return NAMELESS if answer is grpc.aio.EOF else int(answer.header.cluster_id)
 
 
 async def _ask_for_members(channel: grpc.aio.Channel, timeout_s: float) -> Any:
     return await stubs.ClusterStub(channel).MemberList(messages.MemberListRequest(), timeout=timeout_s)
+
+
+async def _ask_for_key(channel: grpc.aio.Channel, timeout_s: float) -> Any:
+    """The member list of etcd's gRPC proxy is made up, and has no id. A read is passed on."""
+    return await stubs.KVStub(channel).Range(messages.RangeRequest(key=b"/zephyrcache/"), timeout=timeout_s)
 
 
 async def _ask_for_watch(channel: grpc.aio.Channel, timeout_s: float) -> Any:

@@ -56,6 +56,11 @@ class Comeback:
         return saved if self.outlook.kind == "unknown" and saved is not None and saved.full_stop is not None else None
 
     @property
+    def cluster_ids(self) -> tuple[str, ...]:
+        """The id of the file's cluster, while this node knows no other record yet."""
+        return (self._saved.cluster_id,) if self.outlook.kind == "unknown" and self._saved is not None else ()
+
+    @property
     def expects_others(self) -> bool:
         """Whether the file shows other members that went on when this node stopped. They may have saved since."""
         saved = self._saved

@@ -102,6 +102,8 @@ class Pages:
     """Returns the fields `keyring` and `security` of `/info`."""
     notices: list[Callable[[], list[str]]] = field(default_factory=list)
     """Functions of the adapters that return what an operator should know about this node."""
+    problems: list[Callable[[], list[str]]] = field(default_factory=list)
+    """The same for what makes the cluster unhealthy."""
     disk: Disk | None = None
     streams: dict[Page, asyncio.Event] = field(default_factory=dict)
     """The endless answers in progress. Each has an event that wakes it."""
@@ -322,6 +324,7 @@ class Pages:
         page = debug.info_page(node, self.metrics.requests, os.getpid(), self._started, now)
         problems, notices = ([], []) if self.disk is None else self.disk.status()
         page["state_file"] |= {"problems": problems, "notices": notices}
+        page["problems"] = [problem for source in self.problems for problem in source()]
         page["notices"] = [notice for source in self.notices for notice in source()]
         page["notices"] += [*of_load(self.history.steps, page["items"]), *of_events(node.timeline, now.unix_ms)]
         page["notices"] += node.tracker.notices(now)

@@ -536,7 +536,7 @@ INFO = _object(
     bytes_withheld=int, resident_bytes=int | None, copies_left_out=int, shed=dict[str, int],
     slots_pending_first=int, recent=[_STEP], evictions=int, expired=int, errors=int, errors_recent=int,
     troubles=[_TROUBLE], slow=[_SLOW], miss_causes=dict[str, int], miss_causes_recent=dict[str, int],
-    notices=list[str],
+    problems=list[str], notices=list[str],
     items_by_database=dict[str, int],
     incident=_object(
         kind=str | None, members=list[_Id], began_unix_ms=int | None, last_began_unix_ms=int | None,
