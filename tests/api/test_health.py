@@ -78,6 +78,48 @@ def test_a_notice_of_several_nodes_appears_once():
     assert (document["healthy"], document["notices"]) == (True, ["n1, n3: a", "n1: b"])
 
 
+def test_a_problem_of_several_nodes_appears_once():
+    nodes = [said("n1", problems=["a"]), said("n2"), said("n3", problems=["a"])]
+    assert health_page("n1", nodes, [])["problems"] == ["n1, n3: a"]
+
+
+def test_a_zone_that_is_too_small_gets_a_notice_and_is_no_problem():
+    own = said("n1", replicas=3, gone=[f"n{number}" for number in range(1, 6)])
+    for row, zone in zip(own["views"]["members"], "aabbc", strict=True):
+        row |= {"in_ring": True, "zone": zone, "weight": 1.0}
+    document = health_page("n1", [own], [])
+    [notice] = document["notices"]
+    assert document["healthy"]
+    assert notice.startswith("zone c is too small: n5 holds up to about 100% of the keys instead of 60%")
+
+
+@pytest.mark.parametrize(
+    ("gossip", "in_ring", "answers", "cut_from", "is_named"),
+    [
+        ("alive", True, False, 2, True),
+        ("alive", False, True, 2, True),
+        ("unknown", False, False, 2, True),
+        ("suspect", False, False, 2, True),
+        ("suspect", True, True, 2, True),
+        ("suspect", True, False, 2, False),
+        ("dead", True, False, 2, False),
+        ("alive", True, True, 1, False),
+    ],
+)
+def test_advertise_is_named_for_a_running_member_that_most_cannot_reach(gossip, in_ring, answers, cut_from, is_named):
+    nodes = [said(name, doubts=[("n3", "why")] * (index < cut_from)) for index, name in enumerate(("n1", "n2"))]
+    for node in nodes[:cut_from]:
+        [row] = node["views"]["members"]
+        row |= {"gossip": {"state": gossip}, "etcd": {"state": "registered"}, "in_ring": in_ring, "routable": False}
+    nodes[0]["views"]["members"][0]["peer"] = "10.0.2.15:7846"
+    problems = health_page("n1", [*nodes, said("n3", "" if answers else "silent")], [])["problems"]
+    sentence = (
+        "n1, n2 cannot reach n3 at the address that it announces, 10.0.2.15:7846: "
+        "correct its --advertise, or open that port"
+    )
+    assert [problem for problem in problems if "--advertise" in problem] == [sentence] * is_named
+
+
 def test_a_cluster_in_one_ring_with_all_copies_is_well():
     document = page()
     assert (document["healthy"], document["problems"], document["copies_missing"]) == (True, [], 0)

@@ -52,6 +52,24 @@ async def test_an_address_that_others_cannot_reach_is_a_fault():
     assert "192.0.2.7" in item.found
 
 
+async def test_an_address_that_only_the_default_route_speaks_for_gets_a_warning(monkeypatch):
+    monkeypatch.setattr("zephyr.system.addresses._leading_host", lambda *_: "10.0.2.15")
+    monkeypatch.setattr("zephyr.system.addresses._network_hosts", lambda: {"10.0.2.15", "10.0.0.1"})
+    [item] = [item async for item in _address(settings(peer="0.0.0.0:7846", etcd=("127.0.1.1:2379",)))]
+    assert (item.result, "also has 10.0.0.1" in item.found, "--advertise" in item.advice) == ("warning", True, True)
+
+
+@pytest.mark.slow
+async def test_addresses_of_different_etcd_clusters_are_a_fault():
+    both = EmbeddedEtcd(), EmbeddedEtcd()
+    try:
+        await asyncio.gather(*(etcd.start() for etcd in both))
+        items = await found("etcd", etcd=tuple(etcd.endpoint for etcd in both))
+    finally:
+        await asyncio.gather(*(etcd.close() for etcd in both))
+    assert [item.result for item in items] == ["ok", "ok", "failed"]
+
+
 async def test_etcd_is_asked_for_a_lease():
     etcd = EmbeddedEtcd()
     await etcd.start()

@@ -11,7 +11,7 @@ from waiting import WAIT_MAX_S
 from zephyr.config import LISTENERS, Settings, is_loopback, validated
 from zephyr.errors import ConfigError
 from zephyr.system import addresses
-from zephyr.system.addresses import announce, moved, open_listener, open_socket
+from zephyr.system.addresses import announce, moved, open_listener, open_socket, passed_over
 
 DEFAULT_ROUTE, DEFAULT_ROUTE_IPV6 = addresses.OUTSIDE
 
@@ -77,6 +77,23 @@ async def test_a_node_whose_etcd_is_on_its_own_machine_announces_the_default_rou
     assert await announced(host="0.0.0.0", etcd=("127.0.0.1:2379",)) == (
         "198.51.100.1:8080 198.51.100.1:7846 198.51.100.1:7946"
     )
+
+
+@pytest.mark.parametrize(
+    ("texts", "others"),
+    [
+        ({"host": "0.0.0.0", "etcd": ("127.0.1.1:2379",)}, ["10.0.0.1"]),
+        ({"host": "0.0.0.0", "etcd": ("10.0.0.9:2379",)}, []),
+        ({"host": "198.51.100.1"}, []),
+        ({"advertise": "198.51.100.1"}, []),
+        ({}, []),
+    ],
+)
+async def test_only_a_guess_by_the_default_route_passes_addresses_over(texts, others, machine_with_two_networks):
+    machine_with_two_networks.links = ["private", "nat"]
+    machine_with_two_networks.routes |= {"private": "10.0.0.1", "nat": "198.51.100.1"}
+    settings = validated(Settings(**{"id": "n1", "etcd": (), **texts}))
+    assert await passed_over(settings, (await announced(**texts)).split()[1]) == others
 
 
 async def test_a_machine_without_a_route_announces_its_only_address(machine):

@@ -6,10 +6,11 @@ import contextlib
 import sys
 import textwrap
 from shutil import get_terminal_size
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from zephyr.cli.client import document_of
 from zephyr.cli.health import ask_nodes, settings_here
 from zephyr.cli.output import EXIT_UNHEALTHY, CommandError, output_option, print_json, print_table
 
@@ -32,13 +33,19 @@ def doctor(output: str, flags: tuple[str, ...]) -> int:
     from zephyr.runtime import doctor as examination  # noqa: PLC0415  # slow: it imports the whole program
 
     settings = settings_here(flags)
+    context = click.get_current_context()  # The checks ask from other threads, which have none.
 
     def is_running() -> bool:
-        with contextlib.suppress(CommandError):
+        with context.scope(cleanup=False), contextlib.suppress(CommandError):
             return ask_nodes(settings, "/healthz").status == 200
         return False
 
-    findings = asyncio.run(examination.examine(settings, is_running))
+    def health() -> dict[str, Any]:
+        with context.scope(cleanup=False), contextlib.suppress(CommandError):
+            return document_of(ask_nodes(settings, "/cluster/health"), "node", "problems")
+        return {}
+
+    findings = asyncio.run(examination.examine(settings, is_running, health))
     if output == "json":
         print_json([finding._asdict() for finding in findings])
     elif sys.stdout.isatty():

@@ -16,11 +16,12 @@ import shutil
 import socket
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
+from zephyr.api.admin.health import unreached_words
 from zephyr.api.listener import LISTEN_BACKLOG
 from zephyr.config import LISTENERS, Settings, flag, parse_address
 from zephyr.errors import ConfigError
@@ -39,7 +40,7 @@ from zephyr.runtime.client_security import (
 from zephyr.runtime.cluster_keys import read_keyring
 from zephyr.runtime.memory_guard import needed_bytes
 from zephyr.runtime.tuning import FILES_BESIDE_CLIENTS
-from zephyr.system.addresses import announce, open_socket, preferred
+from zephyr.system.addresses import announce, open_socket, passed_over, preferred
 from zephyr.system.cgroup import CONTAINER_SHARE, PROCESS_BYTES, process_limit_bytes
 from zephyr.system.clock import monotonic_s
 from zephyr.system.dns import Resolver, resolve_seeds
@@ -85,14 +86,22 @@ async def _ports(settings: Settings, is_running: Callable[[], bool]) -> AsyncIte
             yield Finding("ports", "ok", f"{flag(name)} {address} is free")
 
 
-async def _address(settings: Settings) -> AsyncIterator[Finding]:
-
+async def _address(settings: Settings, health: Callable[[], Mapping[str, Any]] = dict) -> AsyncIterator[Finding]:
     try:
         announced = await announce(settings, {name: getattr(settings, name) for name in LISTENERS})
     except ConfigError as error:
         yield Finding("address", "failed", str(error), "see the table of addresses in docs/cli.md")
         return
-    yield Finding("address", "ok", f"other nodes get the address {announced['peer']}, and clients {announced['http']}")
+    found = f"other nodes get the address {announced['peer']}, and clients {announced['http']}"
+    advice = "set --advertise to the address at which the other nodes reach this machine"
+    said = await asyncio.to_thread(health)  # Only the others can tell whether they reach a node.
+    if problems := [problem for problem in said.get("problems", ()) if unreached_words(said["node"]) in problem]:
+        yield Finding("address", "failed", problems[0].rpartition(": ")[0], f"{advice}, or open that port")
+    elif others := await passed_over(settings, announced["peer"]):
+        doubt = f"that is only the default route's, and this machine also has {', '.join(others)}"
+        yield Finding("address", "warning", f"{found}; {doubt}", advice)
+    else:
+        yield Finding("address", "ok", found)
 
 
 def _clock(_settings: Settings) -> Iterator[Finding]:
@@ -107,10 +116,11 @@ def _clock(_settings: Settings) -> Iterator[Finding]:
 
 
 async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
-
+    clusters: dict[int, str] = {}
     for endpoint in settings.etcd:
         events: asyncio.Queue[EtcdEvent] = asyncio.Queue()
-        client = EtcdClient(replace(settings, etcd=(endpoint,)), b"", b"", events.put_nowait, random.Random())  # noqa: S311
+        alone = replace(settings, etcd=(endpoint,), etcd_follow="on")
+        client = EtcdClient(alone, b"", b"", events.put_nowait, random.Random())  # noqa: S311
         began_s = monotonic_s()
         client.execute(GrantLease(settings.lease_ttl_s))
         event = await events.get()
@@ -126,7 +136,12 @@ async def _etcd(settings: Settings) -> AsyncIterator[Finding]:
             elif event.reason.endswith("connection closed"):
                 advice = f"if this etcd requires TLS, set --etcd-ca, --etcd-cert and --etcd-key. Otherwise {advice}"
             yield Finding("etcd", "failed", event.reason, advice)
+        if client.endpoints.cluster_id:
+            clusters.setdefault(client.endpoints.cluster_id, endpoint)
         await client.close()
+    if len(clusters) > 1:
+        found = f"{' and '.join(clusters.values())} belong to different etcd clusters"
+        yield Finding("etcd", "failed", found, "remove the addresses of the other clusters from --etcd")
 
 
 async def _seeds(settings: Settings) -> AsyncIterator[Finding]:
@@ -290,13 +305,18 @@ def _installation(settings: Settings) -> Iterator[Finding]:
         yield Finding("scripts", "warning", "this installation has no Lua, so it runs no scripts", LUA_ADVICE)
 
 
-async def examine(settings: Settings, is_running: Callable[[], bool]) -> list[Finding]:
+async def examine(
+    settings: Settings, is_running: Callable[[], bool], health: Callable[[], Mapping[str, Any]] = dict
+) -> list[Finding]:
     """Run all checks in turn: first those of the network, then those of the machine.
 
-    `is_running` tells whether a node with these settings runs here. Its ports are then not a fault.
+    `is_running` tells whether a node with these settings runs here. Its ports are then not a fault. `health` returns
+    that node's `/cluster/health`, or nothing.
     """
     found = [finding async for finding in _ports(settings, is_running)]
-    found += [finding for check in (_address, _etcd, _seeds) async for finding in check(settings)]
+    may_run = all(finding.result == "ok" for finding in found)
+    found += [finding async for finding in _address(settings, health if may_run else dict)]
+    found += [finding for check in (_etcd, _seeds) async for finding in check(settings)]
     found += [*_keyring(settings), *_tokens(settings), *_tls(settings), *_exposure(settings)]
     machine: tuple[Callable[[Settings], Iterator[Finding]], ...] = (_clock, _files, _buffers, _memory, _processor)
     return found + [finding for check in (*machine, _state_folder, _installation) for finding in check(settings)]

@@ -201,10 +201,24 @@ def _leading_host(cluster: Iterable[str], listening: str) -> str:
 
 def _only_host() -> str:
     """Return the IPv4 address of a machine with one network and no route to others. Empty for any other machine."""
-    if not hasattr(socket, "SO_BINDTODEVICE"):  # Only Linux has it.
-        return ""
-    hosts = {_source_host(OUTSIDE[0], interface) for _, interface in socket.if_nameindex()} - {""}
+    hosts = _network_hosts()
     return hosts.pop() if len(hosts) == 1 else ""
+
+
+def _network_hosts() -> set[str]:
+    """Return this machine's IPv4 address in each of its networks."""
+    if not hasattr(socket, "SO_BINDTODEVICE"):  # Only Linux has it.
+        return set()
+    return {_source_host(OUTSIDE[0], interface) for _, interface in socket.if_nameindex()} - {""}
+
+
+async def passed_over(settings: Settings, announced: Address) -> list[str]:
+    """Return this machine's other addresses, if only the default route speaks for the one announced to peers."""
+    listening = parse_address(settings.peer)[0]
+    is_set = "peer" in settings.mapped or (settings.advertise and not settings.mapped) or not is_unspecified(listening)
+    if is_set or any(map(_source_host, await _cluster_hosts(settings))):
+        return []
+    return sorted(_network_hosts() - {parse_address(announced)[0]})
 
 
 def _source_host(target: str, interface: str = "") -> str:

@@ -12,8 +12,10 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
 from zephyr.api.admin.experience import without_clients_text
+from zephyr.api.admin.zones import overloaded
 from zephyr.etcd.lease import REASON_AT_START
 from zephyr.protocol.model import VERDICT_RESTARTING, NodeId
+from zephyr.ring.ring import RingMember
 from zephyr.telemetry.metrics import VERDICT_AGREED
 from zephyr.telemetry.troubles import RECENT_S
 
@@ -22,6 +24,7 @@ NO_ETCD = "unconfirmed"
 MANY_ERRORS = 30
 """So many recent errors in the cluster get a notice. Libraries cause a few, when they probe for commands."""
 TROUBLES_NAMED_MAX = 3
+MEMBERS_NAMED_MAX = 5
 
 Said: TypeAlias = dict[str, Any]
 """One node's entry in `/debug/cluster`."""
@@ -39,6 +42,8 @@ def health_page(
     if _is_starting(own) and not _restarting(own):  # Its own witnesses say nothing yet.
         others = [node for node in nodes if node is not own]
         problems = [f"{node_id} is starting, and knows no ring yet", *_of_nodes(own, others)]
+    problems += _of_addresses(own, answered)
+    problems += _merged({node["id"]: _info(node) for node in answered}, "problems")
     problems += _problems_of_state_files(answered)
     return {
         "node": node_id,
@@ -51,6 +56,7 @@ def health_page(
             *_of_keyrings(answered),
             *_of_client_security(answered),
             *_of_memory(answered),
+            *_of_zones(own),
             *_notices_of_state_files(answered),
             *_of_errors(answered, sees_keys=sees_keys),
         ],
@@ -84,6 +90,23 @@ def _is_starting(node: Said) -> bool:
 
 def _restarting(node: Said) -> list[NodeId]:
     return [row["id"] for row in node["views"]["members"] if row["verdict"] == VERDICT_RESTARTING]
+
+
+def _of_zones(own: Said) -> Iterable[str]:
+    """Yield the zones whose members hold far more keys than their weights ask for. The placement is intended."""
+    rows = [row for row in own["views"]["members"] if row["in_ring"]]
+    members = tuple(RingMember(row["id"], row.get("weight", 1.0), row.get("zone", "")) for row in rows)
+    for zone, ids, share, even_share in overloaded(members, _info(own).get("replicas") or 1):
+        yield (
+            f"{f'zone {zone}' if zone else 'the group without a --zone'} is too small: {_some(ids)} "
+            f"{'holds' if len(ids) == 1 else 'hold'} up to about {share:.0%} of the keys instead of {even_share:.0%}, "
+            "and may evict early; give the zones equal weight, or give these nodes more --memory"
+        )
+
+
+def _some(ids: Sequence[NodeId]) -> str:
+    more = len(ids) - MEMBERS_NAMED_MAX
+    return ", ".join(ids[:MEMBERS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
 def _of_memory(answered: Iterable[Said]) -> Iterable[str]:
@@ -159,11 +182,11 @@ def _of_client_security(answered: Iterable[Said]) -> Iterable[str]:
         yield f"{', '.join(unlocked)}: no token is required, unlike on the other nodes"
 
 
-def _merged(states: Mapping[NodeId, dict[str, Any]]) -> Iterable[str]:
-    """Yield each of the nodes' `notices` once, after the ids of all that have it."""
+def _merged(states: Mapping[NodeId, dict[str, Any]], field: str = "notices") -> Iterable[str]:
+    """Yield each of the nodes' sentences in a field once, after the ids of all that have it."""
     by_notice: dict[str, list[NodeId]] = {}
     for node_id, state in states.items():
-        for notice in state.get("notices", ()):
+        for notice in state.get(field, ()):
             by_notice.setdefault(notice, []).append(node_id)
     return (f"{', '.join(ids)}: {notice}" for notice, ids in by_notice.items())
 
@@ -204,6 +227,40 @@ def _of_members(own: Said, answered: Iterable[Said]) -> Iterable[str]:
             if member not in told:
                 told[member] = reason
                 yield f"{member}, as {other['id']} sees it: {reason}"
+
+
+def unreached_words(node_id: NodeId) -> str:
+    """Return the words by which `zephyr doctor` finds the problem of a node's announced address."""
+    return f" cannot reach {node_id} at the address that it announces"
+
+
+def _of_addresses(own: Said, answered: Sequence[Said]) -> Iterable[str]:
+    """Yield each member that runs, although most of the others cannot connect to it."""
+    running = {node["id"] for node in answered}
+    cut_from: dict[NodeId, list[NodeId]] = {}
+    for node in answered:
+        doubted = doubts(node)
+        for row in node["views"]["members"]:
+            if row["id"] in doubted and _runs_out_of_reach(row, has_answered=row["id"] in running):
+                cut_from.setdefault(row["id"], []).append(node["id"])
+    for row in own["views"]["members"]:
+        others = cut_from.get(row["id"], ())
+        if 2 * len(others) > len(running - {row["id"]}) and row.get("peer"):
+            yield (
+                f"{_some(others)}{unreached_words(row['id'])}, {row['peer']}: "
+                "correct its --advertise, or open that port"
+            )
+
+
+def _runs_out_of_reach(row: dict[str, Any], *, has_answered: bool) -> bool:
+    """Return whether a member gets no requests although it shows signs of life. A suspected owner may have died."""
+    gossip = row["gossip"]["state"]
+    is_alive = (
+        gossip == "alive"
+        or (gossip == "suspect" and (has_answered or not row["in_ring"]))
+        or (gossip == "unknown" and row["etcd"]["state"] == "registered")
+    )
+    return is_alive and row["routable"] is False and row["verdict"] != VERDICT_RESTARTING
 
 
 def _of_nodes(own: Said, nodes: Iterable[Said]) -> Iterable[str]:
