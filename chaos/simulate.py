@@ -130,7 +130,9 @@ def play(case: Case) -> Result:
         return Result(case, failure=failure, digest=digest)
     if case.scenario in RECORDED:
         played = claims.play_run(RECORDED[case.scenario](case.seed, case.nodes))
-        return Result(case, played.figures(), played.failure, played.log_digest)
+        is_idle = played.report is not None and not played.report.is_served
+        failure = played.failure or ("the run served too little to show anything" if is_idle else "")
+        return Result(case, played.figures(), failure, played.log_digest)
     return SELF_CHECKING[case.scenario](case) if case.scenario in SELF_CHECKING else scenarios.run_case(case)
 
 

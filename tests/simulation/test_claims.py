@@ -1,39 +1,21 @@
 """The claims of the data plane hold under random faults, and break under them without one of its safeguards."""
 
-import concurrent.futures
 import functools
-import os
 from dataclasses import dataclass
 
 import pytest
 
 from zephyr.chaos.checks.checkers import check
 from zephyr.chaos.checks.history import read_history, write_history
-from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed, replay_command
+from zephyr.chaos.sim.claims_scenarios import NODES, ClaimsRun, Played, play_seed
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.config import Settings
 from zephyr.replication.reads import Read
 from zephyr.store.record import CLOCK_DRIFT_MAX_MS, HybridLogicalClock
 from zephyr.store.store import Store
 
-SEEDS = 60
 SEEDS_OF_MUTANT_MAX = 20
 """Most seeds show these bugs. Rarer ones are in test_directed_mutants.py."""
-
-
-def workers() -> int:
-    return max(1, (os.cpu_count() or 2) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-
-
-@pytest.mark.chaos
-@pytest.mark.timeout(1200)  # Pure computation, for minutes; the limit is for a run that hangs, on any machine.
-def test_random_seeds_keep_the_claims():
-    with concurrent.futures.ProcessPoolExecutor(workers()) as pool:
-        played = list(pool.map(play_seed, range(1, SEEDS + 1)))
-    failures = [f"{item.failure} ({replay_command(item.seed, item.node_count)})" for item in played if item.failure]
-    assert not failures, "\n".join(failures[:10])
-    unserved = [item.seed for item in played if item.report is None or not item.report.is_served]
-    assert not unserved, "runs that served too little show nothing"
 
 
 @pytest.mark.thorough

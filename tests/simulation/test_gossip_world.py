@@ -1,20 +1,11 @@
 """Gossip machines on the simulated network: the permitted cost of each fault, and the runs that measure it."""
 
-import concurrent.futures
-import os
-
 import pytest
 
 from zephyr.chaos.report import percentile, tables, wilson
 from zephyr.chaos.sim.gossip_scenarios import SCENARIOS, Case, parse_case, run_case
 from zephyr.chaos.sim.gossip_world import LINKS_ALL_KEPT_MAX, LINKS_KEPT, GossipWorld
 from zephyr.chaos.simulate import PLANS, cases, replay_command
-
-PLAN_SEEDS = (
-    pytest.param(4, marks=pytest.mark.thorough),
-    pytest.param(1000, marks=[pytest.mark.chaos, pytest.mark.timeout(1800)]),
-)
-"""Pure computation; the bounds are for a run that hangs, on any machine."""
 
 
 def settled(count: int, **options: object) -> GossipWorld:
@@ -163,11 +154,9 @@ def test_the_chosen_connections_follow_the_live_members():
 # --- many faults --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("seeds", PLAN_SEEDS)
-def test_random_fault_plans_hold(seeds):
-    workers = max(1, (os.cpu_count() or 2) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-    with concurrent.futures.ProcessPoolExecutor(workers) as pool:
-        results = list(pool.map(run_case, cases("plan", seeds, [10], "lan"), chunksize=5))
+@pytest.mark.thorough
+def test_random_fault_plans_hold():
+    results = map(run_case, cases("plan", 4, [10], "lan"))
     failures = [f"{result.failure}: {replay_command(result.case)}" for result in results if result.failure]
     assert not failures, "\n".join(failures[:10])
 

@@ -1,12 +1,10 @@
 """Node under the simulator: named scenarios, many random seeds, and the same log for the same seed."""
 
-import concurrent.futures
-import os
 from dataclasses import replace
 
 import pytest
 
-from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest, run_seed
+from zephyr.chaos.sim.cluster_scenarios import FAULTS_S, SETTINGS, RandomRun, log_digest
 from zephyr.chaos.sim.simulator import Simulation
 from zephyr.membership.proposals import STEP_ASK_S
 from zephyr.node.shutdown import HAND_OVER_LOOK_S, LEAVE_LINGER_S
@@ -14,7 +12,6 @@ from zephyr.protocol.events import LeaveRequested
 from zephyr.protocol.model import Outcome, ReadRequest, WriteRequest
 
 IDS = ["n1", "n2", "n3", "n4", "n5"]
-SEEDS = 150
 
 
 def cluster(seed: int = 1, **changes: object) -> Simulation:
@@ -265,17 +262,6 @@ def test_a_silent_peer_costs_its_requests_a_timeout_and_no_more():
     assert 0 < len(failed) < 50
     assert all(item.failure.value == "outcome-unknown" for item in failed)
     assert simulation.nodes["n1"].node.coordinator.requests.unanswered_count == 0
-
-
-@pytest.mark.chaos
-@pytest.mark.timeout(1200)  # Pure computation, for minutes; the limit is for a run that hangs, on any machine.
-def test_random_seeds_hold():
-    workers = max(1, (os.cpu_count() or 2) // int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1")))
-    with concurrent.futures.ProcessPoolExecutor(workers) as pool:
-        results = list(pool.map(run_seed, range(1, SEEDS + 1), chunksize=5))
-    command = "python -m zephyr.chaos.simulate --log --seed"
-    failures = [f"seed {seed}: {failure} ({command} {seed})" for seed, _, failure in results if failure]
-    assert not failures, "\n".join(failures[:10])
 
 
 @pytest.mark.thorough
