@@ -33,7 +33,13 @@ def simulate(python, scenario, seed):
 
 
 @pytest.mark.parametrize(
-    ("scenario", "seed"), [("cluster", 1), ("mixed", 5), ("restarts", 1), ("claims", 1), ("claims", 2)]
+    ("scenario", "seed"),
+    [
+        ("cluster", 1),
+        ("mixed", 5),
+        ("restarts", 1),
+        *(pytest.param("claims", seed, marks=pytest.mark.repetition) for seed in (1, 2)),
+    ],
 )
 def test_a_simulation_has_the_same_event_log_in_both_builds(scenario, seed):
     build, result = simulate([sys.executable], scenario, seed)

@@ -40,7 +40,7 @@ async def start_fenced(cluster, node, version):
 @pytest.mark.parametrize(
     ("version", "etcd", "is_locked"),
     [
-        pytest.param(2, True, True, id="0.2-etcd-keyring"),
+        pytest.param(2, True, True, id="0.2-etcd-keyring", marks=pytest.mark.chaos),
         pytest.param(1, False, False, id="0.1-no-etcd", marks=pytest.mark.chaos),
         pytest.param(2, False, False, id="0.2-no-etcd", marks=pytest.mark.chaos),
         pytest.param(1, True, False, id="0.1-etcd", marks=pytest.mark.chaos),
