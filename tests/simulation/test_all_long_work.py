@@ -61,6 +61,19 @@ def test_all_kinds_share_one_allowance_and_each_makes_progress(monkeypatch):
 
     assert [scene.ended(result).failure for result in results] == [None] * len(others)
     assert 0 < sum(result in scene.simulation.outcomes for result in flood) < len(flood) / 2
-    assert [kind for kind in Kind if not scheduler.shares[kind].slice_count] == []
+    assert [kind for kind in Kind if not scheduler.shares[kind].slice_count] == [Kind.RING_CHANGES]  # It never queues.
     assert "tracking" not in scene.node(here).ledger.in_use()
     assert max(turns.values()) < 4 * SLICE_WORK
+
+
+@pytest.mark.slow
+def test_a_ring_change_gets_its_share_beside_a_flood_of_long_reads(monkeypatch):
+    scene = Large()
+    node = scene.node(scene.first)
+    monkeypatch.setattr(slices, "SLICE_WORK", SLICE_WORK)
+    monkeypatch.setattr(scheduling, "REST_S", 0.005)
+    flood = [scene.begin(scene.first, block([b"hmget", KEY, *FIELDS])) for _ in range(100)]
+    scene.simulation.start("n6")
+    scene.until(lambda: "n6" in node.record.ids and not node.rebalancing.is_scanning)
+    assert node.store.scheduler.task_count > 0
+    assert not all(result in scene.simulation.outcomes for result in flood)

@@ -7,6 +7,7 @@ from messaging_cluster import Cluster
 
 from zephyr.protocol.events import DropSubscribers
 from zephyr.protocol.model import CensusRequest, Failure, PublishRequest, SubscribeRequest
+from zephyr.protocol.peer import Operation
 from zephyr.protocol.posts import CHANNEL, LOST, PATTERN
 from zephyr.redis.globs import Glob
 from zephyr.resources import scheduler
@@ -110,11 +111,17 @@ def test_the_streams_of_all_nodes_share_the_turns_and_keep_their_order(cluster):
 
 
 @pytest.mark.slow
-def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch):
+@pytest.mark.parametrize("delay_s", [0, 0.15, 0.3, 0.45])
+def test_a_call_that_is_repeated_during_its_message_delivers_nothing_twice(cluster, monkeypatch, delay_s):
+    """The message takes 1.4 s. That outlasts its call, but not the time after which it would count as missed."""
     cluster.add("n2", 1, PATTERN, *COSTLY, b"*a")
-    monkeypatch.setattr(scheduler, "REST_S", 0.05)
+    cluster.wait(delay_s)
+    monkeypatch.setattr(scheduler, "REST_S", 0.04)
+    posts = []
+    cluster.drops = lambda _host, call: (call.operation, call.node_id) == (Operation.POSTS, "n2") and posts.append(call)
     cluster.submit("n1", PublishRequest(numbered(1)))
     cluster.wait(8)
+    assert len(posts) > 1
     assert (cluster.got, cluster.dropped) == ({1: [b"0"]}, {})
 
 

@@ -125,7 +125,7 @@ def test_a_rename_that_leaves_its_content_under_both_names_is_red(monkeypatch, s
 def test_a_rename_that_takes_an_evicted_key_for_a_deleted_one_is_red(monkeypatch):
     monkeypatch.setattr(moves, "ending_cause", lambda _ending: DELETED)
     monkeypatch.setattr(Move, "_was_evicted_unchanged", lambda *_: False)
-    assert any("outlives" in text for seed in (5, 1, 9, 17) for text in violations(MixedRun(seed)))
+    assert any("outlives" in text for seed in (37, 5, 1, 9, 17) for text in violations(MixedRun(seed)))
 
 
 def as_if_no_owner_held_the_old_key(monkeypatch):

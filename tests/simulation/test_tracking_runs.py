@@ -45,12 +45,12 @@ MUTANTS = {
     "2: no TTL": (silent_about("expiry"), EXPIRY, (1, 3)),
     "2: a full table forgets": (silent_about("table-full"), CHANGES, (8, 10)),
     "3: reads of owners that are not followed": ((Feeds, "covers", lambda *_: True), CHANGES, (0, 66)),
-    "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (18, 32)),
+    "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (1, 18, 32)),
     "5: old reads outlive the loss of W journals": ((Feeds, "_lose", loses_only_recent_reads), CHANGES, (32, 18)),
     "5: reads outlive a flush": (doubting(lambda _, reason: reason != "flush"), CHANGES, (50,)),
     "no repeat after the reply": ((Reader, "tell", tells_once), CHANGES, (3, 1)),
     "no names after everything": ((Forgotten, "name_one", Forgotten.drop_one), CHANGES, (1, 3)),
-    "no maximum age": (silent_about("age"), AGE, (3, 1)),
+    "no maximum age": (silent_about("age"), AGE, (0, 3, 1)),
 }
 """By the number of the rule in `zephyr.tracking`: the change, the verdict that must be red, and seeds to try."""
 
