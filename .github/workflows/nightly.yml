@@ -14,7 +14,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-suites]
+        job: [simulations, seeds, explore, operate, chaos, containers, kubernetes, memory, soak, fuzz, bench, redis-failover,
+              redis-suites]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     steps:
