@@ -224,7 +224,7 @@ convergence: $(INSTALLED) images
 	$(BIN)/python -m pytest -m containers -k "not short" $(ARGS) tests/containers/test_container_convergence.py
 
 # These tests need the checkout. The containers are compiled in any case.
-containers: $(INSTALLED) images
+containers: $(INSTALLED)-browser images
 	$(BIN)/python -m pytest -m containers $(ARGS) tests/containers
 
 images: $(if $(ON_WHEEL),$(INSTALLED)-runtime)
