@@ -70,7 +70,8 @@ async def assert_no_read_fails_through_a_kill(checkout: Checkout) -> None:
 async def assert_only_reads_are_repeated(checkout: Checkout) -> None:
     """Kill a node that has requests in its sockets. It has handled none of them, so only a repetition could."""
     nodes = await checkout.nodes()
-    victim, rounds = nodes[0].id, range(len(nodes))
+    # Two turns of the proxy's rotation reach the victim with each method, even if requests overtake each other.
+    victim, rounds = nodes[0].id, range(2 * len(nodes))
     await assert_all_nodes_serve_foo(checkout, len(nodes))
     await run("docker", "pause", victim)
     sent = []
