@@ -33,6 +33,7 @@ from bench import (
     idle,
     large,
     lone,
+    members,
     memory,
     near,
     others,
@@ -47,7 +48,7 @@ from bench import (
 from bench.builds import program_of
 from bench.compare import Comparison
 from bench.report import Finding, print_table, update_document, write_json
-from bench.rows import DOCUMENT, KEYS, OPTIONS, RELEASE, NotMeasurableError, Row, selected
+from bench.rows import DOCUMENT, KEYS, MEMBERS, OPTIONS, RELEASE, NotMeasurableError, Row, selected
 from bench.servers import stop_servers
 from zephyr.installation import IS_COMPILED
 
@@ -55,7 +56,7 @@ GROUPS = [
     module.__name__.rpartition(".")[2]
     for module in (
         resp, lone, large, turns, http, commits, replication, size, growth, failover, others, overload, ring, store,
-        cached, near, memory, eviction, detection, idle,
+        cached, near, memory, eviction, detection, idle, members,
     )
 ]  # fmt: skip
 """Groups in the order of the table. The import of their modules registers the rows."""
@@ -103,6 +104,7 @@ def _measure(row: Row, console: Console) -> Finding:
 @click.option(
     "--keys", default=KEYS, type=click.IntRange(10_000), help="Scales size and growth; implies --no-document."
 )
+@click.option("--nodes", default=MEMBERS, type=click.IntRange(8, 200), help="Size of members, in waves of eight.")
 @click.option("--cases", default="", help="A regular expression for the cases of longest-turn; implies --no-document.")
 def main(
     names: tuple[str, ...],
@@ -111,12 +113,14 @@ def main(
     rounds: int | None,
     keys: int,
     *,
+    nodes: int,
     cases: str,
     document: bool,
     quick: bool,
 ) -> None:
     """Measure the cost of ZephyrCache against baselines of the same run."""
     OPTIONS.against, OPTIONS.is_quick, OPTIONS.keys, OPTIONS.cases = against, quick, keys, cases
+    OPTIONS.members = -(-nodes // members.WAVE) * members.WAVE
     OPTIONS.rounds = rounds or (QUICK_ROUNDS if quick else OPTIONS.rounds)
     only = [part for name in names for part in name.replace(",", " ").split()]
     try:

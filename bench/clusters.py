@@ -415,13 +415,18 @@ def node_name(number: int) -> str:
 
 def loopback_places(count: int, rng: random.Random) -> list[Place]:
     """Return places on loopback whose ports are free for UDP and TCP."""
-    with contextlib.ExitStack() as stack:
-        ports = [_hold_port(stack, rng) for _ in range(3 * count)]
+    ports = free_ports(3 * count, rng)
     thirds = (ports[:count], ports[count : 2 * count], ports[2 * count :])
     return [
         Place(node_name(number), "127.0.0.1", gossip, peer, control)
         for number, (gossip, peer, control) in enumerate(zip(*thirds, strict=True))
     ]
+
+
+def free_ports(count: int, rng: random.Random) -> list[int]:
+    """Return different ports on loopback that are free for UDP and TCP."""
+    with contextlib.ExitStack() as stack:
+        return [_hold_port(stack, rng) for _ in range(count)]
 
 
 def _hold_port(stack: contextlib.ExitStack, rng: random.Random) -> int:

@@ -19,6 +19,8 @@ ROUNDS = 5
 """Interleaved rounds of a ratio. The median of five is right even if two rounds are disturbed."""
 KEYS = 2_000_000
 """Keys in the cluster of the group `size`."""
+MEMBERS = 64
+"""Nodes of the group `members`."""
 RELEASE = releases.PREVIOUS
 DOCUMENT = releases.ROOT / "docs/performance.md"
 SUCCESSORS = {
@@ -27,7 +29,7 @@ SUCCESSORS = {
     "store-digest": "store-put",
 }  # fmt: skip
 """Names of retired rows, and the rows that answer their questions now."""
-SLOW = ("detection", "idle", "memory-node")
+SLOW = ("detection", "idle", "members", "memory-node")
 """Prefixes of the rows that `all` leaves out, because they take most of an hour."""
 
 
@@ -39,6 +41,7 @@ class Options:
     rounds: int = 7
     is_quick: bool = False
     keys: int = KEYS
+    members: int = MEMBERS
     cases: str = ""
     """A regular expression for the cases of `longest-turn`."""
     rows: frozenset[str] = frozenset()

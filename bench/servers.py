@@ -49,9 +49,10 @@ class Server:
     """One process. In its command, `{http}` and `{redis}` stand for its ports, and `{folder}` for one of its own."""
 
     def __init__(
-        self, command: Sequence[str], headers: Sequence[tuple[str, str]] = (), *, is_pinned: bool = True
-    ) -> None:
-        self.http_port, self.redis_port = free_port(), free_port()
+        self, command: Sequence[str], headers: Sequence[tuple[str, str]] = (), *, is_pinned: bool = True,
+        ports: tuple[int, int] | None = None,
+    ) -> None:  # fmt: skip
+        self.http_port, self.redis_port = ports or (free_port(), free_port())
         self.headers = dict(headers)
         """Headers that every request needs, such as credentials."""
         self.filled: set[object] = set()
@@ -103,6 +104,10 @@ class Server:
             self.process.wait(max_s)
         except subprocess.TimeoutExpired:
             raise NotMeasurableError(f"a server did not exit: {self._log.read_text(errors='replace')[-500:]}") from None
+
+    def log_lines(self) -> list[str]:
+        """Return the whole lines that the process has written, in all its starts."""
+        return self._log.read_text(errors="replace").split("\n")[:-1]
 
     def memory_bytes(self, name: str = "VmRSS") -> int:
         """Return the resident memory of the process, or its peak with `VmHWM`."""
