@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import dataclasses
 import random
+import time
 from unittest.mock import AsyncMock, patch
 
 import grpc
@@ -133,6 +134,24 @@ async def test_a_lease_is_renewed_through_the_grpc_proxy_until_it_is_gone(etcd):
             assert (await dialogue.ask(KeepLeaseAlive(lease_id), LeaseKeptAlive)).ttl_s <= 0
         finally:
             await dialogue.client.close()
+
+
+@pytest.mark.slow
+async def test_a_renewal_counts_although_the_node_stalls_beyond_its_deadline_after_the_answer(etcd):
+    dialogue, read = Dialogue(etcd.endpoint, etcd_timeout=1), grpc.aio._call.StreamStreamCall.read
+
+    async def read_and_stall(call):
+        answer = await read(call)
+        time.sleep(1.2)  # noqa: ASYNC251
+        return answer
+
+    try:
+        await dialogue.until_answered()
+        lease_id = (await dialogue.ask(GrantLease(300), LeaseGranted)).lease_id
+        with patch.object(grpc.aio._call.StreamStreamCall, "read", read_and_stall):
+            assert (await dialogue.ask(KeepLeaseAlive(lease_id), LeaseKeptAlive)).ttl_s == 300
+    finally:
+        await dialogue.client.close()
 
 
 async def test_a_lease_that_is_gone_is_reported_as_such(dialogue):

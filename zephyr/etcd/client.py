@@ -482,7 +482,8 @@ class EtcdClient:
             with contextlib.suppress(asyncio.InvalidStateError):  # The call has ended, and `read` tells why.
                 await call.write(messages.LeaseKeepAliveRequest(ID=lease_id))
             answer = await call.read()
-            await call.done_writing()
+            with contextlib.suppress(grpc.aio.InternalError):  # The call has ended since, perhaps at its deadline.
+                await call.done_writing()
             await call.code()  # etcd's metrics count a cancelled stream as a failed request.
         finally:
             call.cancel()
