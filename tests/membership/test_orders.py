@@ -117,7 +117,7 @@ def test_a_process_that_was_seen_to_end_is_not_waited_for():
         flushing = Flushing()
         flushing.is_known_to(*IDS[:3])
         flushing.gossip.says("n4", state)
-        flushing.gossip.change("n4", is_exit_seen=bool(observers))
+        flushing.gossip.change("n4", exit_observers=tuple(observers))
         assert flushing.end(1).failure is None
 
 

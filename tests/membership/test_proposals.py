@@ -178,7 +178,7 @@ def test_a_member_that_leaves_and_ends_before_its_data_is_copied_is_lost(how):
     assert side.poll(1) is None
     side.gossip.says("n4", "left" if how == "left" else "dead")
     if how == "exit seen":
-        side.gossip.change("n4", is_exit_seen=True)
+        side.gossip.change("n4", exit_observers=("n1",))
     following = side.record = side.poll(2)
     assert (following.step, following.ids, following.former.lost) == ("copy", COPY.ids, ("n4",))
     assert following.why == "n4 ended before its data was copied"

@@ -1,6 +1,8 @@
 """Stand-ins for the two witnesses, with states that a test sets."""
 
 from zephyr.config import Settings
+from math import inf
+
 from zephyr.gossip.table import MemberStatus
 from zephyr.membership.progress import Progress, Report
 from zephyr.protocol.model import Instant, Member, NodeId, Registration, RingVersion
@@ -39,10 +41,12 @@ class Gossip:
             self.says(node_id, "alive")
 
     def says(self, node_id: NodeId, state: str, *, heard_s: float = 0.0) -> None:
-        self.members[node_id] = MemberStatus(member(node_id), state, since_s=0.0, heard_s=heard_s)
+        self.members[node_id] = MemberStatus(member(node_id), 0, 0.0)
+        self.change(node_id, state=state, heard_s=heard_s, life_since_s=-inf)
 
     def change(self, node_id: NodeId, **fields: object) -> None:
-        self.members[node_id] = self.members[node_id]._replace(**fields)
+        for name, value in fields.items():
+            setattr(self.members[node_id], name, value)
 
     @property
     def size(self) -> int:

@@ -47,7 +47,7 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from msgspec.structs import replace
@@ -244,13 +244,12 @@ class Swim:
     # --- queries ------------------------------------------------------------------------------------
 
     def status(self, node_id: NodeId) -> MemberStatus | None:
-        """Return what gossip knows about another member, or None."""
-        record = self.table.members.get(node_id)
-        return None if record is None else record.status()
+        """Return what gossip knows about another member, or None. The status changes with later events."""
+        return self.table.members.get(node_id)
 
-    def statuses(self) -> dict[NodeId, MemberStatus]:
+    def statuses(self) -> Mapping[NodeId, MemberStatus]:
         """Return the status of all other members, dead and departed ones included."""
-        return {node_id: record.status() for node_id, record in self.table.members.items()}
+        return self.table.members
 
     def is_live(self, node_id: NodeId) -> bool:
         """Return whether another member is alive or suspected."""

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import random
 from math import inf
-from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -35,26 +34,44 @@ ATTEMPTS_FACTOR = 4
 """Random draws for each wanted member. After that, the caller gets fewer members."""
 
 
-class MemberStatus(NamedTuple):
-    """What gossip knows about another member at one moment. Times are monotonic seconds, and -inf means never."""
+class MemberStatus:
+    """The part of a record that other packages may read. Times are monotonic seconds, and -inf means never."""
 
-    member: Member
-    state: GossipState = "alive"
-    incarnation: int = 0
-    since_s: float = -inf
-    """When the member entered its state."""
-    heard_s: float = -inf
-    """When the last packet from the member itself arrived."""
-    is_exit_seen: bool = False
-    """Whether any member saw its process exit."""
-    is_udp_blocked: bool = False
-    rtt_s: float = 0.0
-    payload: bytes = b""
-    """The payload of its latest ack."""
-    payload_s: float = -inf
-    """When this node sent the ping for that ack. The payload is no older than that."""
-    life_since_s: float = -inf
-    """When this node learned of the member's current process."""
+    __slots__ = (
+        "exit_observers", "heard_s", "incarnation", "is_udp_blocked", "life_since_s", "member", "payload", "payload_s",
+        "phi_estimate", "since_s", "state",
+    )  # fmt: skip
+
+    def __init__(self, member: Member, incarnation: int, now_s: float) -> None:
+        self.member = member
+        self.incarnation = incarnation
+        self.state: GossipState = "alive"
+        self.since_s = now_s
+        """When the member entered its state."""
+        self.life_since_s = now_s
+        """When this node learned of the member's current process."""
+        self.heard_s = -inf
+        """When the last packet from that process itself arrived."""
+        self.phi_estimate: PhiEstimate | None = None
+        """None before the first packet from the member."""
+        self.is_udp_blocked = False
+        """Whether the member answered by TCP but not by UDP."""
+        self.payload = b""
+        """The payload of its latest ack."""
+        self.payload_s = -inf
+        """When this node sent the ping for that ack. The payload is no older than that."""
+        self.exit_observers: tuple[NodeId, ...] = ()
+        """Members that saw this member exit, this node included."""
+
+    @property
+    def is_exit_seen(self) -> bool:
+        """Whether any member saw its process exit."""
+        return bool(self.exit_observers)
+
+    @property
+    def rtt_s(self) -> float:
+        """Smoothed round trip in seconds; 0 before the first measurement."""
+        return self.phi_estimate.rtt_s if self.phi_estimate is not None else 0.0
 
     @property
     def is_live(self) -> bool:
@@ -67,47 +84,17 @@ class MemberStatus(NamedTuple):
         return self.state == "left" or (self.state == "dead" and self.is_exit_seen)
 
 
-class Record:
+class Record(MemberStatus):
     """This node's knowledge of one other member."""
 
     __slots__ = (
-        "alive_message",
-        "ended_epoch",
-        "exit_observers",
-        "exit_sequence",
-        "exit_testimony_s",
-        "forget_armed",
-        "greeting",
-        "heard_s",
-        "incarnation",
-        "is_in_round",
-        "is_refused",
-        "is_silent",
-        "is_udp_blocked",
-        "known_life_asked_s",
-        "later_life_asked_s",
-        "life_since_s",
-        "live_index",
-        "member",
-        "payload",
-        "payload_s",
-        "phi_estimate",
-        "refusals_ignored_until_s",
-        "since_s",
-        "state",
+        "alive_message", "ended_epoch", "exit_sequence", "exit_testimony_s", "forget_armed", "greeting", "is_in_round",
+        "is_refused", "is_silent", "known_life_asked_s", "later_life_asked_s", "live_index", "refusals_ignored_until_s",
         "suspicion",
-    )
+    )  # fmt: skip
 
     def __init__(self, member: Member, incarnation: int, now_s: float) -> None:
-        self.member = member
-        self.incarnation = incarnation
-        self.state: GossipState = "alive"
-        self.since_s = now_s
-        """Monotonic seconds at which the member entered its `state`."""
-        self.life_since_s = now_s
-        """Monotonic seconds at which this node first heard of this life."""
-        self.phi_estimate: PhiEstimate | None = None
-        """None before the first packet from the member."""
+        super().__init__(member, incarnation, now_s)
         self.suspicion: Suspicion | None = None
         """Present exactly while the state is suspect."""
         self.live_index = -1
@@ -116,8 +103,6 @@ class Record:
         """Whether the member is still to be probed in this round."""
         self.forget_armed = False
         """Whether a timer is set that may forget the member."""
-        self.is_udp_blocked = False
-        """Whether the member answered by TCP but not by UDP."""
         self.alive_message: bytes | None = None
         """The member's encoded `Alive`, or None after a change."""
         self.later_life_asked_s = -inf
@@ -125,10 +110,6 @@ class Record:
         self.known_life_asked_s = -inf
         """Monotonic seconds at which this node last asked the known life for an answer, because a later life appeared
         at another address."""
-        self.heard_s = -inf
-        """Monotonic seconds of the last packet from this life itself."""
-        self.payload = b""
-        self.payload_s = -inf
         self.greeting = member
         """The member as its last peer hello described it. That may be a life that gossip has not heard of yet."""
         self.ended_epoch = -1
@@ -139,13 +120,6 @@ class Record:
         self.exit_testimony_s = -inf
         """Monotonic seconds at which another member last reported that it saw this member exit."""
         self.clear_exit()
-
-    def status(self) -> MemberStatus:
-        """Return a snapshot for other packages."""
-        return MemberStatus(
-            self.member, self.state, self.incarnation, self.since_s, self.heard_s, bool(self.exit_observers),
-            self.is_udp_blocked, self.rtt_s, self.payload, self.payload_s, self.life_since_s,
-        )  # fmt: skip
 
     def learn_extensions(self, source: Member) -> bool:
         """Take missing extensions from another description of the same life. Return whether they were new."""
@@ -162,8 +136,7 @@ class Record:
         """Whether the UDP ping that checks for an exit was not answered in time."""
         self.exit_sequence = 0
         """Sequence of that ping; 0: none was sent."""
-        self.exit_observers: tuple[NodeId, ...] = ()
-        """Members that saw this member exit, this node included."""
+        self.exit_observers = ()
         if self.suspicion is not None:
             self.suspicion.exit_deadline_s = None
 
@@ -194,11 +167,6 @@ class Record:
         `running_s` is the monotonic time without the pauses of this node.
         """
         return self.phi_estimate.phi(running_s) if self.phi_estimate is not None else 0.0
-
-    @property
-    def rtt_s(self) -> float:
-        """Smoothed round trip in seconds; 0 before the first measurement."""
-        return self.phi_estimate.rtt_s if self.phi_estimate is not None else 0.0
 
 
 class Table:
