@@ -4,7 +4,8 @@ A browser can therefore show the whole cluster with requests to a single node.
 
 The node asks all members for `/debug/views` and `/info` at the same time. This module chooses the members to ask,
 limits the time and the size of their answers, and selects the parts to pass on. Their histories are much longer, and
-have a round of their own.
+have a round of their own. So has the health, which skips most of each answer: all rows of all members grow with the
+square of the cluster.
 
 It uses the peer links, and HTTP only for members whose release cannot serve pages there.
 
@@ -23,6 +24,7 @@ import asyncio
 import json
 import re
 from collections.abc import Callable, Coroutine, Iterable
+from operator import itemgetter
 from typing import Any, Generic, NamedTuple, TypeAlias, TypeVar
 from urllib.parse import quote
 
@@ -37,6 +39,7 @@ from zephyr.errors import NoAnswerError
 from zephyr.protocol.model import VERDICT_RESTARTING, Address, ClusterView, Member, MemberView, NodeId
 from zephyr.protocol.operations import PageText, Refusal
 from zephyr.system.clock import monotonic_s
+from zephyr.telemetry.metrics import VERDICT_AGREED
 
 PEERS_MAX = 64
 """Limit of members to ask. A longer table would be unreadable, and each answer grows with the number of members."""
@@ -106,6 +109,7 @@ class Gatherer:
         self._node_id = node_id
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
         self._states = _Rounds[Gathered]()
+        self._doubts = _Rounds[list[Document]]()
         self._histories = _Rounds[bytes]()
 
     async def cluster(self, view: ClusterView, own: Callable[[], Document], copies: Copies) -> Gathered:
@@ -117,6 +121,17 @@ class Gatherer:
         """
         asked, left_out = _chosen(view, self._node_id)
         return await self._states.answer(lambda: self._ask_all(view, asked, left_out, own, copies), len(asked))
+
+    async def doubts(self, view: ClusterView, own: Callable[[], Document]) -> tuple[list[Document], list[NodeId]]:
+        """Return only the `nodes` and `not_asked` of `cluster`, at a small part of its cost."""
+        asked, left_out = _chosen(view, self._node_id)
+
+        async def ask_all() -> list[Document]:
+            mine = self._own_entry(view, own)
+            others = await asyncio.gather(*(self._entry(row, _without_agreed) for row in asked))
+            return sorted([mine, *others], key=itemgetter("id"))
+
+        return await self._doubts.answer(ask_all, len(asked)), left_out
 
     async def history(self, view: ClusterView, own: Callable[[], Document]) -> bytes:
         """Return the last minutes of all members as JSON, without those that are silent or keep no history."""
@@ -145,6 +160,7 @@ class Gatherer:
     async def close(self) -> None:
         """Cancel open requests, and close the session."""
         await self._states.close()
+        await self._doubts.close()
         await self._histories.close()
         await self._http.close()
 
@@ -157,7 +173,7 @@ class Gatherer:
         copies: Copies,
     ) -> Gathered:
         began_s = monotonic_s()
-        mine = {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+        mine = self._own_entry(view, own)
         said = await asyncio.gather(*(self._ask(row) for row in asked))
         # Each part became JSON when it arrived. With many members, all at once would block the loop.
         said = sorted([(mine, *_texts(mine)), *said], key=lambda entry: entry[0]["id"])
@@ -180,6 +196,9 @@ class Gatherer:
             document(with_keys, sees_keys=True), list(nodes), left_out, document(without_keys, sees_keys=False)
         )
 
+    def _own_entry(self, view: ClusterView, own: Callable[[], Document]) -> Document:
+        return {**_silence(self._node_id, _http_of(view, self._node_id)), "answered": True, **own()}
+
     async def _ask_history(self, member: Member) -> str:
         """Return the history of one member as JSON, or nothing."""
         if not self._is_linked(member):  # A release without pages for peers keeps none.
@@ -194,35 +213,42 @@ class Gatherer:
         return self.links is not None and self.links.reaches(member)
 
     async def _ask(self, row: MemberView) -> tuple[Document, str, str]:
-        """Return the answer of one member, or the reason why there is none, for `Gathered.nodes` and as JSON."""
-        began_s, member, lacking = monotonic_s(), row.member, None
+        """Return the entry of one member, for `Gathered.nodes` and as JSON."""
+        said = await self._entry(row, dict)
+        lacking = said.pop("lacking", None)
+        texts = _texts(said)
+        if said["answered"]:
+            doubted = doubts(said)
+            said["views"]["members"] = [item for item in said["views"]["members"] if item["id"] in doubted]
+            said["lacking"] = lacking
+        return said, *texts
+
+    async def _entry(self, row: MemberView, narrow: Callable[[Document], Document]) -> Document:
+        """Return the answer of one member, or the reason why there is none. `narrow` gets its views unchecked."""
+        began_s, member = monotonic_s(), row.member
         said = _silence(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
-            said["reason"] = VERDICT_RESTARTING
-            return said, *_texts(said)
+            return said | {"reason": VERDICT_RESTARTING}
         try:
             async with asyncio.timeout(ANSWER_MAX_S):
-                views = await self._get(member, "/debug/views", VIEWS)
+                views = _taken(narrow(await self._read(member, "/debug/views")), VIEWS)
                 if views["node"] != member.id:
                     raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
                 said |= {"answered": True, "views": views}
                 said["info"] = await self._get(member, "/info", INFO)
                 if said["info"]["slots_pending"] and self._is_linked(member):
-                    lacking = await self._get(member, LACKING_PATH, LACKING)
+                    said["lacking"] = await self._get(member, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
             if not said["answered"]:
                 failure = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
                 said["reason"] = _GONE.get(row.gossip, failure)
-        said["took_ms"] = _ms_since(began_s)
-        texts = _texts(said)
-        if said["answered"]:
-            doubted = doubts(said)
-            views["members"] = [item for item in views["members"] if item["id"] in doubted]
-            said["lacking"] = lacking
-        return said, *texts
+        return said | {"took_ms": _ms_since(began_s)}
 
     async def _get(self, member: Member, path: str, schema: Document) -> Document:
         """Return the parts of a page that match this schema. Raises `NoAnswerError` or TimeoutError."""
+        return _taken(await self._read(member, path), schema)  # type: ignore[no-any-return]  # the schema of an object
+
+    async def _read(self, member: Member, path: str) -> Document:
         if self.links is not None and self.links.reaches(member):
             body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
         else:
@@ -233,7 +259,13 @@ class Gatherer:
             document = None
         if not isinstance(document, dict):
             raise NoAnswerError("its answer cannot be read")
-        return _taken(document, schema)  # type: ignore[no-any-return]  # an object's schema gives an object
+        return document
+
+
+def _without_agreed(views: Document) -> Document:
+    rows = views.get("members")
+    rows = rows if isinstance(rows, list) else []
+    return views | {"members": [row for row in rows if isinstance(row, dict) and row.get("verdict") != VERDICT_AGREED]}
 
 
 def _texts(said: Document) -> tuple[str, str]:

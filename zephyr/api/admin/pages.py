@@ -27,7 +27,7 @@ from zephyr.api.admin.browser import Browser
 from zephyr.api.admin.copies import Copies, lacking_page
 from zephyr.api.admin.events import HEARTBEAT, Follower
 from zephyr.api.admin.experience import experience
-from zephyr.api.admin.gather import Gathered, Gatherer
+from zephyr.api.admin.gather import Gatherer
 from zephyr.api.admin.health import health_page
 from zephyr.api.admin.history import History
 from zephyr.api.admin.incident import latest_incident
@@ -270,20 +270,15 @@ class Pages:
         return _written(asset.response(request.headers.get("If-None-Match", "").encode("utf-8", "surrogateescape")))
 
     async def _cluster(self, request: web.Request) -> web.Response:
-        gathered = await self._gathered()
+        gathered = await self.gatherer.cluster(self.served_node().view, self._own_entry, self._copies)
         return self._page(gathered.document if _sees_keys(request) else gathered.without_keys, b"application/json")
 
     async def _health(self, request: web.Request) -> web.Response:
-        gathered = await self._gathered()
-        return self._json(
-            health_page(self.settings.id, gathered.nodes, gathered.not_asked, sees_keys=_sees_keys(request))
-        )
+        nodes, not_asked = await self.gatherer.doubts(self.served_node().view, self._own_entry)
+        return self._json(health_page(self.settings.id, nodes, not_asked, sees_keys=_sees_keys(request)))
 
-    async def _gathered(self) -> Gathered:
-        def own() -> dict[str, Any]:
-            return {"views": self._own_views(), "info": self._own_info()}
-
-        return await self.gatherer.cluster(self.served_node().view, own, self._copies)
+    def _own_entry(self) -> dict[str, Any]:
+        return {"views": self._own_views(), "info": self._own_info()}
 
     async def _history(self, _request: web.Request) -> web.Response:
         document = await self.gatherer.history(self.served_node().view, self._own_history)
