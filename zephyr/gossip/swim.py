@@ -314,6 +314,11 @@ class Swim:
         return self.table.change_count
 
     @property
+    def departure_count(self) -> int:
+        """A number that rises whenever a live member dies or leaves."""
+        return self.table.departure_count
+
+    @property
     def certificates(self) -> Certificates:
         """The evidence for each death."""
         return self._verdicts.certificates

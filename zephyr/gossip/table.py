@@ -178,6 +178,7 @@ class Table:
         "_rng",
         "_round",
         "change_count",
+        "departure_count",
         "heard_s",
         "live",
         "members",
@@ -189,6 +190,7 @@ class Table:
         self.live: list[Record] = []
         """Alive and suspected members, in no order."""
         self.change_count = 0
+        self.departure_count = 0
         self.reporters: dict[NodeId, bool] = {}
         """The members whose payloads have arrived since membership last asked -> whether the payload has changed."""
         self.heard_s = -inf
@@ -225,6 +227,7 @@ class Table:
                 self.live[record.live_index] = last
                 last.live_index = record.live_index
             record.live_index = -1
+            self.departure_count += 1
 
     def _enlist(self, record: Record) -> None:
         """Add a member to `live`, and to the round at a random place (SWIM, section 4.3)."""

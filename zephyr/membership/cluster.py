@@ -281,8 +281,8 @@ class Cluster:
     def _lagging(self, record: RingRecord) -> list[NodeId]:
         return [
             node_id
-            for node_id, report in self.progress.of_live_members().items()
-            if report.ring_version != NO_RING and cluster_version_of(report.ring_version) < record.cluster_version
+            for node_id, version in self.progress.rings_of_live_members().items()
+            if version != NO_RING and cluster_version_of(version) < record.cluster_version
         ]
 
     def _watch_upgrade(self, now: Instant) -> None:

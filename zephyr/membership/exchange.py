@@ -33,6 +33,8 @@ class Exchange:
         """Peers to ask, in this order."""
         self._calls: dict[int, tuple[NodeId, float]] = {}
         """Calls under way -> (peer, monotonic second at which this node gives up)."""
+        self._latest: RingRecord | None = None
+        """The record that was decoded last. A node that joins gets the same one from all members."""
         self._table = calls
         self._on_answered = on_answered
 
@@ -87,10 +89,14 @@ class Exchange:
         return RingText(record.text if is_newer and record is not None else b""), told
 
     def _decoded(self, text: bytes) -> RingRecord | None:
+        if not text:
+            return None
         try:
-            return decode_record(text) if text else None
+            if self._latest is None or self._latest.text != text:
+                self._latest = decode_record(text)
         except NewerRecordError as error:
             self.newer = error
             return None
         except ValueError:
             return None
+        return self._latest

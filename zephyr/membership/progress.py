@@ -21,6 +21,7 @@ from math import inf
 from typing import Literal, NamedTuple, TypeAlias
 
 from zephyr.gossip.swim import Swim
+from zephyr.gossip.table import MemberStatus
 from zephyr.protocol.events import Effect
 from zephyr.protocol.model import NO_RING, RING_VERSION_BYTES, Instant, NodeId, RingVersion
 
@@ -60,6 +61,15 @@ def decode_report(payload: bytes, asked_s: float) -> Report:
     version, rest = payload[:RING_VERSION_BYTES], payload[RING_VERSION_BYTES:]
     count, more = rest[1 : 1 + _COUNT_BYTES], rest[1 + _COUNT_BYTES :]
     return Report(version, rest[0] == 1, int.from_bytes(count), asked_s, more[:1] == b"\x01") if rest else Report()
+
+
+def _ring_of(status: MemberStatus) -> RingVersion:
+    return status.payload[:RING_VERSION_BYTES] if len(status.payload) > RING_VERSION_BYTES else NO_RING
+
+
+def _has_copied(status: MemberStatus) -> bool:
+    is_current = status.payload_s >= status.life_since_s
+    return is_current and _ring_of(status) != NO_RING and status.payload[RING_VERSION_BYTES] != 1
 
 
 class _Watch(NamedTuple):
@@ -105,22 +115,22 @@ class Progress:
 
     def has_copied(self, node_id: NodeId) -> bool:
         """Return whether another member's current process has said that it uses a ring, and copies nothing."""
-        status, report = self._swim.status(node_id), self.report(node_id)
-        is_current = status is not None and report.asked_s >= status.life_since_s
-        return is_current and report.ring_version != NO_RING and not report.is_copying
+        status = self._swim.status(node_id)
+        return status is not None and _has_copied(status)
 
-    def of_live_members(self) -> dict[NodeId, Report]:
-        """Return the reports of the other members that are alive or suspected."""
-        statuses = self._swim.statuses().items()
-        return {node_id: decode_report(item.payload, item.payload_s) for node_id, item in statuses if item.is_live}
+    def rings_of_live_members(self) -> dict[NodeId, RingVersion]:
+        """Return the ring that each other member that is alive or suspected has reported."""
+        return {node_id: _ring_of(item) for node_id, item in self._swim.statuses().items() if item.is_live}
 
     def lagging(self, node_ids: Iterable[NodeId], version: RingVersion, *, must_have_copied: bool) -> list[NodeId]:
         """Return the live ones of these members that have not reported this ring, or the end of their copying."""
+        statuses = self._swim.statuses()
         return [
             node_id
             for node_id in node_ids
-            if self._swim.is_live(node_id)
-            and (self.report(node_id).ring_version != version or (must_have_copied and not self.has_copied(node_id)))
+            if (status := statuses.get(node_id)) is not None
+            and status.is_live
+            and (_ring_of(status) != version or (must_have_copied and not _has_copied(status)))
         ]
 
     def watch(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from math import inf
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership
@@ -59,6 +59,11 @@ from zephyr.protocol.model import (
 from zephyr.protocol.operations import Refusal, RingText
 from zephyr.ring.record import RingRecord, version_of
 
+VIEW_PAUSE_PER_MEMBER_S: Final = 0.002
+"""A view takes work for each member, and a node that joins causes several events at each other one. So after a view,
+further news waits this long for each member, and shares the next. A departure, a new record and a change of this node
+never wait."""
+
 Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
 
 
@@ -90,6 +95,11 @@ class ControlPlane:
         self._on_record = on_record
         self._changes_seen = (-1, -1, -1)
         """The change counts of gossip, etcd and the links at the last reconciliation."""
+        self._urgent_seen: tuple[object, ...] = ()
+        """The news that never waits, at the last reconciliation."""
+        self._paused_until_s = -inf
+        self._polled_count = -1
+        """The change count of gossip at the last `poll`."""
         self._has_new_reports = False
         """Whether a member has reported something new since the last `poll`."""
         self._received_records: list[RingRecord] = []
@@ -135,17 +145,30 @@ class ControlPlane:
 
     def deadline(self) -> float:
         """Return the monotonic second at which a part of the control plane has work."""
-        if self._received_records or self._has_new_reports:
+        if self._received_records:
             return -inf
         return min(
             inf if self.etcd is None else self.etcd.deadline(),
             self.swim.deadline(),
-            self.cluster.deadline(),
+            self._paused_until_s if self._has_new_reports else inf,
+            self._view_due_s(),
             self.cluster.proposer.orders.deadline(),
             self.cluster.progress.deadline(),
             self.ownership.deadline(),
-            self.trust.deadline(),
         )
+
+    def _view_due_s(self) -> float:
+        if self._urgent() != self._urgent_seen:
+            return -inf
+        if self._changes() != self._changes_seen:
+            return self._paused_until_s
+        return max(self._paused_until_s, min(self.cluster.deadline(), self.trust.deadline()))
+
+    def _urgent(self) -> tuple[object, ...]:
+        return self.swim.departure_count, self.cluster.record, self.swim.member, self.swim.is_leaving
+
+    def _changes(self) -> tuple[int, int, int]:
+        return self.swim.change_count, 0 if self.etcd is None else self.etcd.change_count, self.links.change_count
 
     def notice_pause(self, now: Instant) -> bool:
         """Return whether this process was paused, and if so, distrust what etcd said before."""
@@ -165,7 +188,7 @@ class ControlPlane:
 
     def has_news_of_members(self, effects: list[Effect]) -> bool:
         """Return whether gossip has done more than to answer a packet with these effects."""
-        if self.swim.change_count != self._changes_seen[0]:
+        if self.swim.change_count != self._polled_count:
             return True
         return any(type(effect) is not SendDatagram for effect in effects)
 
@@ -227,7 +250,7 @@ class ControlPlane:
 
     def poll(self, now: Instant) -> list[Effect]:
         """Adopt the records that have arrived, ask peers that show a newer one, and keep the registration current."""
-        self._has_new_reports = False
+        self._has_new_reports, self._polled_count = False, self.swim.change_count
         if (stop := self._reason_to_exit()) is not None:
             return [stop]
         effects = self._learn(self.etcd.record, now) if self.etcd is not None else []
@@ -242,18 +265,16 @@ class ControlPlane:
 
     def reconcile(self, now: Instant) -> tuple[ClusterView | None, list[Effect]]:
         """Compute a new view after a witness reported a change, or when a deadline of a member has passed."""
-        etcd_changes = self.etcd.change_count if self.etcd is not None else 0
-        changes = (self.swim.change_count, etcd_changes, self.links.change_count)
-        if changes == self._changes_seen and now.monotonic_s < min(self.cluster.deadline(), self.trust.deadline()):
+        if now.monotonic_s < self._view_due_s() or self._reason_to_exit() is not None:
             return None, []
-        if self._reason_to_exit() is not None:
-            return None, []
+        changes = self._changes()
         effects = self._trust(self.cluster.record, now)
-        if self.etcd is not None and etcd_changes != self._changes_seen[1]:
+        if self.etcd is not None and changes[1] != self._changes_seen[1]:
             effects += self.swim.introduce([item.member for item in self.etcd.registrations.values()], now)
-        self._changes_seen = changes
+        self._changes_seen, self._urgent_seen = changes, self._urgent()
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
         view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=is_asking)
+        self._paused_until_s = now.monotonic_s + VIEW_PAUSE_PER_MEMBER_S * len(view.members)
         effects += notes
         effects += self._propose(proposed, now)
         if version_of(self.cluster.record) != view.version:

@@ -169,8 +169,7 @@ def of_gossip(swim: Swim, progress: Progress, now: Instant) -> GossipStatus:
         refutations=swim.refutation_count,
         overflows=dict(swim.overflows),
         other_rings=sum(
-            other.ring_version not in (NO_RING, progress.own.ring_version)
-            for other in progress.of_live_members().values()
+            version not in (NO_RING, progress.own.ring_version) for version in progress.rings_of_live_members().values()
         ),
     )
 
