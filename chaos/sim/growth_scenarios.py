@@ -83,6 +83,8 @@ class GrowthRun:
         ids = [f"n{number:03}" for number in range(1, node_count + 1)]
         old_count = max(node_count - WAVE, node_count // 2)
         self._old, self._new = ids[:old_count], ids[old_count:]
+        self._lines_checked = 0
+        self._was_etcd_away = False
 
     def run(self) -> None:
         """Play the whole run. Raises AssertionError when a condition does not hold."""
@@ -98,7 +100,7 @@ class GrowthRun:
         self._measure("outage", self._outage)
 
     def _measure(self, name: str, play: Callable[[], None]) -> None:
-        simulation, began_s, first_line = self.simulation, self.simulation.now_s, len(self.simulation.log)
+        simulation, began_s = self.simulation, self.simulation.now_s
         simulation.calls.clear()
         simulation.messages.clear()
         play()
@@ -106,10 +108,6 @@ class GrowthRun:
         self.figures[f"{name}_s"] = simulation.now_s - began_s
         self.figures[f"{name}_messages"] = mean(simulation.messages[item] for item in self._old)
         self.figures[f"{name}_calls"] = mean(simulation.calls[item] for item in self._old)
-        for line in simulation.log[first_line:]:
-            _, _, what = line.split(" ", 2)
-            assert not what.startswith("note lease-lost") or name == "outage", line
-            assert not what.startswith("note member-dead") or what.split()[2] not in simulation.nodes, line
 
     def _join(self) -> None:
         simulation = self.simulation
@@ -122,7 +120,7 @@ class GrowthRun:
 
     def _outage(self) -> None:
         simulation = self.simulation
-        simulation.etcd_up = False
+        simulation.etcd_up, self._was_etcd_away = False, True
         simulation.break_watches()
         simulation.run_until(simulation.now_s + OUTAGE_S / 2)
         begun = []
@@ -140,6 +138,17 @@ class GrowthRun:
         while not all(map(self._is_settled, simulation.nodes.values())):
             assert simulation.now_s < end_s, f"the ring has not settled within {SETTLE_MAX_S:g} s"
             simulation.run_until(simulation.now_s + LOOK_S)
+            self._check_log()
+        self._check_log()
+
+    def _check_log(self) -> None:
+        """End a collapsing run early, because it would take hours."""
+        log = self.simulation.log
+        for line in log[self._lines_checked :]:
+            _, _, what = line.split(" ", 2)
+            assert not what.startswith("note lease-lost") or self._was_etcd_away, line
+            assert not what.startswith("note member-dead") or what.split()[2] not in self.simulation.nodes, line
+        self._lines_checked = len(log)
 
     def _is_settled(self, simulated: SimulatedNode) -> bool:
         node, record = simulated.node, simulated.node.record
