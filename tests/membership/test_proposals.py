@@ -10,6 +10,7 @@ from zephyr.membership.proposals import (
     ASK_AGAIN_S,
     FIRST_RING_WAIT_S,
     JOIN_PAUSE_S,
+    JOIN_SCALE_MEMBERS,
     JOIN_WAIT_MAX_S,
     LOOK_FIRST_S,
     RETRY_S,
@@ -319,6 +320,26 @@ def test_newcomers_wait_for_a_registered_node_that_gossip_has_not_met_but_not_fo
     side.gossip.answer(100, *IDS[1:])
     assert [side.poll(second, n5="add") for second in (1, 1 + 2 * JOIN_PAUSE_S)] == [None, None]
     assert "n5" in side.poll(1 + JOIN_WAIT_MAX_S, n5="add").ids
+
+
+def test_newcomers_wait_for_a_node_that_gossip_has_just_met_but_not_for_one_that_stays_outside():
+    for met_s, added_s in ((0.9, 1 + JOIN_WAIT_MAX_S), (-60, 1 + JOIN_PAUSE_S)):
+        side = Side(*IDS)
+        side.appears("n5")
+        side.gossip.says("n6", "alive")
+        side.gossip.change("n6", life_since_s=met_s)
+        side.gossip.answer(100, *IDS[1:])
+        seconds = (1, 1 + JOIN_PAUSE_S, 1 + JOIN_WAIT_MAX_S)
+        assert next(second for second in seconds if side.poll(second, n5="add")) == added_s
+
+
+def test_newcomers_wait_longer_for_each_other_in_a_large_ring():
+    ids = [f"n{number}" for number in range(1, 4 * JOIN_SCALE_MEMBERS + 1)]
+    side = Side(*ids)
+    side.appears("x")
+    side.gossip.answer(100, *ids[1:])
+    assert [side.poll(second, x="add") for second in (1, 1 + 3 * JOIN_PAUSE_S)] == [None, None]
+    assert "x" in side.poll(1 + 4 * JOIN_PAUSE_S, x="add").ids
 
 
 def test_a_ring_deserted_during_the_switch_is_replaced():

@@ -1,18 +1,26 @@
 """What gossip costs a node does not grow with the cluster."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from zephyr.chaos.sim.gossip_scenarios import Case
 from zephyr.chaos.sim.growth_scenarios import SlowNodes, run_case
-from zephyr.protocol.events import DatagramReceived
+from zephyr.gossip.discovery import JOIN_ADDRESSES_MAX
+from zephyr.protocol.events import DatagramReceived, OpenStream, PeerConnected
 
 
-def calls_per_datagram(node_count: int) -> float:
-    """Return what a ping or an ack costs a node that depends on the members' confirmation."""
+def settled(node_count: int) -> SlowNodes:
     simulation = SlowNodes(1)
     for number in range(node_count):
         simulation.start(f"n{number:02}")
     simulation.run_until(6)
+    return simulation
+
+
+def calls_per_datagram(node_count: int) -> float:
+    """Return what a ping or an ack costs a node that depends on the members' confirmation."""
+    simulation = settled(node_count)
     simulation.etcd_up = False
     simulation.break_watches()
     simulation.run_until(10)
@@ -41,3 +49,42 @@ def test_a_datagram_without_news_costs_as_much_among_sixteen_members_as_among_fo
 @pytest.mark.slow
 def test_slow_nodes_join_heal_and_serve_without_etcd_and_lose_no_lease():
     assert run_case(Case("growth", nodes=6)).failure == ""
+
+
+def watched(simulation: SlowNodes, node_id: str) -> list[tuple]:
+    """Return a list that collects each event of a node, with its effects."""
+    node, seen = simulation.nodes[node_id].node, []
+    handle = node.handle
+
+    def watching(event, now):
+        seen.append((event, effects := handle(event, now)))
+        return effects
+
+    node.handle = watching
+    return seen
+
+
+@pytest.mark.slow
+def test_a_node_that_joins_makes_few_views_and_push_pulls_however_many_members_it_meets():
+    simulation = settled(24)
+    simulation.start("new")
+    seen, cluster = watched(simulation, "new"), simulation.nodes["new"].node.cluster
+    cluster.reconcile = Mock(wraps=cluster.reconcile)
+    simulation.run_until(6.2)
+    effects = [effect for _, effects in seen for effect in effects]
+    assert sum(type(event) is PeerConnected for event, _ in seen) >= 24
+    assert sum(type(effect) is OpenStream for effect in effects) <= JOIN_ADDRESSES_MAX
+    assert 0 < cluster.reconcile.call_count <= 8
+
+
+@pytest.mark.slow
+def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
+    simulation = settled(3)
+    node = simulation.nodes["n02"].node
+    node.etcd.session.keep_alive.in_flight = True
+    simulation.start("new")
+    simulation.run_until(8)
+    assert ("new" in node.cluster.record.ids, "new" in node.record.ids) == (True, False)
+    node.etcd.session.keep_alive.in_flight = False
+    simulation.run_until(10)
+    assert "new" in node.record.ids

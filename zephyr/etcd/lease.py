@@ -138,6 +138,14 @@ class EtcdMembership:
         return self._reason_since_s is None
 
     @property
+    def is_renewing(self) -> bool:
+        """Whether a call to get or keep the lease is under way, and etcd is expected to answer it."""
+        session = self.session
+        return self.reachable and (
+            session.keep_alive.in_flight or session.grant.in_flight or session.register.in_flight
+        )
+
+    @property
     def ring_version(self) -> RingVersion:
         """Version of the ring's record in etcd; `NO_RING` without a readable one."""
         return version_of(self.record)

@@ -166,6 +166,14 @@ class Discovery:
                 self._outbox.sync_with(member.gossip)
         self._timers.at(now.monotonic_s + INTRODUCE_RETRY_S, self._introduce)
 
+    def on_connected(self, member: Member) -> None:
+        """Make a push-pull with an unknown member that has connected: it may have started without knowing any other.
+
+        A node that starts meets all members in this way, and a few of their answers name the rest.
+        """
+        if self.is_stranger(member) and not self._own.is_leaving and len(self._outbox.streams) < JOIN_ADDRESSES_MAX:
+            self._outbox.sync_with(member.gossip)
+
     def is_stranger(self, member: Member) -> bool:
         """Return whether gossip does not know this life of a member."""
         if member.id == self._own.member.id:

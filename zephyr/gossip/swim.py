@@ -454,17 +454,13 @@ class Swim:
             self._outbox.sync_with(record.member.gossip)
 
     def _on_peer_connected(self, event: PeerConnected, _now: Instant) -> None:
-        """Drop exit evidence against a member that has connected, because its process lives.
-
-        An unknown member gets a push-pull, because it may have started without knowing any other.
-        """
+        """Drop exit evidence against a member that has connected, because its process lives."""
         record = self.table.members.get(event.member.id)
         if record is not None and event.member.epoch >= record.member.epoch:
             record.clear_exit()
             record.greeting = event.member
             self.table.change_count += record.learn_extensions(event.member)
-        if self._discovery.is_stranger(event.member) and not self._own.is_leaving:
-            self._outbox.sync_with(event.member.gossip)
+        self._discovery.on_connected(event.member)
 
     def _on_ack(self, message: Ack, packet: Packet, _source: Address, now: Instant) -> None:
         """Offer an ack to each part that pings. Sequences are unique, so at most one takes it."""

@@ -61,6 +61,8 @@ JOIN_PAUSE_S = 0.3
 change. Members that return do not wait, because no others are expected with them."""
 JOIN_WAIT_MAX_S = 3.5
 """Limit of the time that a new member waits for others, and until this node has tried to connect to it."""
+JOIN_SCALE_MEMBERS = 16
+"""Above this size of the ring, both times grow with it: a change costs each member work, and joining takes longer."""
 ANSWER_S = 0.2
 """Time that members have to answer the question before a removal."""
 LOOK_FIRST_S = 0.005
@@ -417,19 +419,23 @@ class Proposer:
         effects: list[Effect] = []
         if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
             self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
-        pause_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S
-        is_complete = all(item in connected for item in newcomers) and not (pause_s and self._is_any_arriving(record))
-        if self._before(min(first_s + JOIN_WAIT_MAX_S, last_s + pause_s if is_complete else inf), now):
+        scale = max(1.0, len(record.places) / JOIN_SCALE_MEMBERS)
+        pause_s, wait_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S * scale, JOIN_WAIT_MAX_S * scale
+        is_complete = all(item in connected for item in newcomers)
+        is_complete = is_complete and not (pause_s and self._is_any_arriving(record, now.monotonic_s - wait_s))
+        if self._before(min(first_s + wait_s, last_s + pause_s if is_complete else inf), now):
             return [], effects
         if self._has_half_answered(record, self._addition_asked_s):
             return [present[item] for item in newcomers], effects
         self._look_for_answers(self._addition_asked_s, now)
         return [], effects
 
-    def _is_any_arriving(self, record: RingRecord) -> bool:
-        """Return whether a node is about to join: it is registered, but gossip has not met it yet."""
-        registrations = () if self._etcd is None else self._etcd.registrations
-        return any(record.place(item) is None and self._swim.status(item) is None for item in registrations)
+    def _is_any_arriving(self, record: RingRecord, since_s: float) -> bool:
+        """Return whether a further node is about to join: only etcd knows it, or gossip has met it since that time."""
+        statuses = self._swim.statuses()
+        arriving = [item for item, status in statuses.items() if status.is_live and status.life_since_s > since_s]
+        arriving += [] if self._etcd is None else [item for item in self._etcd.registrations if item not in statuses]
+        return any(record.place(item) is None and item not in self._newcomers_s for item in arriving)
 
     def _changed(self, record: RingRecord, present: Mapping[NodeId, Member]) -> list[Place]:
         """Return new places for the members with a changed weight or zone."""
