@@ -1,7 +1,7 @@
 """A cluster that grows in waves of eight to 64 nodes on one machine, and then meets three faults under light traffic.
 
-Each node gets so little CPU time that membership must be cheap, or living nodes are declared dead and lose their leases.
-Both are counted in the logs of all nodes.
+Each node gets so little CPU time that membership must be cheap, or living nodes are declared dead and lose their
+leases. Both are counted in the logs of all nodes.
 """
 
 from __future__ import annotations
@@ -152,14 +152,14 @@ class Members:
 @contextlib.contextmanager
 def _traffic(nodes: list[Server]) -> Iterator[Counter[str]]:
     """Read and write with the default quorums until the block ends. Count the requests that are `ok` and `failed`."""
-    counts, ended = Counter[str](), threading.Event()
+    counts, ended, rng = Counter[str](), threading.Event(), random.Random()
 
     def send() -> None:
         while not ended.wait(REQUEST_PAUSE_S):
-            key, reply = key_of(random.randrange(KEYS)), None
-            words, right = random.choice([((b"GET", key), VALUE), ((b"SET", key, VALUE), b"OK")])
+            key, reply = key_of(rng.randrange(KEYS)), None
+            words, right = rng.choice([((b"GET", key), VALUE), ((b"SET", key, VALUE), b"OK")])
             with contextlib.suppress(NotMeasurableError, OSError):
-                reply = ask(random.choice(nodes[:WAVE]), *words)
+                reply = ask(rng.choice(nodes[:WAVE]), *words)
             counts["ok" if reply == right else "failed"] += 1
 
     with ThreadPoolExecutor(1) as pool:

@@ -1,8 +1,8 @@
 """Stand-ins for the two witnesses, with states that a test sets."""
 
-from zephyr.config import Settings
 from math import inf
 
+from zephyr.config import Settings
 from zephyr.gossip.table import MemberStatus
 from zephyr.membership.progress import Progress, Report
 from zephyr.protocol.model import Instant, Member, NodeId, Registration, RingVersion
