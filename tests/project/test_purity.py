@@ -46,13 +46,14 @@ PROGRAM = textwrap.dedent(
     effects = node.handle(EtcdSnapshotRead(1, ()), now())
     assert GrantLease(10) in effects
     effects = node.handle(LeaseGranted(7, 10, clock[0]), now())
-    keys = {}
+    keys, revision = {}, 1
     for _ in range(1000):
-        for effect in effects:
+        for effect in effects:  # Answers may add to them.
             if isinstance(effect, TransactKey):  # Its registration, and after a while the first ring.
-                keys[effect.tag] = KeyValue(effect.key, effect.value, 2 + len(keys), effect.lease_id)
-                node.handle(EtcdTransactionDone(effect.tag, True, 1 + len(keys)), now())
-                node.handle(EtcdSnapshotRead(1 + len(keys), tuple(keys.values())), now())
+                revision += 1
+                keys[effect.tag] = KeyValue(effect.key, effect.value, revision, effect.lease_id)
+                effects += node.handle(EtcdTransactionDone(effect.tag, True, revision), now())
+                effects += node.handle(EtcdSnapshotRead(revision, tuple(keys.values())), now())
         if node.view.owners and node.deadline() > clock[0]:
             break
         effects = node.handle(TimerFired(), now())

@@ -15,7 +15,7 @@ from zephyr.protocol.gossip import Alive, Dead, Packet
 from zephyr.protocol.model import Instant, Member
 from zephyr.resources.ledger import Ledger
 
-NOW = Instant(1.0, 1_700_000_000_000)
+START, NOW = Instant(0.9, 1_699_999_999_900), Instant(1.0, 1_700_000_000_000)
 
 
 def member(node_id: str) -> Member:
@@ -24,8 +24,8 @@ def member(node_id: str) -> Member:
 
 def a_node() -> Node:
     settings = Settings(id="me", etcd=(), memory=1 << 24)
-    node = Node(settings, member("me"), random.Random(1), NOW, Ledger(settings))
-    node.handle(Started(), NOW)
+    node = Node(settings, member("me"), random.Random(1), START, Ledger(settings))
+    node.handle(Started(), START)
     node.handle(DatagramReceived("a:2", Packet("a", 1, (Alive(member("a"), 0), Alive(member("b"), 0)))), NOW)
     while node.deadline() <= NOW.monotonic_s:
         node.handle(TimerFired(), NOW)
