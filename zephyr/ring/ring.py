@@ -31,7 +31,6 @@ from __future__ import annotations
 import functools
 import itertools
 from array import array
-from bisect import bisect_left
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
@@ -46,7 +45,7 @@ from zephyr.errors import ConfigError
 from zephyr.protocol.member import WEIGHT_MAX, WEIGHT_MIN
 from zephyr.protocol.model import NodeId
 from zephyr.ring.derivation import Derivation, lookups_of
-from zephyr.ring.walk import RANK_BITS, RANK_MASK, SLOT_STEP, Run, choose, first_distinct, merge, midpoint
+from zephyr.ring.walk import Chooser, Run, merge, midpoint, walks
 
 STEP_TOKENS_MAX: Final = 4096
 """Limit of tokens that one step of a builder makes in several runs. They take about 1.5 ms to hash and sort."""
@@ -114,17 +113,14 @@ class _Table:
     """The owners of all slots for one placement. All rings with this placement share the table."""
 
     __slots__ = (
-        "__weakref__", "_derivation", "_ids", "_known", "_owners_per_slot", "_runs", "_segment_slots", "_zones",
-        "_zones_wanted", "owned", "owners", "slice_slots", "unfilled",
+        "__weakref__", "_chooser", "_derivation", "_runs", "_segment_slots", "owned", "owners", "slice_slots",
+        "unfilled",
     )  # fmt: skip
 
     def __init__(self, placement: _Placement, runs: list[Run], change: _Change | None) -> None:
         members = placement.members
-        zone_numbers = {zone: number for number, zone in enumerate(dict.fromkeys(member.zone for member in members))}
-        self._ids = tuple(member.id for member in members)
-        self._zones = bytes([zone_numbers[member.zone] for member in members])
-        self._owners_per_slot = placement.owners_per_slot
-        self._zones_wanted = min(placement.owners_per_slot, len(zone_numbers))
+        ids = tuple(member.id for member in members)
+        self._chooser = Chooser(ids, [member.zone for member in members], placement.owners_per_slot)
         self._runs = runs
         self._derivation: Derivation | None = None
         self._segment_slots = _segment_slots(sum(len(run.tokens) for run in runs))
@@ -132,10 +128,9 @@ class _Table:
         """Number of slots that one slice of work fills, unless they are derived. It depends on the placement alone."""
         if change is not None:
             previous, departing, newcomers, self._segment_slots = change
-            self._derivation = Derivation(previous.owners_of_range, self._ids, runs, departing, newcomers)
+            self._derivation = Derivation(previous.owners_of_range, ids, runs, departing, newcomers)
         self.owned: dict[NodeId, Sequence[int]] = {}
         """The slots of the members for which `Ring.slots_of` was called."""
-        self._known: dict[bytes, Owners] = {}
         self.owners: list[Owners | None] = [None if members else ()] * SLOTS
         """Owners by slot. None: not filled yet."""
         self.unfilled = SLOTS if members else 0
@@ -153,36 +148,19 @@ class _Table:
                 self._derive_segment(self._derivation, slot)
             self.unfilled -= self._segment_slots
         if not self.unfilled:
-            self._runs, self._known, self._derivation = [], {}, None
+            self._runs, self._derivation = [], None
+            self._chooser.forget()
 
     def _fill_segment(self, first: int) -> None:
         stop = first + self._segment_slots
         tokens = merge(self._runs, midpoint(first), midpoint(stop))
-        ranks = bytes([token & RANK_MASK for token in tokens])
-        position = 0
-        place = midpoint(first) << RANK_BITS
-        for slot in range(first, stop):
-            position = bisect_left(tokens, place, position)
-            place += SLOT_STEP
-            self.owners[slot] = self._owners_of(ranks[position:])
+        self.owners[first:stop] = map(self._chooser.owners, walks(tokens, first, stop))
 
     def _derive_segment(self, derivation: Derivation, first: int) -> None:
         stop = first + self._segment_slots
         self.owners[first:stop] = previous = derivation.previous(range(first, stop))
         for slot, ranks in derivation.walks(first, previous).items():
-            self.owners[slot] = self._owners_of(ranks)
-
-    def _owners_of(self, walk: bytes) -> Owners:
-        if self._zones_wanted == 1:
-            chosen = first_distinct(walk, self._owners_per_slot)
-        else:
-            chosen = choose(walk, self._zones, self._zones_wanted, self._owners_per_slot)
-        return self._known.get(chosen) or self._name(chosen)
-
-    def _name(self, chosen: bytes) -> Owners:
-        """Return the ids of these ranks as a tuple. Slots with equal owners share it."""
-        owners = self._known[chosen] = tuple([self._ids[rank] for rank in chosen])
-        return owners
+            self.owners[slot] = self._chooser.owners(ranks)
 
 
 class Ring:

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from zephyr.config import MEMBERS_MAX, SLOTS
+from zephyr.protocol.model import NodeId
 
 _TOKEN_BITS: Final = 64
 CIRCLE: Final = 1 << _TOKEN_BITS
@@ -51,6 +52,45 @@ def merge(runs: list[Run], low: int, high: int) -> list[int]:
     merged += [tokens[0] + CIRCLE << RANK_BITS | rank for rank, tokens in runs if tokens[-1] < high]
     merged.sort()
     return merged
+
+
+def walks(tokens: list[int], first: int, stop: int) -> list[bytes]:
+    """Return the ranks that each slot from `first` until before `stop` meets. `tokens` is their result of `merge`."""
+    ranks = bytes([token & RANK_MASK for token in tokens])
+    position, place = 0, midpoint(first) << RANK_BITS
+    found: list[bytes] = []
+    for _ in range(first, stop):
+        position = bisect_left(tokens, place, position)
+        place += SLOT_STEP
+        found.append(ranks[position:])
+    return found
+
+
+class Chooser:
+    """Turns the walks of one ring into owners. Slots with equal owners share their tuple."""
+
+    def __init__(self, ids: tuple[NodeId, ...], zones: list[str], owners_per_slot: int) -> None:
+        numbers = {zone: number for number, zone in enumerate(dict.fromkeys(zones))}
+        self._ids = ids
+        self._zones = bytes([numbers[zone] for zone in zones])
+        self._owners_per_slot = owners_per_slot
+        self._zones_wanted = min(owners_per_slot, len(numbers))
+        self._known: dict[bytes, tuple[NodeId, ...]] = {}
+
+    def owners(self, walk: bytes) -> tuple[NodeId, ...]:
+        """Return the owners of a slot, the primary first."""
+        if self._zones_wanted == 1:
+            chosen = first_distinct(walk, self._owners_per_slot)
+        else:
+            chosen = choose(walk, self._zones, self._zones_wanted, self._owners_per_slot)
+        owners = self._known.get(chosen)
+        if owners is None:
+            owners = self._known[chosen] = tuple([self._ids[rank] for rank in chosen])
+        return owners
+
+    def forget(self) -> None:
+        """Free the memory, because all slots have their owners."""
+        self._known = {}
 
 
 def first_distinct(ranks: bytes, owners_wanted: int) -> bytes:
