@@ -382,6 +382,16 @@ async def test_in_a_large_cluster_each_member_is_tried_once_and_few_links_are_ke
     assert not n1.disconnections()  # closing an idle connection says nothing about the member
 
 
+async def test_a_node_that_meets_many_members_dials_one_in_a_turn(world, monkeypatch):
+    n1, *others = [await world.node(f"n{number}") for number in range(1, 6)]
+    addresses, dialled = n1.transport.resolver.addresses, []
+    monkeypatch.setattr(n1.transport.resolver, "addresses", lambda host: dialled.append(host) or addresses(host))
+    n1.transport.set_peers([other.member for other in others])
+    while (before := len(dialled)) < len(others):
+        await asyncio.sleep(0)
+        assert len(dialled) <= before + 1
+
+
 async def test_a_link_that_is_not_kept_is_made_again_after_it_was_lost(world, monkeypatch):
     monkeypatch.setattr("zephyr.peer.tcp.LINKS_ALL_KEPT_MAX", 0)
     monkeypatch.setattr("zephyr.peer.tcp.LINKS_KEPT", 0)
