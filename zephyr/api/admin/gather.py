@@ -108,6 +108,8 @@ class Gatherer:
         self.links: PeerPages | None = None
         self._node_id = node_id
         self._http = HttpPages(PEERS_MAX, ANSWER_BYTES_MAX)
+        self._next_to_parse = asyncio.Lock()
+        """Held for one turn of the loop. The answers come together, and would keep gossip and the lease waiting."""
         self._states = _Rounds[Gathered]()
         self._doubts = _Rounds[list[Document]]()
         self._histories = _Rounds[bytes]()
@@ -253,6 +255,8 @@ class Gatherer:
             body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
         else:
             body = await self._http.read(member.http, path)
+        async with self._next_to_parse:
+            await asyncio.sleep(0)
         try:
             document = json.loads(body)
         except (ValueError, RecursionError):
