@@ -262,6 +262,36 @@ async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_i
         await dialogue.client.close()
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("is_lagging", "is_alone", "is_kept"), [(True, True, True), (False, True, False), (True, False, False)]
+)
+async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no_other_address(
+    etcd, is_lagging, is_alone, is_kept
+):
+    dialogue = Dialogue(etcd.endpoint, *([] if is_alone else [etcd.endpoint.replace("127.0.0.1", "localhost")]))
+    client = dialogue.client
+    client._is_lagging = lambda: is_lagging
+    try:
+        await dialogue.until_answered()
+        connection = client._connection
+        await etcd.pause()
+        with patch.object(client, "_settings", dataclasses.replace(client._settings, etcd_timeout=0.1)):
+            assert "no answer in time" in (await dialogue.ask(CheckKeys(), EtcdCallFailed)).reason
+        assert (client._connection is connection) == is_kept
+    finally:
+        etcd.resume()
+        await client.close()
+
+
+async def test_a_survey_opens_no_second_connection_to_the_address_in_use(dialogue):
+    client = dialogue.client
+    await dialogue.until_answered()
+    with patch.object(client, "_open", side_effect=AssertionError):
+        found = await client._identify_all(client.endpoints.configured)
+    assert [*found.values()] == [client.endpoints.cluster_id]
+
+
 async def test_a_dead_endpoint_among_several_fails_no_call_that_may_be_repeated(etcd, monkeypatch):
     monkeypatch.setattr("zephyr.etcd.choice.SILENT_WAIT_S", 0.0)
     dead = f"127.0.0.1:{free_port()}"

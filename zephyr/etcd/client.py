@@ -120,6 +120,7 @@ version."""
 _EXPLANATIONS = {
     "database space exceeded": "out of space, refuses writes: compact and defragment etcd, then disarm its alarm",
     "user name is empty": "authentication is enabled: set --etcd-user and --etcd-password",
+    "Internal error from Core": "the call ended before its request was sent",
     "certificate has expired": "its certificate, or that of its authority, has expired",
     "CERTIFICATE_VERIFY_FAILED": "its certificate cannot be verified: set --etcd-ca to the authority that signed it",
     "Hostname Verification Check failed": "its certificate is for another host than the one in --etcd",
@@ -162,11 +163,14 @@ class EtcdClient:
         *,
         knowledge: Callable[[], Knowledge] = Knowledge,
         resolver: Resolver | None = None,
+        is_lagging: Callable[[], bool] = bool,
     ) -> None:
         """Read the certificates. Raises ConfigError when a file cannot be read.
 
-        `knowledge` returns what the node knows of its ring. It is not called before the first effect.
+        `knowledge` returns what the node knows of its ring. It is not called before the first effect. `is_lagging`
+        returns whether the event loop has lately been late.
         """
+        self._is_lagging = is_lagging
         self._knowledge = knowledge
         self._settings = settings
         self._range_start = range_start
@@ -272,10 +276,18 @@ class EtcdClient:
     def _failed(self, connection: _Connection, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it."""
         reason = _reason(connection.address, error)
-        if _is_endpoint_at_fault(error) and connection is self._connection:
+        if _is_endpoint_at_fault(error) and connection is self._connection and not self._is_own_fault(error):
             self.reload_certificates()
             self._reconnect(self.endpoints.after_failure(connection.address), reason)
         return reason
+
+    def _is_own_fault(self, error: grpc.aio.AioRpcError) -> bool:
+        """Return whether a timeout is better blamed on this node: it lacks CPU time, and has no other address to try.
+
+        A new connection would cost it and etcd several more calls. gRPC's pings still end a dead one.
+        """
+        is_timeout = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
+        return is_timeout and len(self.endpoints.usable) == 1 and self._is_lagging()
 
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
@@ -354,6 +366,9 @@ class EtcdClient:
         """Return the cluster id of each address, or why it tells none. New connections show what a restart finds."""
 
         async def identify(address: str) -> int | str:
+            connection = self._connection
+            if address == connection.address and connection.cluster_id and is_literal(parse_address(address)[0]):
+                return connection.cluster_id  # A new one would lead to the same place.
             deadline_s = monotonic_s() + self._settings.etcd_timeout
             try:
                 async with await self._open(address, deadline_s) as channel:
