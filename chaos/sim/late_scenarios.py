@@ -3,7 +3,8 @@
 An impatient client gives up on its write, and sends a later operation to another node. A patient one waits for a whole
 pipeline on a key of its own. Meanwhile nodes stop, drain, pause or die, and their clocks differ.
 
-- If the later operation was acknowledged, its effect stands.
+- If the later operation was acknowledged, its effect stands. Below cluster version 6, one that has changed nothing may
+  lose to a late write that runs at the same time (docs/guarantees.md).
 - A patient client's acknowledged increments all count, and its refused ones do not.
 - In a calm cluster of the newest version, it gets no error.
 """
@@ -13,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Generator
 from dataclasses import replace
+from math import inf
 from typing import Any, NamedTuple, TypeAlias
 
 from zephyr.chaos.sim.cluster_scenarios import log_digest
@@ -75,6 +77,8 @@ class LateCluster(LossCluster):
         self.simulation.version_max = version
         self.counts: Counter[str] = Counter()
         self.running = 0
+        self._late_runs: dict[bytes, tuple[float, float]] = {}
+        """When the abandoned write of a key has begun and ended."""
         self._probes: list[tuple[bytes, str, Callable[[Any], bool]]] = []
 
     def spawn(self, client: Client, after_s: float = 0.0) -> None:
@@ -122,15 +126,27 @@ class LateCluster(LossCluster):
         """Return the deadline of a write that was sent then."""
         return sent_s + self.simulation.settings.request_timeout
 
+    def abandoned(self, node_id: NodeId, key: bytes, text: str, sent_s: float) -> Client:
+        """Run a write whose client gives up."""
+        began_s = self.simulation.now_s
+        self._late_runs[key] = began_s, inf
+        yield from self.call(node_id, key, text, sent_s)
+        self._late_runs[key] = began_s, self.simulation.now_s
+
     def operate(self, key: bytes, name: str) -> Client:
         """Send a later operation. If it is acknowledged, `check` looks for its effect."""
         later, node_id, simulation = LATER[name], self.any_node(), self.simulation
+        began_s = simulation.now_s
         if name == "flush":
             version = simulation.nodes[node_id].node.clock.stamp(simulation.instant(node_id).unix_ms)
             result = (yield from self._ask(node_id, FlushRequest(key, version, 3))).failure or []
         else:
             result = yield from self.call(node_id, key, later.command)
-        if isinstance(result, list) and not any(isinstance(reply, Error) for reply in result):
+        late_began_s, late_ended_s = self._late_runs.get(key, (inf, inf))
+        has_rival = simulation.version_max < features.LATE_WRITES and late_began_s <= simulation.now_s
+        if has_rival and late_ended_s >= began_s and name.endswith("of nothing") and result in ([0], [0, 0]):
+            self.counts["unprotected"] += 1
+        elif isinstance(result, list) and not any(isinstance(reply, Error) for reply in result):
             self.expect(key, later)
             for node in self.nodes() if name == "evicted write" else ():
                 if node.store.values.get(key_slot(key), key):
@@ -228,7 +244,8 @@ class LateRun(LateCluster):
         if isinstance((yield from self.call(self.any_node(), key, rng.choice([*BEFORE.values()]))), list):
             patience_s = simulation.settings.request_timeout + 2 * SKEW_MAX_MS / 1000 + rng.choice((0.0, 1.0))
             held_s = patience_s + rng.choice((-0.3, 0.0, 0.0, 0.5, 3.0)) + rng.uniform(-0.005, 0.01)
-            self.spawn(self.call(self.any_node(), key, rng.choice([*ABANDONED.values()]), simulation.now_s), held_s)
+            write = self.abandoned(self.any_node(), key, rng.choice([*ABANDONED.values()]), simulation.now_s)
+            self.spawn(write, held_s)
             yield patience_s
             yield from self.operate(key, rng.choice([*LATER]))
 
