@@ -11,7 +11,7 @@ fails while etcd is away.
 from __future__ import annotations
 
 import sys
-from collections import Counter
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
@@ -21,16 +21,20 @@ from typing import Final
 from zephyr.chaos.sim.cluster_scenarios import log_digest
 from zephyr.chaos.sim.faults import SETTINGS
 from zephyr.chaos.sim.gossip_scenarios import Case, Result
+from zephyr.chaos.sim.network import Process
 from zephyr.chaos.sim.simulator import SimulatedNode, Simulation
+from zephyr.gossip.local import LAG_STEP_S
 from zephyr.installation import IS_COMPILED
-from zephyr.protocol.events import Effect, Event, OpenStream, SendDatagram
+from zephyr.protocol.events import Effect, Event, LoopLagged, OpenStream, SendDatagram
 from zephyr.protocol.model import Instant, Outcome, WriteRequest
 
 CALL_S: Final = 0.5e-6
 EVENT_S: Final = 30e-6
 """CPU time of a function call in the core, and of the shell's part of an event."""
 CORE_SHARE: Final = 1 / 32
-"""That of 64 nodes on two cores."""
+CORE_SHARE_NODES: Final = 64
+"""That of so many nodes on two cores. In a larger cluster, it grows in proportion, as the pings without etcd do."""
+LAG_PERIOD_S: Final = 0.1
 WAVE: Final = 8
 OUTAGE_S: Final = 10.0
 SETTLE_MAX_S: Final = 60.0
@@ -40,8 +44,11 @@ LOOK_S: Final = 0.25
 class SlowNodes(Simulation):
     """Counts each node's work and gossip messages. With `is_slow`, that work takes time."""
 
-    def __init__(self, seed: int) -> None:
+    def __init__(self, seed: int, core_share: float = CORE_SHARE) -> None:
         super().__init__(seed, settings=replace(SETTINGS, join=()))
+        self._core_share = core_share
+        self._queues: defaultdict[int, deque[Callable[[], None]]] = defaultdict(deque)
+        """What waits for each busy process, by its identity."""
         self.is_slow = False
         self.calls: Counter[str] = Counter()
         self.messages: Counter[str] = Counter()
@@ -51,6 +58,34 @@ class SlowNodes(Simulation):
         super().start(node_id, host)
         simulated = self.nodes[host or node_id]
         simulated.node.handle = partial(self._measured, simulated, simulated.node.handle)  # type: ignore[method-assign]
+        self._measure_lag(simulated, self.now_s, 0.0)
+
+    def _measure_lag(self, simulated: SimulatedNode, due_s: float, last_s: float) -> None:
+        """Tell a node how late its timers are, as the runtime does."""
+        again = partial(self._measure_lag, simulated, due_s, last_s)
+        if simulated.stopped or self._is_paused(simulated, again):
+            return
+        lag_s, next_s = self.now_s - due_s, self.now_s + LAG_PERIOD_S
+        if max(lag_s, last_s) >= LAG_STEP_S:
+            self._handle(simulated, LoopLagged(lag_s))
+        self.at(next_s, self._measure_lag, simulated, next_s, lag_s)
+
+    def _is_paused(self, process: Process, action: Callable[[], None], after_s: float = 0.0) -> bool:  # noqa: ARG002
+        """Queue the action of a busy node. To schedule each one again after each event would take quadratic time."""
+        if self.now_s >= process.resumes_s:
+            return False
+        queue = self._queues[id(process)]
+        queue.append(action)
+        if len(queue) == 1:
+            self.at(process.resumes_s, self._work_off, process, queue)
+        return True
+
+    def _work_off(self, process: Process, queue: deque[Callable[[], None]]) -> None:
+        while queue and self.now_s >= process.resumes_s:
+            queue[0]()
+            queue.popleft()
+        if queue:
+            self.at(process.resumes_s, self._work_off, process, queue)
 
     def _measured(
         self, simulated: SimulatedNode, handle: Callable[[Event, Instant], list[Effect]], event: Event, now: Instant
@@ -70,7 +105,7 @@ class SlowNodes(Simulation):
             sys.setprofile(None)
         self.calls[simulated.host] += count // 2
         self.messages[simulated.host] += sum(isinstance(effect, SendDatagram | OpenStream) for effect in effects)
-        simulated.resumes_s = self.now_s + (EVENT_S + count // 2 * CALL_S) / CORE_SHARE
+        simulated.resumes_s = self.now_s + (EVENT_S + count // 2 * CALL_S) / self._core_share
         return effects
 
 
@@ -78,7 +113,7 @@ class GrowthRun:
     """A cluster that reaches its size by the wave."""
 
     def __init__(self, seed: int, node_count: int) -> None:
-        self.simulation = SlowNodes(seed)
+        self.simulation = SlowNodes(seed, CORE_SHARE * max(1.0, node_count / CORE_SHARE_NODES))
         self.figures: dict[str, float] = {}
         ids = [f"n{number:03}" for number in range(1, node_count + 1)]
         old_count = max(node_count - WAVE, node_count // 2)

@@ -9,6 +9,7 @@ from witnesses import SETTINGS, Etcd, Gossip, at, ring
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
 from zephyr.membership.ownership import SPARE_MEMBERS, Ownership
 from zephyr.membership.progress import PINGS_PER_S
+from zephyr.protocol.model import NO_RING
 from zephyr.ring.record import Place
 
 IDS = ("n1", "n2", "n3", "n4", "n5")
@@ -25,6 +26,7 @@ class Side:
         self.etcd = Etcd(RING, *IDS) if has_etcd else None
         self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
         self.gossip.on_report = self.ownership.on_report
+        self.gossip.progress.publish(RING.version, is_copying=False)
 
     def state(self, second: float, record=RING) -> str:
         """Return the state when this node and etcd have the same record."""
@@ -300,3 +302,12 @@ def test_a_node_that_hears_nobody_asks_a_large_ring_no_faster_than_the_budget():
     side, states = without_etcd(200, 10, lambda *_: False)
     assert set(states) == {"unconfirmed"}
     assert 6 * 199 <= sum(map(len, side.gossip.asked)) <= 10 * PINGS_PER_S
+
+
+def test_a_node_asks_for_no_confirmation_until_it_has_built_its_first_ring():
+    side = Side()
+    side.etcd.reachable = False
+    side.gossip.progress.publish(NO_RING, is_copying=False)
+    assert (side.state(1), side.gossip.asked) == ("unconfirmed", [])
+    side.gossip.progress.publish(RING.version, is_copying=False)
+    assert (side.state(2), side.gossip.asked) == ("unconfirmed", [set(IDS[1:])])

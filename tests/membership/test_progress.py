@@ -55,12 +55,14 @@ def cluster_of(count: int) -> Gossip:
     return Gossip(*(f"m{number}" for number in range(count - 1)))
 
 
+@pytest.mark.parametrize("slowness", [1, 9])
 @pytest.mark.parametrize("count", [10, 50, 200])
-def test_all_watches_together_keep_to_the_budget(count):
-    gossip = cluster_of(count)
-    for watcher in ("flush", "stop", "readiness"):
+def test_all_watches_together_keep_to_the_budget_which_shrinks_on_a_slow_node(count, slowness):
+    gossip, rate = cluster_of(count), PINGS_PER_S / slowness
+    gossip.slowness = slowness
+    for watcher in ("flush", "stop", "readiness", "unconfirmed"):
         gossip.progress.watch(watcher, None, 0.01, 0.01, at(0))
-    assert 9 * PINGS_PER_S < pinged(gossip, 10) <= (10 + BURST_S) * PINGS_PER_S + count
+    assert 9 * rate < pinged(gossip, 10) <= (10 + BURST_S) * rate + count
 
 
 def test_a_watch_asks_only_the_members_that_it_waits_for():
@@ -71,6 +73,7 @@ def test_a_watch_asks_only_the_members_that_it_waits_for():
 
 def test_the_confirmation_of_the_ring_never_waits_for_the_budget_and_leaves_the_others_a_turn():
     gossip = cluster_of(200)
+    gossip.slowness = 9
     gossip.progress.watch("ownership", None, 0.25, 0.25, at(0), awaited=lambda: list(gossip.members)[:150])
     gossip.progress.watch("flush", None, 0.01, 0.01, at(0), awaited=lambda: ["m198"])
     pinged(gossip, 10)

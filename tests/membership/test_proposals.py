@@ -447,6 +447,18 @@ def test_the_first_ring_is_made_of_the_nodes_that_are_there_after_a_moment():
     assert (record.ids, record.number) == (("n1", "n2", "n3"), 1)
 
 
+@pytest.mark.parametrize(("own", "does_ask"), [("n01", True), ("n10", True), ("n11", False)])
+def test_many_founders_wait_longer_and_only_the_first_in_turn_ask_for_a_ring_meanwhile(own, does_ask):
+    side = Side(own=own)
+    side.present[own] = member(own)
+    for node_id in {f"n{number:02}" for number in range(1, 2 * JOIN_SCALE_MEMBERS + 1)} - {own}:
+        side.appears(node_id)
+    assert [side.poll(second) for second in (0, 2 * FIRST_RING_WAIT_S - 0.1)] == [None, None]
+    assert bool(side.gossip.asked) == does_ask
+    record = next(filter(None, (side.poll(2 * FIRST_RING_WAIT_S + step / 4) for step in range(21))))
+    assert (len(record.ids), bool(side.gossip.asked)) == (2 * JOIN_SCALE_MEMBERS, True)
+
+
 def test_a_node_that_has_lost_its_file_leaves_each_newcomer_the_time_to_propose_a_saved_ring():
     side = Side(state_dir="state")
     side.present["n1"] = member("n1")

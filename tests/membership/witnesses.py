@@ -30,6 +30,7 @@ class Gossip:
 
     def __init__(self, *ids: NodeId) -> None:
         self.member, self.is_leaving, self.is_id_contested = member("n1"), False, False
+        self.slowness = 1
         self.progress, self.on_report = Progress(self), lambda _node_id: None
         self.asked: list[set[NodeId]] = []
         """The live members that each question went to."""

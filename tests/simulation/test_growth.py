@@ -1,5 +1,6 @@
 """What gossip costs a node does not grow with the cluster."""
 
+from dataclasses import replace
 from unittest.mock import Mock
 
 import pytest
@@ -7,7 +8,8 @@ import pytest
 from zephyr.chaos.sim.gossip_scenarios import Case
 from zephyr.chaos.sim.growth_scenarios import SlowNodes, run_case
 from zephyr.gossip.discovery import JOIN_ADDRESSES_MAX
-from zephyr.protocol.events import DatagramReceived, OpenStream, PeerConnected
+from zephyr.protocol.events import DatagramReceived, LoopLagged, OpenStream, PeerAnswered, PeerConnected, SendPeer
+from zephyr.protocol.peer import Operation
 
 
 def settled(node_count: int) -> SlowNodes:
@@ -88,3 +90,50 @@ def test_no_slice_of_a_ring_runs_while_the_lease_is_being_renewed():
     node.etcd.session.keep_alive.in_flight = False
     simulation.run_until(10)
     assert "new" in node.record.ids
+
+
+@pytest.mark.parametrize(("lag_s", "slowness"), [(0.04, 1), (0.12, 3), (30, 9)])
+def test_slowness_follows_the_lag_and_ends_with_it(lag_s, slowness):
+    simulation = settled(1)
+    node = simulation.nodes["n00"].node
+    node.handle(LoopLagged(lag_s), simulation.instant())
+    assert node.swim.slowness == slowness
+    node.handle(LoopLagged(0), simulation.instant())
+    assert node.swim.slowness == 1
+
+
+@pytest.mark.slow
+def test_a_newcomer_asks_many_sources_that_lack_its_ring_no_faster_than_four():
+    simulation = settled(17)
+    for simulated in simulation.nodes.values():
+        simulated.node.etcd.session.keep_alive.in_flight = True  # No ring is built meanwhile.
+    simulation.start("new")
+    simulation.run_until(8.5)
+    seen = watched(simulation, "new")
+    simulation.run_until(10.5)
+    calls = [effect for _, effects in seen for effect in effects if type(effect) is SendPeer]
+    assert 17 <= sum(call.operation == Operation.PULL_RANGES for call in calls) <= 2 * 4 * 10 + 17
+    assert not any(effects for event, effects in seen if type(event) is PeerAnswered)
+
+
+@pytest.mark.thorough
+def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
+    count, simulation = 24, SlowNodes(1)
+    simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=5.0)
+    ids = [f"n{number:02}" for number in range(count)]
+    for node_id in ids:
+        simulation.start(node_id)
+    simulation.run_until(10)
+    simulation.is_slow = True
+    simulation.tick_etcd(0.5, 100)
+    for node_id in ids:
+        simulation.leave(node_id)
+    simulation.run_until(25)
+    assert simulation.files.keys() == {*ids}
+    stop_messages = simulation.messages.total()
+    for node_id in ids:
+        simulation.start(node_id)
+    simulation.run_until(40)
+    assert not any(simulated.node.readiness() for simulated in simulation.nodes.values())
+    assert stop_messages < 20 * count * count
+    assert simulation.messages.total() - stop_messages < 15 * count * count

@@ -31,6 +31,8 @@ HEALTH_MAX = 8
 LAG_UNHEALTHY_S = 0.2
 """Event-loop lag that makes a node raise its `health` value, because it may be slow. It is a fifth of a probe
 interval."""
+LAG_STEP_S = 0.05
+"""Each such step of event-loop lag adds one to a node's `slowness`."""
 EXIT_REFUTE_REST_S = 0.1
 """Pause between two refutations of an exit. One refutation answers all members that saw this node exit at the same
 time."""
@@ -52,6 +54,11 @@ class LocalHealth:
     def probe_interval_s(self) -> float:
         """Probe interval, stretched by the local health."""
         return self._pace.probe_interval_s * (1 + self.score)
+
+    @property
+    def slowness(self) -> float:
+        """The factor by which this node spreads work that can wait. Unlike the score, it ends with the lag."""
+        return 1 + min(HEALTH_MAX, self.lag_s // LAG_STEP_S)
 
     def change(self, delta: int) -> None:
         """Add to the score, within its range."""

@@ -299,6 +299,11 @@ class Swim:
         return self._health.score
 
     @property
+    def slowness(self) -> float:
+        """1, or up to 9 while the event loop lags."""
+        return self._health.slowness
+
+    @property
     def probe_interval_s(self) -> float:
         """Probe interval, stretched by the local health."""
         return self._health.probe_interval_s

@@ -17,6 +17,7 @@ starts may take as long as they need.
 from __future__ import annotations
 
 from collections.abc import Container
+from functools import partial
 from math import inf
 from typing import Final
 
@@ -57,11 +58,18 @@ class Absences:
         elif absence.stop != self._stop or len(self.away) < self._fewest:
             self.until_s, self._stop, self._fewest = now.monotonic_s + absence.grace, absence.stop, len(self.away)
 
-    def are_all_back(self, record: RingRecord, now: Instant) -> bool:
-        """Return whether every member of the ring reports this record, and misses nobody. If not, keep asking."""
+    def are_all_back(self, record: RingRecord, now: Instant, *, rarity: float = 1.0) -> bool:
+        """Return whether every member of the ring reports this record, and misses nobody. If not, keep asking.
+
+        `rarity` stretches the pauses between the questions.
+        """
         if record.absence is None or self.away:
             self._progress.unwatch("absence")
             return False
-        self._progress.watch("absence", record.version, ASK_FIRST_S, ASK_MAX_S, now)
-        reports = [self._progress.report(item) for item in record.ids if item != self._own_id]
-        return all(item.ring_version == record.version and not item.misses_members for item in reports)
+        awaited = partial(self._unaware, record)
+        self._progress.watch("absence", record.version, ASK_FIRST_S * rarity, ASK_MAX_S * rarity, now, awaited=awaited)
+        return not awaited()
+
+    def _unaware(self, record: RingRecord) -> list[NodeId]:
+        reports = {item: self._progress.report(item) for item in record.ids if item != self._own_id}
+        return [item for item, said in reports.items() if said.ring_version != record.version or said.misses_members]

@@ -35,7 +35,7 @@ from zephyr.config import Settings
 from zephyr.etcd.lease import EtcdMembership, confirmed_for_s
 from zephyr.gossip.swim import Swim
 from zephyr.membership.majority import Majority
-from zephyr.membership.progress import PINGS_PER_S, Progress
+from zephyr.membership.progress import Progress
 from zephyr.protocol.model import NO_RING, Instant, NodeId
 from zephyr.ring.record import RingRecord
 
@@ -122,7 +122,7 @@ class Ownership:
         self._is_out, self._ask_s = place is None, inf
         if record is None or place is None or self.is_retired or self._swim.is_id_contested:
             self.until_s = -inf
-            self._progress.unwatch("ownership")
+            self._rest()
             return
         held = (record.created_unix_ms, place.since)
         if held != self._held:
@@ -136,8 +136,8 @@ class Ownership:
             until_s = max(until_s, min(self._by_majority(record), now.monotonic_s + self._settings.confirm_max))
         if until_s - pause_s > now.monotonic_s:
             self._ask_s = until_s - pause_s
-            self._progress.unwatch("ownership")
-        else:
+            self._rest()
+        elif self._progress.own.ring_version != NO_RING:  # Before its first ring is built, a node serves nothing.
             self._watch(record, until_s, now)
         self.until_s = -inf if self.must_refetch else min(until_s, now.monotonic_s + self._gap_max_s)
 
@@ -164,11 +164,19 @@ class Ownership:
         return -inf if confirmed_s < self._floor_s else confirmed_s + self._settings.confirm_max
 
     def _watch(self, record: RingRecord, until_s: float, now: Instant) -> None:
-        """Ask the members. Only a node whose requests wait repeats its question quickly."""
-        pause_s, is_confirmed = self._settings.confirm_max / 2, now.monotonic_s < until_s
-        again_s = pause_s / 2 if is_confirmed else max(ASK_AGAIN_MIN_S, len(record.places) / PINGS_PER_S)
+        """Ask the members. A renewal never waits. Without a confirmation, the node asks as its budget allows."""
+        progress, pause_s = self._progress, self._settings.confirm_max / 2
         awaited = partial(self._awaited, until_s, now)
-        self._progress.watch("ownership", (record.version, is_confirmed), again_s, pause_s, now, awaited=awaited)
+        if now.monotonic_s < until_s:
+            progress.unwatch("unconfirmed")
+            progress.watch("ownership", record.version, pause_s / 2, pause_s, now, awaited=awaited)
+        else:
+            progress.unwatch("ownership")
+            progress.watch("unconfirmed", record.version, ASK_AGAIN_MIN_S, pause_s, now, awaited=awaited)
+
+    def _rest(self) -> None:
+        self._progress.unwatch("ownership")
+        self._progress.unwatch("unconfirmed")
 
     def _awaited(self, until_s: float, now: Instant) -> list[NodeId]:
         """Return the members to ask in this round."""

@@ -9,9 +9,10 @@ Members report this in the payload of their gossip acks:
 Probes bring in about one report a second. Code that needs them sooner *watches* the members that it waits for. They are
 pinged at once, and again after pauses that double.
 
-Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. Two kinds of rounds
-are outside it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions
-before it adds or removes members.
+Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. It shrinks while the
+event loop lags, so that asking does not take the time from the work that it asks about. Two kinds of rounds are outside
+it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions before it adds
+or removes members.
 """
 
 from __future__ import annotations
@@ -33,8 +34,9 @@ BURST_S = 1.0
 _COUNT_BYTES = 4
 
 Watcher: TypeAlias = Literal[
-    "founding", "step", "flush", "upgrade", "ownership", "readiness", "absence", "stop", "restore", "settled"
-]
+    "founding", "step", "flush", "upgrade", "ownership", "unconfirmed", "readiness", "absence", "stop", "restore",
+    "settled",
+]  # fmt: skip
 Awaited: TypeAlias = Callable[[], Iterable[NodeId]]
 """Returns the members to ping. It is called for each round."""
 
@@ -122,6 +124,11 @@ class Progress:
         """Return the ring that each other member that is alive or suspected has reported."""
         return {node_id: _ring_of(item) for node_id, item in self._swim.statuses().items() if item.is_live}
 
+    def count_using(self, node_ids: Iterable[NodeId], version: RingVersion) -> int:
+        """Return how many of these other members have last reported this ring."""
+        statuses = self._swim.statuses()
+        return sum(_ring_of(statuses[node_id]) == version for node_id in node_ids if node_id in statuses)
+
     def lagging(self, node_ids: Iterable[NodeId], version: RingVersion, *, must_have_copied: bool) -> list[NodeId]:
         """Return the live ones of these members that have not reported this ring, or the end of their copying."""
         statuses = self._swim.statuses()
@@ -194,4 +201,4 @@ class Progress:
         self._watches |= {watcher: watch._replace(asked_s=self.asked_s) for watcher, watch in served.items()}
 
     def _pay(self, ping_count: int, now: Instant) -> None:
-        self._paid_s = max(self._paid_s, now.monotonic_s - BURST_S) + ping_count / PINGS_PER_S
+        self._paid_s = max(self._paid_s, now.monotonic_s - BURST_S) + ping_count * self._swim.slowness / PINGS_PER_S

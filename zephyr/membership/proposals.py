@@ -49,7 +49,7 @@ from zephyr.membership.progress import Progress
 from zephyr.membership.shape import agreed_shape
 from zephyr.protocol.events import Effect
 from zephyr.protocol.identity import CLUSTER_ID_BYTES
-from zephyr.protocol.model import Instant, Member, NodeId
+from zephyr.protocol.model import NO_RING, Instant, Member, NodeId
 from zephyr.ring.record import ClusterShape, Place, RingRecord, first_record
 
 FIRST_RING_WAIT_S = 2.0
@@ -62,7 +62,8 @@ change. Members that return do not wait, because no others are expected with the
 JOIN_WAIT_MAX_S = 3.5
 """Limit of the time that a new member waits for others, and until this node has tried to connect to it."""
 JOIN_SCALE_MEMBERS = 16
-"""Above this size of the ring, both times grow with it: a change costs each member work, and joining takes longer."""
+"""Above this size of the cluster, both times and `FIRST_RING_WAIT_S` grow with it: a change costs each member work, and
+joining takes longer."""
 ANSWER_S = 0.2
 """Time that members have to answer the question before a removal."""
 LOOK_FIRST_S = 0.005
@@ -244,6 +245,8 @@ class Proposer:
             self._progress.watch("settled", record.version, inf, inf, now, awaited=partial(self._still_copying, record))
 
     def _still_copying(self, record: RingRecord) -> list[NodeId]:
+        if self._progress.own.ring_version == NO_RING:  # A node that starts asks them anyway, to become ready.
+            return []
         return [item for item in record.ids if self._swim.is_live(item) and not self._progress.has_copied(item)]
 
     @property
@@ -254,7 +257,8 @@ class Proposer:
         """End the absence when it is time, and restore a record that etcd has lost."""
         absences, own, away = self._absences, self._settings.id, sorted(self._absences.away)
         is_overdue = not self._before(absences.until_s, now)
-        is_over = is_overdue or absences.is_cut_short or bool(self._ordered) or absences.are_all_back(record, now)
+        is_over = is_overdue or absences.is_cut_short or bool(self._ordered)
+        is_over = is_over or absences.are_all_back(record, now, rarity=self._rarity(record))
         is_lost = self._etcd is not None and self._etcd.ring_version < record.version
         if not ((hears_half or is_overdue) if is_lost else is_over):
             self._wanted_s = inf
@@ -281,15 +285,19 @@ class Proposer:
             self._without_ring_s = inf
             return None
         self._without_ring_s = min(self._without_ring_s, now.monotonic_s)
-        # A member may learn of a ring after this node has connected to it.
-        self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
         saved = self._saved_record() if record is None else None
         if self._settings.state_dir and record is None and saved is None and not self._founders.issuperset(present):
             self._founders.update(present)
             self._without_ring_s = now.monotonic_s  # A newcomer may have saved a ring, and needs its own wait.
-        wait_s = FIRST_RING_WAIT_S if saved is None else SAVED_RING_WAIT_S
+        appeared = max(self._swim.size, 0 if self._etcd is None else len(self._etcd.registrations))
+        wait_s = FIRST_RING_WAIT_S * patience_for(appeared) if saved is None else SAVED_RING_WAIT_S
         if self.expects_others and record is None:
             wait_s = max(wait_s, self._settings.restart_grace)
+        if not self._stands_by(present, self._without_ring_s + wait_s - TURN_MAX_S / 2, now):
+            # A member may learn of a ring after this node has connected to it.
+            self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
+        else:
+            self._progress.unwatch("founding")
         if self._before(self._without_ring_s + wait_s, now):
             return None
         if is_asking:
@@ -352,9 +360,9 @@ class Proposer:
         if not waits or (not is_copy and not self._before(self._step_since_s + SWITCH_MAX_S, now)):
             progress.unwatch("step")
             return True
-        if self._stands_by(record, self._step_since_s, now):
+        if self._stands_by(record.ids, self._step_since_s, now):
             return False
-        pause_s = STEP_ASK_S * (1 + 4 * self._members_ahead(record.ids))
+        pause_s = STEP_ASK_S * self._rarity(record)
         progress.watch("step", record.version, pause_s, pause_s, now, awaited=awaited)
         self._look_for_answers(progress.asked_s if self._before(progress.deadline(), now) else now.monotonic_s, now)
         return False
@@ -375,7 +383,7 @@ class Proposer:
             return willing, [], []
         self._wanted_s = min(self._wanted_s, now.monotonic_s)
         self._silent_s = min(self._silent_s, now.monotonic_s)
-        if self._stands_by(record, self._silent_s, now):
+        if self._stands_by(record.ids, self._silent_s, now):
             return willing, [], []
         has_half = self._asked_by_half and self._has_half_answered(record, self._removal_asked_s)
         is_open = not has_half or not self._asked_about.issuperset(silent)
@@ -414,12 +422,12 @@ class Proposer:
             self._addition_asked_s = -inf
             return [], []
         first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
-        if self._stands_by(record, first_s, now):
+        if self._stands_by(record.ids, first_s, now):
             return [], []
         effects: list[Effect] = []
         if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
             self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
-        scale = max(1.0, len(record.places) / JOIN_SCALE_MEMBERS)
+        scale = patience_for(len(record.places))
         pause_s, wait_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S * scale, JOIN_WAIT_MAX_S * scale
         is_complete = all(item in connected for item in newcomers)
         is_complete = is_complete and not (pause_s and self._is_any_arriving(record, now.monotonic_s - wait_s))
@@ -489,9 +497,13 @@ class Proposer:
         """Return the number of members whose turn comes before this one's."""
         return sum(item < self._settings.id and self._is_heard(item) for item in ids)
 
-    def _stands_by(self, record: RingRecord, since_s: float, now: Instant) -> bool:
+    def _rarity(self, record: RingRecord) -> int:
+        """Return how many times more rarely this member asks the others than the first one in turn."""
+        return 1 + 4 * self._members_ahead(record.ids)
+
+    def _stands_by(self, ids: Iterable[NodeId], since_s: float, now: Instant) -> bool:
         """Return whether this member leaves the questions about a change to those ahead of it, for now."""
-        is_last = not self._is_own_affair and self._members_ahead(record.ids) * TURN_S >= TURN_MAX_S
+        is_last = not self._is_own_affair and self._members_ahead(ids) * TURN_S >= TURN_MAX_S
         return is_last and self._before(since_s + TURN_MAX_S, now)
 
     @property
@@ -515,6 +527,11 @@ class Proposer:
             return False
         self._due_s = min(self._due_s, at_s)
         return True
+
+
+def patience_for(member_count: int) -> float:
+    """Return the factor by which the waits for other members grow in a cluster of this size."""
+    return max(1.0, member_count / JOIN_SCALE_MEMBERS)
 
 
 def _new_place(member: Member) -> Place:

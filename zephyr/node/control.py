@@ -61,8 +61,8 @@ from zephyr.ring.record import RingRecord, version_of
 
 VIEW_PAUSE_PER_MEMBER_S: Final = 0.002
 """A view takes work for each member, and a node that joins causes several events at each other one. So after a view,
-further news waits this long for each member, and shares the next. A departure, a new record and a change of this node
-never wait."""
+further news waits this long for each member, and shares the next. A node whose event loop lags waits longer. A
+departure, a new record and a change of this node never wait."""
 
 Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
 
@@ -274,7 +274,7 @@ class ControlPlane:
         self._changes_seen, self._urgent_seen = changes, self._urgent()
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
         view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=is_asking)
-        self._paused_until_s = now.monotonic_s + VIEW_PAUSE_PER_MEMBER_S * len(view.members)
+        self._paused_until_s = now.monotonic_s + VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
         effects += notes
         effects += self._propose(proposed, now)
         if version_of(self.cluster.record) != view.version:

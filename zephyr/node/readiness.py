@@ -23,6 +23,7 @@ from typing import Final
 from zephyr.config import MEMBERS_MAX, SLOTS, Settings
 from zephyr.membership.cluster import Cluster
 from zephyr.membership.ownership import Ownership
+from zephyr.membership.proposals import patience_for
 from zephyr.node.saved_state import SavedState
 from zephyr.protocol.model import ClusterView, Instant, NodeId
 from zephyr.replication.coordinator import Coordinator
@@ -32,7 +33,7 @@ from zephyr.replication.repair.restore import Restore
 LOOK_AROUND_FIRST_S: Final = 0.05
 LOOK_AROUND_MAX_S: Final = 0.5
 """A new node asks the others whether they have copied their data. The pauses double from the first value to this one,
-because copying may take a moment or many minutes."""
+because copying may take a moment or many minutes. In a large ring, they go on doubling in proportion to its size."""
 STALLED_MAX_S: Final = 30.0
 """A new node waits at most this long while no data is copied anywhere."""
 SLOTS_SAMPLED: Final = 64
@@ -84,9 +85,8 @@ class Readiness:
             return
         if self._waits_for_others(view, now):
             awaited = partial(self._copying, view)
-            self._cluster.progress.watch(
-                "readiness", None, LOOK_AROUND_FIRST_S, LOOK_AROUND_MAX_S, now, awaited=awaited
-            )
+            pause_max_s = LOOK_AROUND_MAX_S * patience_for(len(view.owners))
+            self._cluster.progress.watch("readiness", None, LOOK_AROUND_FIRST_S, pause_max_s, now, awaited=awaited)
         else:
             self._cluster.progress.unwatch("readiness")
 

@@ -19,7 +19,7 @@ from zephyr.ring.record import ClusterShape, Place, RingRecord
 from zephyr.ring.ring import Ring, RingBuilder, RingMember, build_ring
 
 STEP_WORK: Final = SLICE_WORK // 10
-STEPS_MAX: Final = 3
+STEPS_MAX: Final = 2
 """A step of a builder takes about 1 ms. Slices are short, because all nodes build at the same time."""
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from math import inf
 
 from msgspec import ValidationError
@@ -166,12 +167,16 @@ class SavedState:
 
     def _ask_for_ring(self, record: RingRecord | None, now: Instant) -> None:
         """End the doubt when most members use this ring. One of them would have known of a later one."""
-        progress, own_id = self._control.cluster.progress, self._settings.id
-        if record is not None and record.full_stop is not None and self.state != "used":
-            others = [progress.report(item).ring_version == record.version for item in record.ids if item != own_id]
-            if 2 * (sum(others) + 1) <= len(record.ids):
-                progress.watch("restore", len(self._control.links.living), ASK_FIRST_S, ASK_MAX_S, now)
-                return
+        progress, subject = self._control.cluster.progress, len(self._control.links.living)
+        if (
+            record is not None
+            and record.full_stop is not None
+            and self.state != "used"
+            and 2 * (progress.count_using(record.ids, record.version) + 1) <= len(record.ids)
+        ):
+            awaited = partial(progress.lagging, record.ids, record.version, must_have_copied=False)
+            progress.watch("restore", subject, ASK_FIRST_S, ASK_MAX_S, now, awaited=awaited)
+            return
         self.is_ring_in_doubt = False
         self._restore.put_off(now.monotonic_s)
         progress.unwatch("restore")

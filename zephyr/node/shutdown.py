@@ -37,7 +37,7 @@ from zephyr.protocol.events import (
     Stop,
     StopRequested,
 )
-from zephyr.protocol.model import Instant, MemberState
+from zephyr.protocol.model import Instant, MemberState, NodeId
 from zephyr.pubsub.farewell import Parting
 from zephyr.ring.absence import Absence
 from zephyr.ring.record import RingRecord
@@ -197,7 +197,7 @@ class Shutdown:
             self.state, self._plan = row.following, None
         self._plan = None
         if self.state == "deciding":
-            self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now)
+            self._control.cluster.progress.watch("stop", None, HAND_OVER_LOOK_S, ASK_MAX_S, now, awaited=self._awaited)
         else:
             self._control.cluster.progress.unwatch("stop")
         if self.state not in _LOOKING:
@@ -205,6 +205,15 @@ class Shutdown:
             self._due_s = now.monotonic_s + HAND_OVER_LOOK_S if is_waiting else inf
             self._due_s = self._state_ends_s if now.monotonic_s < self._state_ends_s else self._due_s
         return effects
+
+    def _awaited(self) -> list[NodeId]:
+        """Return the members to ask. One that stops too need only say once that it holds its data."""
+        progress, signal_s = self._control.cluster.progress, inf if self._times is None else self._times.signal_s
+        return [
+            node_id
+            for node_id, status in self._control.swim.statuses().items()
+            if status.member.state != "stopping" or status.payload_s < signal_s or not progress.has_copied(node_id)
+        ]
 
     # --- events -----------------------------------------------------------------------------------------
 
