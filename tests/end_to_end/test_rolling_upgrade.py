@@ -1,5 +1,6 @@
 """The upgrades from releases 0.1 to 0.5, on real processes under load."""
 
+import asyncio
 import base64
 import contextlib
 
@@ -10,6 +11,7 @@ from upgrading_collections import Collections, HeavyCommands, Subscribers
 from waiting import WAIT_MAX_S, until
 
 from zephyr import __version__
+from zephyr.config import Settings
 from zephyr.protocol.model import CLUSTER_VERSION_MAX
 
 pytestmark = pytest.mark.thorough
@@ -153,6 +155,28 @@ async def test_a_recent_release_upgrades_and_rolls_back_until_finish(start_clust
     assert heavy.refusals == []
     assert len(upgrade.traffic.failed) < upgrade.traffic.done / 20, upgrade.traffic.failed[:10]
     check_logs(cluster, 3)
+
+
+@pytest.mark.chaos
+@pytest.mark.timeout(600)
+async def test_a_cluster_mixed_with_the_last_release_serves_without_etcd_and_changes_its_ring(start_cluster):
+    old = old_program(CLUSTER_VERSION_MAX - 1)
+    cluster = await start_cluster(5, program=old)
+    first, second, third, *_ = cluster.nodes
+    async with Upgrade(cluster, keys=500) as upgrade:
+        await upgrade.roll(NEW, first, third)
+        failed_before = len(upgrade.traffic.failed)
+        await cluster.etcd.kill()
+        await asyncio.sleep(1.5 * Settings().lease_ttl)  # Only the members confirm the ring by now.
+        for node in cluster.nodes:
+            assert (await cluster.json(node, "/debug/views"))["authority"] == "gossip"
+            await upgrade.check(node)
+        assert upgrade.traffic.failed[failed_before:] == []
+        await cluster.etcd.start()
+        await upgrade.wait_healthy()
+        for node, program in ((first, NEW), (second, old)):  # Each release is the first to propose once.
+            await upgrade.kill(node)
+            await upgrade.start(node, program)
 
 
 @pytest.mark.chaos
