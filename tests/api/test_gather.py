@@ -439,13 +439,15 @@ async def test_an_accuser_that_is_no_member_is_not_asked_and_no_death_is_404():
         assert (await client.ask("GET", "/debug/cluster/certificate/%00")).problem == "unknown-member"
 
 
-async def test_answers_that_arrive_together_are_read_one_in_a_turn():
+async def test_answers_that_arrive_together_are_read_one_in_a_turn_and_that_wait_makes_none_late(monkeypatch):
+    monkeypatch.setattr(gather, "ANSWER_MAX_S", 0)
+
     async def read(*_):
         return PageText(b"{}")
 
     gatherer = gather.Gatherer("n1")
     gatherer.links = SimpleNamespace(reaches=bool, read=read)
-    reads = [asyncio.create_task(gatherer._read(a_member(), "/info")) for _ in range(5)]
+    reads = [asyncio.create_task(gatherer._read(gather._Asked(a_member()), "/info")) for _ in range(5)]
     while (before := sum(task.done() for task in reads)) < len(reads):
         await asyncio.sleep(0)
         assert sum(task.done() for task in reads) <= before + 1

@@ -76,6 +76,14 @@ class Gathered(NamedTuple):
     """`document` without the names of keys."""
 
 
+class _Asked:
+    """A member, and the time that it has left. It is not charged while its answers wait for their turn here."""
+
+    def __init__(self, member: Member) -> None:
+        self.member = member
+        self.left_s = ANSWER_MAX_S
+
+
 class _Rounds(Generic[_Answer]):
     """One question to all members. Callers during a round, or shortly after it, share its answer."""
 
@@ -118,8 +126,7 @@ class Gatherer:
         """Return the answers of all members of the view.
 
         `own` returns the `views` and the `info` of this node. It is called when the others are asked, so that all data
-        is from one moment. The call takes slightly more than `ANSWER_MAX_S` at most. A member without an answer by then
-        has a reason instead.
+        is from one moment. A member without an answer within `ANSWER_MAX_S` has a reason instead.
         """
         asked, left_out = _chosen(view, self._node_id)
         return await self._states.answer(lambda: self._ask_all(view, asked, left_out, own, copies), len(asked))
@@ -151,8 +158,7 @@ class Gatherer:
         if member is None:
             return None
         try:
-            async with asyncio.timeout(ANSWER_MAX_S):
-                document = await self._get(member, f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
+            document = await self._get(_Asked(member), f"/debug/certificate/{quote(node_id, safe='')}", CERTIFICATE)
         except (NoAnswerError, TimeoutError):
             return None
         # Only the report of the accuser itself has a cause.
@@ -206,8 +212,7 @@ class Gatherer:
         if not self._is_linked(member):  # A release without pages for peers keeps none.
             return ""
         try:
-            async with asyncio.timeout(ANSWER_MAX_S):
-                return json.dumps({**await self._get(member, "/debug/history", HISTORY), "id": member.id})
+            return json.dumps({**await self._get(_Asked(member), "/debug/history", HISTORY), "id": member.id})
         except (NoAnswerError, TimeoutError):
             return ""
 
@@ -231,30 +236,33 @@ class Gatherer:
         said = _silence(member.id, member.http)
         if row.is_restarting and row.gossip != "alive":
             return said | {"reason": VERDICT_RESTARTING}
+        asked = _Asked(member)
         try:
-            async with asyncio.timeout(ANSWER_MAX_S):
-                views = _taken(narrow(await self._read(member, "/debug/views")), VIEWS)
-                if views["node"] != member.id:
-                    raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
-                said |= {"answered": True, "views": views}
-                said["info"] = await self._get(member, "/info", INFO)
-                if said["info"]["slots_pending"] and self._is_linked(member):
-                    said["lacking"] = await self._get(member, LACKING_PATH, LACKING)
+            views = _taken(narrow(await self._read(asked, "/debug/views")), VIEWS)
+            if views["node"] != member.id:
+                raise NoAnswerError(f"answers as {views['node']}")  # noqa: TRY301  # as other reasons
+            said |= {"answered": True, "views": views}
+            said["info"] = await self._get(asked, "/info", INFO)
+            if said["info"]["slots_pending"] and self._is_linked(member):
+                said["lacking"] = await self._get(asked, LACKING_PATH, LACKING)
         except (TimeoutError, NoAnswerError) as error:
             if not said["answered"]:
                 failure = str(error) or f"nothing came within {ANSWER_MAX_S:g} s"
                 said["reason"] = _GONE.get(row.gossip, failure)
         return said | {"took_ms": _ms_since(began_s)}
 
-    async def _get(self, member: Member, path: str, schema: Document) -> Document:
+    async def _get(self, asked: _Asked, path: str, schema: Document) -> Document:
         """Return the parts of a page that match this schema. Raises `NoAnswerError` or TimeoutError."""
-        return _taken(await self._read(member, path), schema)  # type: ignore[no-any-return]  # the schema of an object
+        return _taken(await self._read(asked, path), schema)  # type: ignore[no-any-return]  # the schema of an object
 
-    async def _read(self, member: Member, path: str) -> Document:
-        if self.links is not None and self.links.reaches(member):
-            body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
-        else:
-            body = await self._http.read(member.http, path)
+    async def _read(self, asked: _Asked, path: str) -> Document:
+        member, began_s = asked.member, monotonic_s()
+        async with asyncio.timeout(asked.left_s):
+            if self.links is not None and self.links.reaches(member):
+                body = _body_of(await self.links.read(member, path, ANSWER_MAX_S))
+            else:
+                body = await self._http.read(member.http, path)
+        asked.left_s -= monotonic_s() - began_s
         async with self._next_to_parse:
             await asyncio.sleep(0)
         try:
