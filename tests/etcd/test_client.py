@@ -269,13 +269,15 @@ async def test_a_stopped_etcd_costs_a_call_its_deadline_and_is_used_again_when_i
 async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no_other_address(
     etcd, is_lagging, is_alone, is_kept
 ):
-    dialogue = Dialogue(etcd.endpoint, *([] if is_alone else [etcd.endpoint.replace("127.0.0.1", "localhost")]))
+    dialogue = Dialogue(etcd.endpoint)
     client = dialogue.client
     client._is_lagging = lambda: is_lagging
     try:
         await dialogue.until_answered()
         connection = client._connection
         await etcd.pause()
+        client.endpoints.learn = lambda *_: None
+        client.endpoints.learned = () if is_alone else (f"127.0.0.1:{free_port()}",)
         with patch.object(client, "_settings", dataclasses.replace(client._settings, etcd_timeout=0.1)):
             assert "no answer in time" in (await dialogue.ask(CheckKeys(), EtcdCallFailed)).reason
         assert (client._connection is connection) == is_kept
@@ -284,12 +286,16 @@ async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no
         await client.close()
 
 
-async def test_a_survey_opens_no_second_connection_to_the_address_in_use(dialogue):
+async def test_a_survey_rarely_opens_a_second_connection_to_the_address_in_use(dialogue):
     client = dialogue.client
     await dialogue.until_answered()
     with patch.object(client, "_open", side_effect=AssertionError):
         found = await client._identify_all(client.endpoints.configured)
     assert [*found.values()] == [client.endpoints.cluster_id]
+    client._connection.trusted_until_s = 0
+    with patch.object(client, "_open", wraps=client._open) as opened:
+        assert await client._identify_all(client.endpoints.configured) == found
+    assert opened.called
 
 
 async def test_a_dead_endpoint_among_several_fails_no_call_that_may_be_repeated(etcd, monkeypatch):

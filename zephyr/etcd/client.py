@@ -99,6 +99,9 @@ RETRY_PAUSE_MAX_S = 0.05
 SURVEY_PERIOD_S = 5.0
 SURVEY_PAUSE_S = 0.5
 """Time between two surveys, and the shortest such time while connections fail."""
+SURVEY_IN_USE_S = 60.0
+"""Time between two surveys of the IP address in use. A new connection rarely leads elsewhere, and costs etcd much
+more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
 """An etcd member without a leader ends the stream. Without this metadata, it would keep the stream open and silent."""
 
@@ -148,6 +151,8 @@ class _Connection:
     """None until the first call. It closes when nothing refers to it any more."""
     cluster_id: int | None = None
     """The cluster that answers. None until the connection may be used."""
+    trusted_until_s: float = 0.0
+    """Until then, a survey takes that id instead of opening another connection."""
 
 
 class EtcdClient:
@@ -269,7 +274,7 @@ class EtcdClient:
             cluster_id = await _identify(connection.channel, deadline_s)
             if objection := self.endpoints.admit(connection.address, cluster_id):
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, objection)
-            connection.cluster_id = cluster_id
+            connection.cluster_id, connection.trusted_until_s = cluster_id, monotonic_s() + SURVEY_IN_USE_S
             self._survey_wanted.set()
         return connection
 
@@ -287,7 +292,7 @@ class EtcdClient:
         A new connection would cost it and etcd several more calls. gRPC's pings still end a dead one.
         """
         is_timeout = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-        return is_timeout and len(self.endpoints.usable) == 1 and self._is_lagging()
+        return is_timeout and len({*self.endpoints.configured, *self.endpoints.candidates}) == 1 and self._is_lagging()
 
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
@@ -368,7 +373,9 @@ class EtcdClient:
         async def identify(address: str) -> int | str:
             connection = self._connection
             if address == connection.address and connection.cluster_id and is_literal(parse_address(address)[0]):
-                return connection.cluster_id  # A new one would lead to the same place.
+                if monotonic_s() < connection.trusted_until_s:
+                    return connection.cluster_id
+                connection.trusted_until_s = monotonic_s() + SURVEY_IN_USE_S
             deadline_s = monotonic_s() + self._settings.etcd_timeout
             try:
                 async with await self._open(address, deadline_s) as channel:
