@@ -60,7 +60,7 @@ def cluster_of(count: int) -> Gossip:
 def test_all_watches_together_keep_to_the_budget_which_shrinks_on_a_slow_node(count, slowness):
     gossip, rate = cluster_of(count), PINGS_PER_S / slowness
     gossip.slowness = slowness
-    for watcher in ("flush", "stop", "readiness", "unconfirmed"):
+    for watcher in ("unconfirmed", "flush", "stop", "readiness"):
         gossip.progress.watch(watcher, None, 0.01, 0.01, at(0))
     assert 9 * rate < pinged(gossip, 10) <= (10 + BURST_S) * rate + count
 
@@ -79,3 +79,14 @@ def test_the_confirmation_of_the_ring_never_waits_for_the_budget_and_leaves_the_
     pinged(gossip, 10)
     assert sum("m0" in asked for asked in gossip.asked) == 40
     assert sum("m198" in asked for asked in gossip.asked[-8:]) > 0
+
+
+def test_the_first_question_after_a_lapse_of_the_confirmation_does_not_wait_for_the_budget():
+    gossip = cluster_of(200)
+    gossip.slowness = 9
+    gossip.progress.ask_once(at(0))
+    gossip.progress.poll(at(0))
+    gossip.progress.watch("unconfirmed", None, 0.05, 1, at(0.1))
+    assert gossip.progress.deadline() == 0.1
+    gossip.progress.poll(at(0.1))
+    assert gossip.progress.deadline() > 9

@@ -137,3 +137,12 @@ def test_nodes_that_stop_and_start_together_do_not_keep_asking_each_other():
     assert not any(simulated.node.readiness() for simulated in simulation.nodes.values())
     assert stop_messages < 20 * count * count
     assert simulation.messages.total() - stop_messages < 15 * count * count
+
+
+@pytest.mark.slow
+def test_a_newcomer_is_added_however_long_a_view_would_pause(monkeypatch):
+    monkeypatch.setattr("zephyr.node.control.VIEW_PAUSE_PER_MEMBER_S", 1.0)
+    simulation = settled(4)
+    simulation.start("new")
+    simulation.run_until(16)
+    assert "new" in simulation.nodes["n00"].node.record.ids

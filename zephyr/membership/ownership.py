@@ -164,7 +164,7 @@ class Ownership:
         return -inf if confirmed_s < self._floor_s else confirmed_s + self._settings.confirm_max
 
     def _watch(self, record: RingRecord, until_s: float, now: Instant) -> None:
-        """Ask the members. A renewal never waits. Without a confirmation, the node asks as its budget allows."""
+        """Ask the members. A renewal never waits. After a lapse, the node asks again as its budget allows."""
         progress, pause_s = self._progress, self._settings.confirm_max / 2
         awaited = partial(self._awaited, until_s, now)
         if now.monotonic_s < until_s:

@@ -11,8 +11,8 @@ pinged at once, and again after pauses that double.
 
 Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. It shrinks while the
 event loop lags, so that asking does not take the time from the work that it asks about. Two kinds of rounds are outside
-it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions before it adds
-or removes members.
+it, and never wait: those that keep the ring confirmed while etcd is away, with the first one after a lapse, and the
+proposer's questions before it adds or removes members.
 """
 
 from __future__ import annotations
@@ -171,8 +171,9 @@ class Progress:
         return due_s
 
     def _due_s(self, watcher: Watcher) -> float:
-        due_s = self._watches[watcher].due_s
-        return due_s if watcher == "ownership" else max(due_s, self._paid_s)
+        watch = self._watches[watcher]
+        is_urgent = watcher == "ownership" or (watcher == "unconfirmed" and watch.asked_s == -inf)
+        return watch.due_s if is_urgent else max(watch.due_s, self._paid_s)
 
     def poll(self, now: Instant) -> list[Effect]:
         """Ping the members of all watches that are due."""

@@ -293,7 +293,7 @@ class Proposer:
         wait_s = FIRST_RING_WAIT_S * patience_for(appeared) if saved is None else SAVED_RING_WAIT_S
         if self.expects_others and record is None:
             wait_s = max(wait_s, self._settings.restart_grace)
-        if not self._stands_by(present, self._without_ring_s + wait_s - TURN_MAX_S / 2, now):
+        if saved is not None or not self._stands_by(present, self._without_ring_s + wait_s - TURN_MAX_S / 2, now):
             # A member may learn of a ring after this node has connected to it.
             self._progress.watch("founding", None, FIRST_RING_WAIT_S * 0.4, inf, now)
         else:

@@ -14,6 +14,7 @@ from zephyr.membership.cluster import Cluster
 from zephyr.membership.comeback import Comeback
 from zephyr.membership.exchange import Exchange
 from zephyr.membership.ownership import Ownership
+from zephyr.membership.proposals import ASK_AGAIN_S
 from zephyr.membership.shape import with_shape
 from zephyr.membership.stopping import with_machine
 from zephyr.membership.trust import Trust
@@ -63,6 +64,8 @@ VIEW_PAUSE_PER_MEMBER_S: Final = 0.002
 """A view takes work for each member, and a node that joins causes several events at each other one. So after a view,
 further news waits this long for each member, and shares the next. A node whose event loop lags waits longer. A
 departure, a new record and a change of this node never wait."""
+VIEW_PAUSE_MAX_S: Final = ASK_AGAIN_S / 2
+"""The proposer must see the answers to its question before it repeats it."""
 
 Handler: TypeAlias = Callable[[Any, Instant], list[Effect]]
 
@@ -274,7 +277,8 @@ class ControlPlane:
         self._changes_seen, self._urgent_seen = changes, self._urgent()
         is_asking = self.exchange.is_asking or self.trust.awaits_stranger(now)
         view, proposed, notes = self.cluster.reconcile(self.links.connected, now, is_asking=is_asking)
-        self._paused_until_s = now.monotonic_s + VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
+        pause_s = VIEW_PAUSE_PER_MEMBER_S * len(view.members) * self.swim.slowness
+        self._paused_until_s = now.monotonic_s + min(pause_s, VIEW_PAUSE_MAX_S)
         effects += notes
         effects += self._propose(proposed, now)
         if version_of(self.cluster.record) != view.version:

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from zephyr.config import Settings
+from zephyr.membership.proposals import patience_for
 from zephyr.membership.restarts import Decision, Event, State, rows_of
 from zephyr.membership.stopping import (
     LAST_CHANCE_SHARE,
@@ -353,7 +354,7 @@ class Shutdown:
         assert plan.record is not None
         if not plan.needs_etcd and self._is_etcd_failing(now):
             return self._control.impose(plan.record, now)
-        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S:
+        if now.monotonic_s < self._proposed_s + PROPOSE_AGAIN_S * patience_for(len(plan.record.places)):
             return []
         self._proposing_s, self._proposed_s = min(self._proposing_s, now.monotonic_s), now.monotonic_s
         return self._control.amend(plan.record, now)
