@@ -306,11 +306,22 @@ def test_members_with_the_last_turn_ask_nothing_before_it_and_then_make_the_chan
     second = 1.0
     while side.poll(second, **proposals) is None and not side.gossip.rolls:
         second += 0.25
-    assert second == 1 + first_s
+    longer_s = JOIN_WAIT_MAX_S * (len(MANY) / JOIN_SCALE_MEMBERS - 1) if change == "addition" and first_s else 0
+    assert 0 <= second - (1 + first_s + longer_s) < 0.25
     answering = [item for item in side.gossip.members if item != "n20"]
     side.gossip.answer(second + TURN_MAX_S, *answering)
     side.gossip.show(record, second, *answering)
     assert any(side.poll(second + step / 4, **proposals) for step in range(1, 30))
+
+
+@pytest.mark.parametrize(("own", "rounds"), [("n01", 4), ("n11", 0)])
+def test_the_longer_wait_of_a_large_ring_for_newcomers_takes_no_more_questions(own, rounds):
+    ids = [f"n{number:02}" for number in range(1, 4 * JOIN_SCALE_MEMBERS + 1)]
+    side = Side(*ids, own=own)
+    side.appears("new")
+    side.etcd.registrations["next"] = Registration(member("next"), 1, 1, (SHAPE.replicas, SHAPE.virtual_nodes))
+    assert not any(side.poll(1 + step * JOIN_WAIT_MAX_S / 14, new="add") for step in range(4 * 14))
+    assert len(side.gossip.rolls) == rounds
 
 
 def test_newcomers_wait_for_a_registered_node_that_gossip_has_not_met_but_not_for_ever():

@@ -146,3 +146,15 @@ def test_a_newcomer_is_added_however_long_a_view_would_pause(monkeypatch):
     simulation.start("new")
     simulation.run_until(16)
     assert "new" in simulation.nodes["n00"].node.record.ids
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("lag_s", [0, 0.1])
+def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
+    simulation = settled(3)
+    node = simulation.nodes["n02"].node
+    node.etcd.mirror.check.in_flight = True
+    node.swim._health.lag_s = lag_s
+    simulation.start("new")
+    simulation.run_until(8)
+    assert ("new" in node.record.ids) == (lag_s == 0)

@@ -100,8 +100,8 @@ SURVEY_PERIOD_S = 5.0
 SURVEY_PAUSE_S = 0.5
 """Time between two surveys, and the shortest such time while connections fail."""
 SURVEY_IN_USE_S = 60.0
-"""Time between two surveys of the IP address in use. A new connection rarely leads elsewhere, and costs etcd much
-more than a call."""
+"""Time between two surveys of the IP address in use, and of any address while the node lags. A new connection rarely
+leads elsewhere, and costs etcd much more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
 """An etcd member without a leader ends the stream. Without this metadata, it would keep the stream open and silent."""
 
@@ -304,13 +304,17 @@ class EtcdClient:
 
     async def _follow_members(self) -> None:
         """Keep `endpoints` current, until cancelled."""
+        surveyed_s = 0.0
         if self.endpoints.undecided:
             await self._survey_wanted.wait()  # The node has not read its state file before its first call.
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SURVEY_PERIOD_S):
                     await self._survey_wanted.wait()
+            if not self._survey_wanted.is_set() and self._is_lagging() and monotonic_s() < surveyed_s + SURVEY_IN_USE_S:
+                continue  # The lease needs the time more.
             self._survey_wanted.clear()
+            surveyed_s = monotonic_s()
             if self._connection.cluster_id and self.endpoints.cluster_id:
                 deadline_s = monotonic_s() + self._settings.etcd_timeout
                 with contextlib.suppress(grpc.aio.AioRpcError):  # The core's calls find out whether etcd is at fault.

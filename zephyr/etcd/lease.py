@@ -146,6 +146,11 @@ class EtcdMembership:
         )
 
     @property
+    def is_calling(self) -> bool:
+        """Whether any call is under way."""
+        return any(duty.in_flight for duty in self._duties())
+
+    @property
     def ring_version(self) -> RingVersion:
         """Version of the ring's record in etcd; `NO_RING` without a readable one."""
         return version_of(self.record)

@@ -422,16 +422,20 @@ class Proposer:
             self._addition_asked_s = -inf
             return [], []
         first_s, last_s = min(self._newcomers_s.values()), max(self._newcomers_s.values())
-        if self._stands_by(record.ids, first_s, now):
-            return [], []
-        effects: list[Effect] = []
-        if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
-            self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
         scale = patience_for(len(record.places))
         pause_s, wait_s = 0.0 if self._former.issuperset(newcomers) else JOIN_PAUSE_S * scale, JOIN_WAIT_MAX_S * scale
         is_complete = all(item in connected for item in newcomers)
         is_complete = is_complete and not (pause_s and self._is_any_arriving(record, now.monotonic_s - wait_s))
-        if self._before(min(first_s + wait_s, last_s + pause_s if is_complete else inf), now):
+        due_s = min(first_s + wait_s, last_s + pause_s if is_complete else inf)
+        # The longer wait of a large ring must not mean more questions, or more members that ask them.
+        if self._stands_by(record.ids, first_s + wait_s - JOIN_WAIT_MAX_S, now):
+            return [], []
+        if self._before(due_s - JOIN_WAIT_MAX_S, now):
+            return [], []
+        effects: list[Effect] = []
+        if not self._before(self._addition_asked_s + ASK_AGAIN_S, now):
+            self._addition_asked_s, effects = now.monotonic_s, self._progress.ask_now(now)
+        if self._before(due_s, now):
             return [], effects
         if self._has_half_answered(record, self._addition_asked_s):
             return [present[item] for item in newcomers], effects
