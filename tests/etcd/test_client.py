@@ -286,6 +286,26 @@ async def test_a_timeout_replaces_the_connection_unless_the_node_lags_and_has_no
         await client.close()
 
 
+async def test_a_node_that_lags_surveys_its_only_address_only_after_a_new_connection(etcd, monkeypatch):
+    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PERIOD_S", 0.01)
+    monkeypatch.setattr("zephyr.etcd.client.SURVEY_PAUSE_S", 0.01)
+    dialogue = Dialogue(etcd.endpoint)
+    client, looks = dialogue.client, []
+    client._is_lagging = lambda: not looks.append(None)
+    try:
+        await dialogue.until_answered()
+        await until(lambda: len(looks) > 10)
+        with patch.object(client, "_survey", AsyncMock()) as survey:
+            looks.clear()
+            await until(lambda: len(looks) > 10)
+            assert not survey.called
+            client._reconnect(etcd.endpoint, "as if it had failed")
+            await dialogue.until_answered()
+            await until(lambda: survey.called)
+    finally:
+        await client.close()
+
+
 async def test_a_survey_rarely_opens_a_second_connection_to_the_address_in_use(dialogue):
     client = dialogue.client
     await dialogue.until_answered()

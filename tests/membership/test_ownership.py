@@ -9,7 +9,6 @@ from witnesses import SETTINGS, Etcd, Gossip, at, ring
 from zephyr.etcd.lease import SILENCE_MIN_S, confirmed_for_s
 from zephyr.membership.ownership import SPARE_MEMBERS, Ownership
 from zephyr.membership.progress import PINGS_PER_S
-from zephyr.protocol.model import NO_RING
 from zephyr.ring.record import Place
 
 IDS = ("n1", "n2", "n3", "n4", "n5")
@@ -26,7 +25,6 @@ class Side:
         self.etcd = Etcd(RING, *IDS) if has_etcd else None
         self.ownership = Ownership(SETTINGS, self.etcd, self.gossip, self.gossip.progress, at(0))
         self.gossip.on_report = self.ownership.on_report
-        self.gossip.progress.publish(RING.version, is_copying=False)
 
     def state(self, second: float, record=RING) -> str:
         """Return the state when this node and etcd have the same record."""
@@ -304,10 +302,9 @@ def test_a_node_that_hears_nobody_asks_a_large_ring_no_faster_than_the_budget():
     assert 6 * 199 <= sum(map(len, side.gossip.asked)) <= 10 * PINGS_PER_S
 
 
-def test_a_node_asks_for_no_confirmation_until_it_has_built_its_first_ring():
+def test_a_node_asks_for_no_confirmation_of_a_ring_until_it_has_built_it():
     side = Side()
     side.etcd.reachable = False
-    side.gossip.progress.publish(NO_RING, is_copying=False)
-    assert (side.state(1), side.gossip.asked) == ("unconfirmed", [])
-    side.gossip.progress.publish(RING.version, is_copying=False)
-    assert (side.state(2), side.gossip.asked) == ("unconfirmed", [set(IDS[1:])])
+    assert (side.state(1), side.gossip.asked) == ("unconfirmed", [set(IDS[1:])])
+    side.ownership.update(RING.next("n2", "n5 removed", lost=["n5"]), at(2), is_built=False)
+    assert (side.ownership.state(at(2)), side.gossip.progress.deadline()) == ("unconfirmed", inf)

@@ -5,7 +5,7 @@ from math import inf
 import pytest
 from witnesses import Gossip, at
 
-from zephyr.membership.progress import ASK_ONCE_PAUSE_S, BURST_S, PINGS_PER_S, Report, decode_report
+from zephyr.membership.progress import ASK_ONCE_PAUSE_S, BURST_S, OVERDRAFT_S, PINGS_PER_S, Report, decode_report
 
 RING = b"r" * 16
 
@@ -81,12 +81,14 @@ def test_the_confirmation_of_the_ring_never_waits_for_the_budget_and_leaves_the_
     assert sum("m198" in asked for asked in gossip.asked[-8:]) > 0
 
 
-def test_the_first_question_after_a_lapse_of_the_confirmation_does_not_wait_for_the_budget():
-    gossip = cluster_of(200)
+def test_the_first_question_after_a_lapse_of_the_confirmation_may_overdraw_the_budget_but_not_again_and_again():
+    gossip = cluster_of(64)
     gossip.slowness = 9
     gossip.progress.ask_once(at(0))
     gossip.progress.poll(at(0))
     gossip.progress.watch("unconfirmed", None, 0.05, 1, at(0.1))
     assert gossip.progress.deadline() == 0.1
-    gossip.progress.poll(at(0.1))
-    assert gossip.progress.deadline() > 9
+    for second in range(1, 31):
+        gossip.progress.watch("unconfirmed", second, 0.05, 1, at(second))
+        gossip.progress.poll(at(second))
+    assert sum(map(len, gossip.asked)) <= (30 + BURST_S + OVERDRAFT_S) * PINGS_PER_S / 9 + 64

@@ -33,6 +33,7 @@ from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from math import inf
 from typing import Any, TypeAlias, TypeVar, get_args
 
 # gRPC's own log lines do not help, because the log has each failure as an event.
@@ -100,7 +101,7 @@ SURVEY_PERIOD_S = 5.0
 SURVEY_PAUSE_S = 0.5
 """Time between two surveys, and the shortest such time while connections fail."""
 SURVEY_IN_USE_S = 60.0
-"""Time between two surveys of the IP address in use, and of any address while the node lags. A new connection rarely
+"""Time between two surveys of the IP address in use, and of the only one while the node lags. A new connection rarely
 leads elsewhere, and costs etcd much more than a call."""
 WATCH_METADATA = (("hasleader", "true"),)
 """An etcd member without a leader ends the stream. Without this metadata, it would keep the stream open and silent."""
@@ -191,6 +192,7 @@ class EtcdClient:
         self._connection = _Connection(self.endpoints.usable[0])
         self._survey_wanted = asyncio.Event()
         self._surveyed = asyncio.Event()
+        self._surveyed_s = -inf
         self._token = ""
         self._authentication: asyncio.Task[None] | None = None
         self._tasks: Tasks = set()
@@ -248,7 +250,9 @@ class EtcdClient:
         """Return a new channel, which connects at its first call."""
         host, port = parse_address(address)
         target = address
-        options: list[tuple[str, int | str]] = [*_CHANNEL_OPTIONS]
+        options: dict[str, int | str] = dict(_CHANNEL_OPTIONS)
+        if self._is_patient():
+            options["grpc.min_reconnect_backoff_ms"] = PING_PERIOD_MS + PING_TIMEOUT_MS
         if not is_literal(host):
             try:
                 async with asyncio.timeout(deadline_s - monotonic_s()):
@@ -257,12 +261,12 @@ class EtcdClient:
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, "no answer from DNS in time") from None
             except OSError as error:
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, error_name(error)) from None
-            options.append(("grpc.default_authority", address))  # TLS checks the certificate against this name.
+            options["grpc.default_authority"] = address  # TLS checks the certificate against this name.
         if self._certificates is None:
-            return grpc.aio.insecure_channel(target, options=options)
+            return grpc.aio.insecure_channel(target, options=[*options.items()])
         pem = self._certificates.pem
         credentials = grpc.ssl_channel_credentials(pem.authorities, pem.key, pem.chain)
-        return grpc.aio.secure_channel(target, credentials, options=options)
+        return grpc.aio.secure_channel(target, credentials, options=[*options.items()])
 
     async def _admitted(self, deadline_s: float) -> _Connection:
         """Return the current connection, once it is known to lead to the right cluster. All calls get theirs here."""
@@ -272,6 +276,7 @@ class EtcdClient:
             connection.channel = connection.channel or channel  # Another call may have been quicker.
         if connection.cluster_id is None:
             cluster_id = await _identify(connection.channel, deadline_s)
+            self._surveyed_s = -inf  # etcd answers, and may be another cluster or have other members.
             if objection := self.endpoints.admit(connection.address, cluster_id):
                 raise _rpc_error(grpc.StatusCode.UNAVAILABLE, objection)
             connection.cluster_id, connection.trusted_until_s = cluster_id, monotonic_s() + SURVEY_IN_USE_S
@@ -281,18 +286,18 @@ class EtcdClient:
     def _failed(self, connection: _Connection, error: grpc.aio.AioRpcError) -> str:
         """Return the reason of a failure in one line, and replace the connection if that caused it."""
         reason = _reason(connection.address, error)
-        if _is_endpoint_at_fault(error) and connection is self._connection and not self._is_own_fault(error):
+        is_kept = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED and self._is_patient()
+        if _is_endpoint_at_fault(error) and connection is self._connection and not is_kept:
             self.reload_certificates()
             self._reconnect(self.endpoints.after_failure(connection.address), reason)
         return reason
 
-    def _is_own_fault(self, error: grpc.aio.AioRpcError) -> bool:
-        """Return whether a timeout is better blamed on this node: it lacks CPU time, and has no other address to try.
+    def _is_patient(self) -> bool:
+        """Return whether a slow connection is kept, because this node lacks CPU time and has no other address to try.
 
-        A new connection would cost it and etcd several more calls. gRPC's pings still end a dead one.
+        A new one would cost it and etcd several more calls, and be as slow. gRPC's pings still end a dead one.
         """
-        is_timeout = error.code() is grpc.StatusCode.DEADLINE_EXCEEDED
-        return is_timeout and len({*self.endpoints.configured, *self.endpoints.candidates}) == 1 and self._is_lagging()
+        return len({*self.endpoints.configured, *self.endpoints.candidates}) == 1 and self._is_lagging()
 
     def _reconnect(self, address: str, reason: str) -> None:
         """Replace the connection. Calls on the old one end by their deadlines, but the watch has none."""
@@ -304,17 +309,16 @@ class EtcdClient:
 
     async def _follow_members(self) -> None:
         """Keep `endpoints` current, until cancelled."""
-        surveyed_s = 0.0
         if self.endpoints.undecided:
             await self._survey_wanted.wait()  # The node has not read its state file before its first call.
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(SURVEY_PERIOD_S):
                     await self._survey_wanted.wait()
-            if not self._survey_wanted.is_set() and self._is_lagging() and monotonic_s() < surveyed_s + SURVEY_IN_USE_S:
-                continue  # The lease needs the time more.
             self._survey_wanted.clear()
-            surveyed_s = monotonic_s()
+            if self._is_patient() and monotonic_s() < self._surveyed_s + SURVEY_IN_USE_S:
+                continue  # The lease needs the time more.
+            self._surveyed_s = monotonic_s()
             if self._connection.cluster_id and self.endpoints.cluster_id:
                 deadline_s = monotonic_s() + self._settings.etcd_timeout
                 with contextlib.suppress(grpc.aio.AioRpcError):  # The core's calls find out whether etcd is at fault.

@@ -113,9 +113,10 @@ class Ownership:
         """End the refetch: the new ring is in use, and this node has compared all its data with the other owners."""
         self.must_refetch = False
 
-    def update(self, record: RingRecord | None, now: Instant) -> None:
+    def update(self, record: RingRecord | None, now: Instant, *, is_built: bool = True) -> None:
         """Compute until when this node is an owner, from the newest known record.
 
+        Until its ring `is_built`, the node asks nobody: the others are building it too, and cannot confirm it yet.
         The method must cost next to nothing, because each event calls it.
         """
         place = record.owner_place(self._settings.id) if record is not None else None
@@ -137,8 +138,10 @@ class Ownership:
         if until_s - pause_s > now.monotonic_s:
             self._ask_s = until_s - pause_s
             self._rest()
-        elif self._progress.own.ring_version != NO_RING:  # Before its first ring is built, a node serves nothing.
+        elif is_built:
             self._watch(record, until_s, now)
+        else:
+            self._rest()
         self.until_s = -inf if self.must_refetch else min(until_s, now.monotonic_s + self._gap_max_s)
 
     def _by_etcd(self, etcd: EtcdMembership, record: RingRecord) -> float:

@@ -11,8 +11,8 @@ pinged at once, and again after pauses that double.
 
 Watches share a budget of `PINGS_PER_S`, so a large cluster is asked less often than a small one. It shrinks while the
 event loop lags, so that asking does not take the time from the work that it asks about. Two kinds of rounds are outside
-it, and never wait: those that keep the ring confirmed while etcd is away, with the first one after a lapse, and the
-proposer's questions before it adds or removes members.
+it, and never wait: those that keep the ring confirmed while etcd is away, and the proposer's questions before it adds
+or removes members.
 """
 
 from __future__ import annotations
@@ -31,6 +31,8 @@ ASK_ONCE_PAUSE_S = 0.5
 PINGS_PER_S = 200
 BURST_S = 1.0
 """The budget of pings, and for how long a node may save it up."""
+OVERDRAFT_S = 3.0
+"""The first round after a lapse of the ring's confirmation may be this far ahead of the budget: requests wait."""
 _COUNT_BYTES = 4
 
 Watcher: TypeAlias = Literal[
@@ -172,8 +174,10 @@ class Progress:
 
     def _due_s(self, watcher: Watcher) -> float:
         watch = self._watches[watcher]
-        is_urgent = watcher == "ownership" or (watcher == "unconfirmed" and watch.asked_s == -inf)
-        return watch.due_s if is_urgent else max(watch.due_s, self._paid_s)
+        if watcher == "ownership":
+            return watch.due_s
+        is_lapse = watcher == "unconfirmed" and watch.asked_s == -inf
+        return max(watch.due_s, self._paid_s - (OVERDRAFT_S if is_lapse else 0.0))
 
     def poll(self, now: Instant) -> list[Effect]:
         """Ping the members of all watches that are due."""
