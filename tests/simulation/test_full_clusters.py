@@ -123,7 +123,7 @@ def test_a_third_of_the_capacity_keeps_three_copies_through_a_kill_a_join_and_a_
     cluster.read(used)
     cluster.write(2 * ROOM)
     in_turn = itertools.cycle(used)
-    cluster.meanwhile = lambda: (cluster.read(itertools.islice(in_turn, 10)), cluster.write(20))
+    cluster.meanwhile = lambda: (cluster.read(itertools.islice(in_turn, 30)), cluster.write(20))
     cluster.kill("n3")
     assert cluster.copies(used) == {3}
     cluster.simulation.start("n6")
