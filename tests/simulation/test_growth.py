@@ -9,6 +9,7 @@ from zephyr.chaos.sim.gossip_scenarios import Case
 from zephyr.chaos.sim.growth_scenarios import SlowNodes, run_case
 from zephyr.gossip.discovery import JOIN_ADDRESSES_MAX
 from zephyr.protocol.events import DatagramReceived, LoopLagged, OpenStream, PeerAnswered, PeerConnected, SendPeer
+from zephyr.protocol.model import WriteRequest
 from zephyr.protocol.peer import Operation
 
 
@@ -158,3 +159,27 @@ def test_only_a_node_that_lags_lets_its_slices_wait_for_any_call_to_etcd(lag_s):
     simulation.start("new")
     simulation.run_until(8)
     assert ("new" in node.record.ids) == (lag_s == 0)
+
+
+@pytest.mark.slow
+def test_a_state_file_is_not_checked_with_all_members_again_and_again_while_one_is_late():
+    simulation = SlowNodes(1)
+    simulation.settings = replace(simulation.settings, state_dir="state", shutdown_delay=1.0)
+    ids = [f"n{number:02}" for number in range(13)]
+    for node_id in ids:
+        simulation.start(node_id)
+    simulation.run_until(6)
+    for number in range(300):
+        simulation.submit("n00", WriteRequest(b"%d" % number, b"v"))
+    simulation.run_until(7)
+    for node_id in ids:
+        simulation.leave(node_id)
+    simulation.run_until(15)
+    for node_id in ids:
+        simulation.start(node_id)
+    simulation.nodes["n12"].node._yields_to_lease = lambda: True
+    simulation.run_until(17)
+    seen = watched(simulation, "n00")
+    simulation.run_until(19)
+    calls = [effect for _, effects in seen for effect in effects if type(effect) is SendPeer]
+    assert 12 <= sum(call.operation == Operation.VOUCH for call in calls) <= 2 * 4 * 5 + 12

@@ -49,6 +49,13 @@ USE_REPORTS: Final = Pace(pause_s=0.0, retry_s=2.0, is_control=False)
 BODIES: Final = Pace(timeout_s=1.0, pause_s=0.0, retry_s=0.1, is_control=False)
 """Requests may wait for a body. So the next source is asked at once, and `retry_s` passes only after the last one."""
 
+RETRY_SCALE_MEMBERS: Final = 4
+
+
+def spread(retry_s: float, member_count: int) -> float:
+    """Return the pause of a retry that asks so many members. Sooner, it would keep them from what it waits for."""
+    return retry_s * max(1.0, member_count / RETRY_SCALE_MEMBERS)
+
 
 class PacedCaller:
     """The calls of one transfer."""

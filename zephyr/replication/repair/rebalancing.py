@@ -59,6 +59,7 @@ from zephyr.protocol.peer import Status
 from zephyr.replication.loss.audit import LossAudit
 from zephyr.replication.loss.log import LossLog
 from zephyr.replication.loss.own_copies import OwnCopies
+from zephyr.replication.pacing import spread
 from zephyr.replication.repair.range_pages import serve_ranges, slots_done
 from zephyr.replication.repair.retention.census import Census
 from zephyr.replication.repair.retention.holders import Holders
@@ -71,8 +72,6 @@ from zephyr.ring.transition import AnyRing
 OLDER_RING_RETRY_S: Final = 0.1
 """Longest pause before this node asks a source with an older ring again. The request itself tells that source about the
 new ring. Most learn of it at the same moment anyway, so the pause is no longer than the time since the change."""
-RETRY_SCALE_SOURCES: Final = 4
-"""With more sources, that limit grows in proportion. Otherwise, asking would keep them from building the ring."""
 SCAN_SLOTS: Final = 1024
 """Slots that one slice examines after a change of the ring. A slice takes 1 to 4 ms."""
 
@@ -380,7 +379,7 @@ class Rebalancing:
         size = self.transfers.store.size
         self.audit.take_data({slot: grade for slot, grade in source.grades.items() if size(slot)}, now)
         if is_complete and source.version < self.version:
-            pause_max_s = OLDER_RING_RETRY_S * max(1.0, len(sources.members) / RETRY_SCALE_SOURCES)
+            pause_max_s = spread(OLDER_RING_RETRY_S, len(sources.members))
             source.caller.accept(now, min(now.monotonic_s - self._changed_s, pause_max_s))
             source.restart()
             return

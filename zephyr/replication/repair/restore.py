@@ -25,7 +25,7 @@ from zephyr.protocol.model import NO_RING, Instant, NodeId, RingVersion
 from zephyr.protocol.operations import Refusal, Vouch, Vouched, reply_of
 from zephyr.protocol.pages import SlotPart
 from zephyr.protocol.peer import Status
-from zephyr.replication.pacing import RESTORE
+from zephyr.replication.pacing import RESTORE, spread
 from zephyr.replication.repair.rebalancing import Rebalancing
 from zephyr.replication.repair.saved_pages import Leftover, Page, SavedPages
 from zephyr.replication.repair.witness import NEWER, NOTHING, testify, weigh
@@ -61,6 +61,7 @@ class _Question:
         self.deadline_s = deadline_s
         self.forgotten_count = forgotten_count
         """That of the store when the owners were asked (`zephyr.store.forgotten`)."""
+        self.member_count = 0
         self.calls: dict[int, list[_Part]] = {}
         """The open calls, and the parts that each asks about."""
 
@@ -182,6 +183,7 @@ class Restore:
                 if node_id in living:
                     asked.setdefault(node_id, []).append(part)
         effects: list[Effect] = []
+        question.member_count = len(asked)
         for node_id, shared in asked.items():
             keys = tuple([key for part in shared for key in part.keys])
             request = Vouch(keys, b"".join([part.versions for part in shared]), self._stop)
@@ -195,7 +197,7 @@ class Restore:
     def _put_back(self, question: _Question, now: Instant) -> None:
         self._questions.remove(question)
         self.pages.due.append(question.page)
-        self._due_s = now.monotonic_s + RESTORE.retry_s
+        self._due_s = now.monotonic_s + spread(RESTORE.retry_s, question.member_count)
 
     def _on_answered(self, event: PeerAnswered, now: Instant) -> None:
         question = next((item for item in self._questions if event.call_id in item.calls), None)
