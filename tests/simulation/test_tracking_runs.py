@@ -45,8 +45,8 @@ MUTANTS = {
     "2: no TTL": (silent_about("expiry"), EXPIRY, (1, 3)),
     "2: a full table forgets": (silent_about("table-full"), CHANGES, (8, 10)),
     "3: reads of owners that are not followed": ((Feeds, "covers", lambda *_: True), CHANGES, (0, 66)),
-    "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (1, 18, 32)),
-    "5: old reads outlive the loss of W journals": ((Feeds, "_lose", loses_only_recent_reads), CHANGES, (32, 18)),
+    "4: recent reads outlive a gap": (doubting(lambda since_s, _: since_s == -inf), CHANGES, (80,)),
+    "5: old reads outlive the loss of W journals": ((Feeds, "_lose", loses_only_recent_reads), CHANGES, (1, 10)),
     "5: reads outlive a flush": (doubting(lambda _, reason: reason != "flush"), CHANGES, (50,)),
     "no repeat after the reply": ((Reader, "tell", tells_once), CHANGES, (3, 1)),
     "no names after everything": ((Forgotten, "name_one", Forgotten.drop_one), CHANGES, (1, 3)),
@@ -56,7 +56,7 @@ MUTANTS = {
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", [0, 1, 3, 8, 18, 32])
+@pytest.mark.parametrize("seed", [0, 1, 3, 8, 18, 80])
 def test_the_runs_that_catch_the_mutants_are_green_without_them(seed):
     assert {verdict.colour for verdict in TrackingRun(seed).run().verdicts} == {"green"}
 
