@@ -92,3 +92,11 @@ def test_the_first_question_after_a_lapse_of_the_confirmation_may_overdraw_the_b
         gossip.progress.watch("unconfirmed", second, 0.05, 1, at(second))
         gossip.progress.poll(at(second))
     assert sum(map(len, gossip.asked)) <= (30 + BURST_S + OVERDRAFT_S) * PINGS_PER_S / 9 + 64
+
+
+def test_awaited_members_that_are_dead_cost_nothing_of_the_budget():
+    gossip, dead = cluster_of(3), [f"dead{number}" for number in range(2000)]
+    for node_id in dead:
+        gossip.says(node_id, "dead")
+    gossip.progress.watch("stop", None, 1, 1, at(0), awaited=lambda: ["m0", *dead])
+    assert pinged(gossip, 3) == 3

@@ -191,7 +191,7 @@ class Progress:
             self._pay(self._swim.size - 1, now)
             return self.ask_now(now)
         among: set[NodeId] = set().union(*narrow.values())
-        self._pay(len(among.difference(narrow.get("ownership", ()))), now)
+        self._pay(sum(map(self._swim.is_live, among.difference(narrow.get("ownership", ())))), now)
         self._note_round(due, now)
         return self._swim.ping_all(now, among=among) if among else []
 
