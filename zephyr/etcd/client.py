@@ -3,11 +3,11 @@
 The client carries out single calls with the generated stubs of python3-etcd3, and reports how each of them ended. It
 makes no decisions: `zephyr.etcd.lease` decides when to call and what an answer means.
 
-All calls and the watch share one connection to one endpoint. The client never uses a failed connection again. The next
-connection goes to the next endpoint, and looks up its address again. The client therefore finds an etcd that has moved,
-and never waits for gRPC's back-off. Names are looked up by `zephyr.system.dns`, because gRPC's own resolver finds
-nothing while DNS is silent. A call that is safe to repeat gets a second try at the next endpoint, within the same
-deadline.
+All calls and the watch share one connection to one endpoint. The client replaces a connection that has failed, except
+after a timeout at a node that lags and knows no other address. The next connection goes to the next endpoint, and looks
+up its address again. The client therefore finds an etcd that has moved, and never waits for gRPC's back-off. Names are
+looked up by `zephyr.system.dns`, because gRPC's own resolver finds nothing while DNS is silent. A call that is safe to
+repeat gets a second try at the next endpoint, within the same deadline.
 
 `zephyr.etcd._endpoints` chooses the endpoints. A new connection first asks which cluster answers, so another one gets
 neither a password nor a write. In the background, the client reads etcd's member list and surveys the addresses. With
