@@ -284,6 +284,19 @@ def test_a_leave_ends_the_lease_and_with_it_the_registration():
     assert machine.deadline() == inf, "nothing is left to be done"
 
 
+@pytest.mark.parametrize("is_revoked_first", [True, False])
+def test_a_keep_alive_that_the_leave_overtakes_is_no_lost_lease(is_revoked_first):
+    machine = Fixture().registered()
+    assert KeepLeaseAlive(77) in machine.poll(at(3.6))
+    machine.leave(at(3.6))
+    answers = [
+        lambda: machine.on_revoked(at(3.7)),
+        lambda: machine.on_kept_alive(LeaseKeptAlive(77, 0, 3.6), at(3.7)),
+    ]
+    effects = [effect for answer in (answers if is_revoked_first else answers[::-1]) for effect in answer()]
+    assert (notes(effects), calls(effects)) == (["left"], [])
+
+
 def test_a_leave_that_etcd_cannot_hear_ends_by_itself():
     machine = Fixture().registered()
     machine.leave(at(1))

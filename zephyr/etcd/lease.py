@@ -292,7 +292,7 @@ class EtcdMembership:
     def on_kept_alive(self, event: LeaseKeptAlive, now: Instant) -> list[Effect]:
         """Record how long the lease lives, or that etcd no longer knows it."""
         self.session.keep_alive.succeed()
-        if event.lease_id != self.session.lease_id:
+        if event.lease_id != self.session.lease_id or self._leaving:  # This node has given that lease up.
             return self._plan(now)
         return [*self._reached(now), *self.session.on_kept_alive(event, now), *self._plan(now)]
 
