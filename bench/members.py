@@ -38,6 +38,7 @@ CALM_S, IDLE_S = 4, 8
 """The time after a change that does not count as idle, and the time that does."""
 OUTAGE_S = 60
 REQUEST_PAUSE_S = 0.025
+FAILURES_SHOWN = 3
 SHUTDOWN_DELAY_S = 5
 
 
@@ -156,11 +157,15 @@ def _traffic(nodes: list[Server]) -> Iterator[Counter[str]]:
 
     def send() -> None:
         while not ended.wait(REQUEST_PAUSE_S):
-            key, reply = key_of(rng.randrange(KEYS)), None
+            key = key_of(rng.randrange(KEYS))
             words, right = rng.choice([((b"GET", key), VALUE), ((b"SET", key, VALUE), b"OK")])
-            with contextlib.suppress(NotMeasurableError, OSError):
+            try:
                 reply = ask(rng.choice(nodes[:WAVE]), *words)
+            except (NotMeasurableError, OSError) as error:
+                reply = error
             counts["ok" if reply == right else "failed"] += 1
+            if reply != right and counts["failed"] <= FAILURES_SHOWN:
+                progress(f"{words[0].decode()} failed: {str(reply)[:200]}")
 
     with ThreadPoolExecutor(1) as pool:
         sender = pool.submit(send)
